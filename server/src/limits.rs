@@ -121,6 +121,9 @@ pub(crate) const OVERDRAFT_BYTES_MIN: u64 = 16 << 20;
 /// With less free memory than this, a `noeviction` shard runs multi-key writes as transactions.
 pub(crate) const TIGHT_BYTES: u64 = 4 << 20;
 
+/// How far a shard that is full of kept items may exceed its quota while other shards evict for it.
+pub(crate) const KEPT_OVERDRAFT_BYTES_MAX: u64 = 4 << 20;
+
 /// Changes of one transaction that a shard buffers for the append-only log and for replicas.
 /// A prepared record with all of them must fit into a frame.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);

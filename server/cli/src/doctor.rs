@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use clap::Parser;
 use serde::Serialize;
-use velodrome_config::{Config, redis_names};
+use velodrome_config::{Config, kept, redis_names};
 use velodrome_control::status::{Status, WAITING};
 use velodrome_engine::Policy;
 use velodrome_metrics::gauges::Snapshot;
@@ -19,7 +19,7 @@ use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
 use crate::table::{bytes, has_colour, number};
-use crate::{Failure, Output, tune, usage_error};
+use crate::{Failure, Output, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
@@ -86,6 +86,10 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let mut connection = node.open()?;
     let node_info = NodeInfo::query(&mut connection)?;
     let mut findings = diagnose(&node_info);
+    let kept = memory_advice::kept_databases(&node_info.info);
+    findings.extend(kept.map(|(problem, fix)| finding(Severity::Severe, problem, fix)));
+    let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
+    findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Slight, problem, fix)));
     if connection.is_local {
         findings.extend(host_findings()?);
     }
@@ -201,6 +205,7 @@ fn assumed_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String>
     let mut settings: BTreeMap<String, String> =
         defaults.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     settings.extend(info.get("maxmemory_policy").map(|it| ("maxmemory-policy".into(), it.clone())));
+    settings.extend(info.get("keep_databases").map(|it| ("keep-databases".into(), it.clone())));
     settings
 }
 
@@ -293,6 +298,7 @@ fn queue_eviction(node_info: &NodeInfo) -> Option<Finding> {
     };
     let mut config = Config {
         eviction: Policy::from_name(node_info.setting("maxmemory-policy"))?,
+        keep_databases: kept::parse_databases(node_info.setting("keep-databases")).ok()?,
         ..Config::default()
     };
     config.alerts.queue_eviction = node_info.setting("alert-queue-eviction") != "no";

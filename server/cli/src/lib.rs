@@ -7,6 +7,7 @@ mod data;
 mod doctor;
 mod keys;
 mod local;
+mod memory_advice;
 mod ready;
 mod table;
 mod top;

@@ -71,6 +71,8 @@ choice! {
         Zstd = "zstd",
         /// A ratio like Zstandard's, but slower still.
         Gzip = "gzip",
+        /// Zstandard, with a trained dictionary for short values that would be evicted.
+        Dictionary = "dictionary",
     }
 }
 

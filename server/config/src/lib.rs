@@ -2,8 +2,8 @@
 //!
 //! Flags override the environment, which overrides the file, which overrides the defaults. A loaded
 //! configuration has passed every check that does not depend on the host. Only
-//! `Config::load_from_process` and `Config::from_environment` read the process's state and files;
-//! everything else takes them as arguments.
+//! `Config::load_from_process`, `Config::from_environment` and a switch for tests read the process's
+//! state and files; everything else takes them as arguments.
 //!
 //! A new setting is a field of `Config` and a row in `settings.rs`, from which its flag, variable,
 //! file key and help derive. For `CONFIG SET`, add a row to `redis_names.rs` and apply the change
@@ -15,6 +15,7 @@ mod choice;
 mod error;
 mod events;
 mod file;
+pub mod kept;
 mod load;
 mod memcached_flags;
 mod output_limits;
@@ -33,7 +34,8 @@ mod tls;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use velodrome_engine::{Codec, Compression};
+use velodrome_engine::limits::DICTIONARY_VALUE_BYTES_MAX;
+use velodrome_engine::{Codec, Compression, DatabaseSet, DictionaryMode};
 
 pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
 pub use choice::{
@@ -155,6 +157,10 @@ pub struct Config {
     pub max_items: Option<u64>,
     /// The eviction policy.
     pub eviction: velodrome_engine::Policy,
+    /// The databases whose keys are never evicted.
+    pub keep_databases: DatabaseSet,
+    /// Their memory limit; see `kept_bytes_max`.
+    pub keep_memory: MemoryLimit,
     /// The compression codec.
     pub compression: CompressionChoice,
     /// The codec's level; `None` means the codec's default.
@@ -273,6 +279,8 @@ impl Default for Config {
             max_memory: MemoryLimit::Auto,
             max_items: None,
             eviction: velodrome_engine::Policy::Lru,
+            keep_databases: DatabaseSet::NONE,
+            keep_memory: kept::LIMIT_DEFAULT,
             compression: CompressionChoice::None,
             compression_level: None,
             compression_threshold: settings::COMPRESSION_THRESHOLD_DEFAULT,
@@ -334,10 +342,25 @@ impl Config {
         let codec = match self.compression {
             CompressionChoice::None => Codec::None,
             CompressionChoice::Lz4 => Codec::Lz4,
-            CompressionChoice::Zstd => Codec::Zstd(level(settings::ZSTD_LEVEL_DEFAULT)),
+            CompressionChoice::Zstd | CompressionChoice::Dictionary => {
+                Codec::Zstd(level(settings::ZSTD_LEVEL_DEFAULT))
+            }
             CompressionChoice::Gzip => Codec::Gzip(level(settings::GZIP_LEVEL_DEFAULT)),
         };
-        Compression { codec, threshold_bytes: self.compression_threshold }
+        let has_dictionary = self.compression == CompressionChoice::Dictionary;
+        let threshold_min = if has_dictionary { DICTIONARY_VALUE_BYTES_MAX } else { 0 };
+        Compression { codec, threshold_bytes: self.compression_threshold.max(threshold_min) }
+    }
+
+    /// When the engines compress short values.
+    pub fn dictionary_mode(&self) -> DictionaryMode {
+        match self.compression {
+            CompressionChoice::Dictionary if std::env::var_os(load::COMPRESS_ALL_VAR).is_some() => {
+                DictionaryMode::Always
+            }
+            CompressionChoice::Dictionary => DictionaryMode::NearLimit,
+            _ => DictionaryMode::Off,
+        }
     }
 
     /// The memory limit for all client buffers, given the limit for data (`memory_bytes`) and the

@@ -23,12 +23,15 @@ pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
 const CONFIG_FILE_VAR: &str = "VELODROME_CONFIG";
 /// Lets tests forbid shortcuts of the request path: `borrow`, `direct`, or both with a comma.
 pub const FORBID_ROUTES_VAR: &str = "VELODROME_FORBID_ROUTES";
-/// `VELODROME_*` variables that are not settings. The last six are used by tests.
-const NON_SETTING_VARS: [&str; 9] = [
+/// Lets tests make `--compression dictionary` compress every string when it is written.
+pub(crate) const COMPRESS_ALL_VAR: &str = "VELODROME_COMPRESS_ALL";
+/// `VELODROME_*` variables that are not settings. The last seven are used by tests.
+const NON_SETTING_VARS: [&str; 10] = [
     CONFIG_FILE_VAR,
     INVITATION_VAR,
     "VELODROME_LOCAL_PARENT",
     FORBID_ROUTES_VAR,
+    COMPRESS_ALL_VAR,
     "VELODROME_BINARY",
     "VELODROME_SEED",
     "VELODROME_SEEDS",

@@ -1,7 +1,7 @@
 //! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
 
 use super::settings::{self, max_memory_without_minimum};
-use super::{Config, LogLevel, address, rules, size};
+use super::{Config, LogLevel, address, kept, rules, size};
 
 /// What a CONFIG parameter maps to.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("requirepass", Mutable("requirepass")),
     ("proto-max-bulk-len", Mutable("value-len-max")),
     ("max-items", Mutable("max-items")),
+    ("keep-databases", Mutable("keep-databases")),
+    ("keep-memory-max", Mutable("keep-memory-max")),
     ("compression", Mutable("compression")),
     ("compression-level", Mutable("compression-level")),
     ("compression-threshold", Mutable("compression-threshold")),
@@ -180,6 +182,10 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
                 max_memory_without_minimum(value).map(|limit| next.max_memory = limit)
             }
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
+            // Their values may look like integers without being ones.
+            ("keep-databases" | "keep-memory-max", _) => {
+                (settings::named(known).set)(&mut next, value)
+            }
             (_, Mutable(setting)) => {
                 let is_number = |text: &str| text.parse::<i64>().is_ok();
                 let is_type_error = is_number(&show(config, known, &parameter))
@@ -210,6 +216,15 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     if let Some(reason) = rules::invalid_compression_level(&next) {
         return Err(failed("compression-level", &reason));
+    }
+    if let Some(reason) = kept::invalid_databases(&next) {
+        return Err(failed("keep-databases", &reason));
+    }
+    // A lower `maxmemory` is not refused: it lowers that limit too.
+    if next.keep_memory != config.keep_memory
+        && let Some(reason) = kept::limit_above_max_memory(&next)
+    {
+        return Err(failed("keep-memory-max", &reason));
     }
     *config = next;
     Ok(())
@@ -324,7 +339,7 @@ mod tests {
         check(&[("maxclients", "0")], failed("maxclients", range));
         let twice = [("timeout", "1"), ("TIMEOUT", "2")];
         check(&twice, failed("TIMEOUT", "duplicate parameter"));
-        let codec = "'best' is invalid: expected one of none, lz4, zstd, gzip";
+        let codec = "'best' is invalid: expected one of none, lz4, zstd, gzip, dictionary";
         check(&[("compression", "best")], failed("compression", codec));
         let level = "compression-level: gzip has no level 12: expected 1 to 9 or auto";
         let pairs = [("compression", "gzip"), ("compression-level", "12")];

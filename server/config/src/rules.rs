@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use velodrome_engine::Codec;
 
-use super::{ClientCertificates, CompressionChoice, Config};
+use super::{ClientCertificates, CompressionChoice, Config, kept};
 
 /// How long a node may take to acknowledge a health check. The check interval must be longer.
 pub const HEALTH_REPLY_MS_MAX: u64 = 100;
@@ -132,7 +132,7 @@ pub fn missing_certificate(config: &Config) -> Option<String> {
 pub fn invalid_compression_level(config: &Config) -> Option<String> {
     let level = config.compression_level?;
     let levels = match config.compression {
-        CompressionChoice::Zstd => Codec::ZSTD_LEVELS,
+        CompressionChoice::Zstd | CompressionChoice::Dictionary => Codec::ZSTD_LEVELS,
         CompressionChoice::Gzip => Codec::GZIP_LEVELS,
         CompressionChoice::None | CompressionChoice::Lz4 => return None,
     };
@@ -163,6 +163,9 @@ pub fn violations(config: &Config) -> Vec<String> {
         no_listener(config),
         missing_certificate(config),
         invalid_compression_level(config),
+        kept::invalid_databases(config),
+        kept::limit_above_max_memory(config),
+        kept::limit_without_unit(config),
         missing_data_dir(config),
     ];
     rules.into_iter().flatten().collect()

@@ -16,6 +16,7 @@ use super::choice::{
     FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
 };
 use super::events::EventClasses;
+use super::kept;
 use super::save::SaveRules;
 use super::setting::{Alias, Kind, Setting, field, plain};
 use super::size::{self, MemoryLimit, parse_ms, show_seconds};
@@ -313,7 +314,7 @@ const CLIENTS: [Setting; 19] = [
     ),
 ];
 
-const MEMORY: [Setting; 8] = [
+const MEMORY: [Setting; 10] = [
     Setting::new(
         "max-memory",
         "SIZE",
@@ -340,11 +341,26 @@ const MEMORY: [Setting; 8] = [
         "eviction",
         "POLICY",
         "Eviction policy once --max-memory or --max-items is reached: lru, lfu, fifo, random, \
-         ttl, s3fifo, noeviction, or a Redis maxmemory-policy such as volatile-lru. Use \
-         noeviction for data that must not be lost, such as job queues",
+         ttl, s3fifo, noeviction, or a Redis maxmemory-policy such as volatile-lru. Put data \
+         that must not be lost, such as job queues, into --keep-databases",
         field!(eviction, choice::policy, |it| Policy::name(it).into()),
     )
     .aliases(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
+    Setting::new(
+        "keep-databases",
+        "LIST",
+        "Databases whose keys are never evicted, such as 1,2 for job queues and sessions. The \
+         others are evicted by --eviction",
+        field!(keep_databases, kept::parse_databases, kept::show_databases),
+    )
+    .kind(Kind::List),
+    Setting::new(
+        "keep-memory-max",
+        "SIZE",
+        "Memory limit for all --keep-databases together: a size, or a percentage of --max-memory. \
+         At the limit their writes get OOM. What they do not use is the cache's",
+        field!(keep_memory, kept::parse_limit, MemoryLimit::show),
+    ),
     Setting::new(
         "default-ttl",
         "SECONDS",
@@ -364,7 +380,8 @@ const MEMORY: [Setting; 8] = [
         "CODEC",
         "Codec for values larger than --compression-threshold: lz4 (values up to 1 MiB), zstd (up \
          to 512 KiB), gzip (up to 128 KiB) or none. A value is stored compressed only if that \
-         saves at least 12.5%",
+         saves at least 12.5%. With dictionary, strings of 64 bytes to 8 KiB are compressed with a \
+         trained dictionary instead of being evicted, and longer values with zstd",
         field!(compression, CompressionChoice::parse),
     ),
     Setting::new(

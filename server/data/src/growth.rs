@@ -1,12 +1,32 @@
 //! Writes that can take far more memory than their arguments, and the errors for lack of it.
 
 use velodrome_engine::Engine;
-use velodrome_protocol::command::{Command, Route};
+use velodrome_protocol::command::{Command, Route, Spec, flags};
 
 use crate::bitfield::required_len;
 use crate::budget::OVER_BUDGET;
 use crate::transfer::hash_key;
 use crate::{CommandEffects, written_keys};
+
+/// Whether a command may be refused for lack of memory. `MOVE` needs none, but a kept database must
+/// have room for its key.
+#[inline]
+#[must_use]
+pub fn may_need_memory(spec: &Spec) -> bool {
+    spec.flags.contains(flags::DENYOOM) || spec.full_name == "move"
+}
+
+/// The database to which a command writes if it is sent while `selected` is.
+#[inline]
+#[must_use]
+pub fn written_database(command: &Command<'_>, selected: u8) -> u8 {
+    match *command {
+        Command::Move { db, .. } | Command::Copy { db: Some(db), .. } => {
+            u8::try_from(db).unwrap_or(selected)
+        }
+        _ => selected,
+    }
+}
 
 /// Whether a command can store much more than its arguments.
 #[inline]
@@ -19,6 +39,7 @@ pub fn may_amplify(command: &Command<'_>) -> bool {
         | Command::BitField { .. }
         | Command::Restore { .. }
         | Command::Copy { .. }
+        | Command::Move { .. }
         | Command::BitOp { .. }
         | Command::RangeStore { .. }
         | Command::GeoSearchStore { .. } => true,

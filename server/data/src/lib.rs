@@ -58,7 +58,10 @@ pub use dump::{
     restore_payloads_from_rdb,
 };
 pub use get::get_in_place;
-pub use growth::{growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify};
+pub use growth::{
+    growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_need_memory,
+    written_database,
+};
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
@@ -363,6 +366,9 @@ pub(crate) fn clamp_expiry(expires_at_ms: u64) -> NonZeroU64 {
 
 /// The error for a write that exceeds the memory limit.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// The error for a write that exceeds the limit of the kept databases.
+pub const KEPT_FULL: &str =
+    "OOM command not allowed when kept databases use more memory than 'keep-memory-max'.";
 /// The error for a write that exceeds the item limit.
 const TOO_MANY_ITEMS: &str = "OOM command not allowed when there are 'max-items' items.";
 /// The reply when a value would be longer than the limit.
@@ -383,6 +389,7 @@ pub fn write_engine_error(
 pub(crate) fn engine_failure(engine: &Engine<impl CommandEffects>, error: &EngineError) -> Failure {
     match error {
         EngineError::OutOfMemory { .. } => OUT_OF_MEMORY.into(),
+        EngineError::KeptDatabasesFull { .. } => KEPT_FULL.into(),
         EngineError::TooManyItems { .. } => TOO_MANY_ITEMS.into(),
         EngineError::NotAnInteger => "ERR value is not an integer or out of range".into(),
         EngineError::Overflow => "ERR increment or decrement would overflow".into(),

@@ -124,7 +124,10 @@ impl Observations {
     fn evaluate_alerts(&mut self, app: &AppState, sample: &Sample, summed: &MetricsReading) {
         let config = app.backend.config();
         let queue_problem = summed.shards.first().and_then(|sum| eviction_problem(sum, &config));
-        let health = ClusterHealth { queue_problem, ..cluster_health(app) };
+        let kept_bytes = summed.shards.iter().map(|sum| sum.kept_bytes).sum::<u64>();
+        let kept_usage =
+            kept_bytes as f64 / config.kept_bytes_max(summed.memory_max_bytes).max(1) as f64;
+        let health = ClusterHealth { queue_problem, kept_usage, ..cluster_health(app) };
         let changes =
             self.alerts.evaluate(sample.at_ms, sample, &health, &config.alert_thresholds());
         for change in &changes {
@@ -190,6 +193,7 @@ fn cluster_health(app: &AppState) -> ClusterHealth {
         down: cluster::down_nodes(app),
         misplaced: Progress::of(&cluster).misplaced,
         queue_problem: None,
+        kept_usage: 0.0,
     }
 }
 

@@ -28,6 +28,10 @@ macro_rules! metrics {
             pub keys: Counters<DATABASES_MAX>,
             /// Items with a TTL in each database.
             pub expires: Counters<DATABASES_MAX>,
+            /// Memory of each database, including replica slots.
+            pub database_bytes: Counters<DATABASES_MAX>,
+            /// Items evicted from each database.
+            pub database_evicted: Counters<DATABASES_MAX>,
             /// Calls of each command.
             pub calls: CallGauges,
             /// Failed calls of each command.
@@ -58,6 +62,10 @@ macro_rules! metrics {
             pub keys: [u64; DATABASES_MAX],
             /// Items with a TTL in each database.
             pub expires: [u64; DATABASES_MAX],
+            /// Memory of each database, including replica slots.
+            pub database_bytes: [u64; DATABASES_MAX],
+            /// Items evicted from each database.
+            pub database_evicted: [u64; DATABASES_MAX],
             /// Command latency, including queue time.
             pub total: Buckets,
             /// Execution time only.
@@ -73,6 +81,8 @@ macro_rules! metrics {
                 $(self.$max.store(metrics.$max, Ordering::Relaxed);)+
                 self.keys.publish(metrics.keys);
                 self.expires.publish(metrics.expires);
+                self.database_bytes.publish(metrics.database_bytes);
+                self.database_evicted.publish(metrics.database_evicted);
                 self.total.publish(metrics.total.0);
                 self.executed.publish(metrics.executed.0);
             }
@@ -84,6 +94,8 @@ macro_rules! metrics {
                     $($max: self.$max.load(Ordering::Relaxed),)+
                     keys: self.keys.read(),
                     expires: self.expires.read(),
+                    database_bytes: self.database_bytes.read(),
+                    database_evicted: self.database_evicted.read(),
                     total: Buckets(self.total.read()),
                     executed: Buckets(self.executed.read()),
                 }
@@ -99,6 +111,8 @@ macro_rules! metrics {
                 for db in 0..DATABASES_MAX {
                     self.keys[db] += other.keys[db];
                     self.expires[db] += other.expires[db];
+                    self.database_bytes[db] += other.database_bytes[db];
+                    self.database_evicted[db] += other.database_evicted[db];
                 }
                 self.total.merge(&other.total);
                 self.executed.merge(&other.executed);
@@ -177,6 +191,8 @@ metrics! {
     items,
     /// Bytes that count towards the memory limit.
     accounted_bytes,
+    /// Of those, the items of kept databases.
+    kept_bytes,
     /// This shard's memory quota.
     quota_bytes,
     /// This shard's item quota; 0 means no limit.
@@ -385,6 +401,7 @@ impl Snapshot {
             evicted: stats.evicted,
             items: stats.items,
             accounted_bytes: engine.accounted_bytes(),
+            kept_bytes: engine.kept_bytes(),
             quota_bytes: limits.memory_bytes_max,
             quota_items: limits.items_max.unwrap_or(0),
             segments: stats.segments,
@@ -413,6 +430,8 @@ impl Snapshot {
             step_entries: stats.longest_step.entries as u64,
             keys: std::array::from_fn(|at| engine.len(db(at))),
             expires: std::array::from_fn(|at| engine.len_with_ttl(db(at))),
+            database_bytes: std::array::from_fn(|at| engine.database_bytes(db(at))),
+            database_evicted: engine.evictions(),
             ..Self::default()
         }
     }

@@ -23,6 +23,8 @@ const MARGIN: f64 = 0.05;
 const READS_MIN: f64 = 100.0;
 /// Per-second decay factor of the read counts.
 const READS_DECAY: f64 = 29.0 / 30.0;
+/// The share of their limit at which kept databases raise an alert.
+pub const KEPT_USAGE_MAX: f64 = 0.8;
 /// Resolved alerts to keep.
 const RECENT_MAX: usize = 100;
 
@@ -95,6 +97,8 @@ pub struct ClusterHealth {
     pub misplaced: usize,
     /// How eviction endangers this node's queues, if it does.
     pub queue_problem: Option<String>,
+    /// The share of their limit that this node's kept databases use.
+    pub kept_usage: f64,
 }
 
 /// The alert state of a node.
@@ -127,6 +131,7 @@ impl Alerts {
             self.nodes_down(at_ms, &cluster.down, thresholds.node_down_ms),
             self.rebalance(at_ms, cluster.misplaced, thresholds.rebalance_ms),
             queue_eviction(sample, cluster.queue_problem.as_deref(), thresholds),
+            kept_memory(cluster.kept_usage),
         ];
         let mut changes = Vec::new();
         for measurement in measurements {
@@ -206,6 +211,18 @@ fn memory(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     let used = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
     let text = format!("High memory usage: {:.1}%", used * 100.0);
     Measurement::level("memory", text, used, f64::from(thresholds.memory_permille) / 1000.0)
+}
+
+/// Compares the used fraction of `keep-memory-max` with [`KEPT_USAGE_MAX`].
+fn kept_memory(used: f64) -> Measurement {
+    let text = format!(
+        "Kept databases use {:.1}% of keep-memory-max, at which their writes are rejected",
+        used * 100.0
+    );
+    Measurement {
+        fire_after_ms: 0,
+        ..Measurement::level("kept-memory", text, used, KEPT_USAGE_MAX)
+    }
 }
 
 /// Fires at the first eviction that endangers a queue, and stays until the policy is changed.
@@ -387,6 +404,7 @@ mod tests {
         let mut alerts = Alerts::default();
         let cluster = |down: &[&str], misplaced| ClusterHealth {
             queue_problem: None,
+            kept_usage: 0.0,
             nodes: 3,
             down: down.iter().map(|name| (*name).to_owned()).collect(),
             misplaced,

@@ -6,8 +6,8 @@ use velodrome_config::Config;
 use velodrome_metrics::gauges::Snapshot;
 
 /// How to keep a node from evicting jobs.
-pub const EVICTION_CURE: &str = "Set --eviction volatile-lru, so that only keys with a TTL are evicted, or noeviction; or move the cache to \
-    another node. If no list or stream has jobs, set --alert-queue-eviction no.";
+pub const EVICTION_CURE: &str = "Give the queues a database of their own and set --keep-databases, or set --eviction volatile-lru \
+    or noeviction. If no list or stream has jobs, set --alert-queue-eviction no.";
 
 /// A list or stream that is in use.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -65,7 +65,8 @@ pub fn eviction_problem(sum: &Snapshot, config: &Config) -> Option<String> {
         return None;
     }
     match sum.evicted_queues {
-        0 => (sum.queue_reads > 0).then(|| {
+        // With kept databases, the workers presumably read those.
+        0 => (sum.queue_reads > 0 && config.keep_databases.is_empty()).then(|| {
             "The node evicts keys while it is used as a job queue: jobs may be lost.".to_owned()
         }),
         1 => Some(

@@ -40,12 +40,12 @@ const SECTIONS: [Section; 17] = [
     ("Shards", true, sections::shards),
 ];
 
-/// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
-/// (`Shard::info_report`); everything else comes from the published metrics.
+/// INFO: writes the requested sections, for a client that has selected `db`. `reports` has each
+/// shard's subscriptions and errors (`Shard::info_report`); the rest comes from the published metrics.
 pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
-    is_cluster_enabled: bool,
+    (db, is_cluster_enabled): (u8, bool),
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
@@ -64,6 +64,7 @@ pub(crate) fn info<'a>(
     }
     let context = InfoContext {
         shard,
+        db,
         is_cluster_enabled,
         process: LazyCell::new(Process::read),
         shards: &shards,

@@ -88,6 +88,9 @@ pub(crate) fn run_on_connection(
             session.profile_mut().wants_rdb |= is_rdb_only;
             out.ok();
         }
+        Command::Config(ConfigCommand::Get { patterns }) => {
+            settings::get(shard, session.db(), *patterns, out);
+        }
         Command::Acl(command) => acl::acl(shard, session, command, out),
         Command::Reset => {
             shard.worker.end_monitoring(&shard.env, session);
@@ -213,7 +216,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
                 out.error(&error.to_string());
             }
         }
-        Command::Config(ConfigCommand::Get { patterns }) => settings::get(shard, *patterns, out),
         Command::Config(ConfigCommand::Rewrite) => settings::rewrite(shard, out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());

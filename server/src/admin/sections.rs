@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use velodrome_config::kept::show_databases;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
@@ -23,6 +24,8 @@ use crate::shard::env::Env;
 /// The data from which sections are written.
 pub(crate) struct InfoContext<'a> {
     pub(crate) shard: &'a Shard,
+    /// The database that the client has selected.
+    pub(crate) db: u8,
     /// Whether the client is to find a Redis Cluster.
     pub(crate) is_cluster_enabled: bool,
     /// Reading it takes longer than writing most sections.
@@ -153,7 +156,10 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     bytes(text, "total_system_memory", node_state.machine_memory_bytes);
     bytes(text, "maxmemory", limit);
     field(text, "maxmemory_clients", node_state.client_memory_bytes_max(config, limit));
-    field(text, "maxmemory_policy", config.eviction.redis_name());
+    field(text, "maxmemory_policy", config.eviction_in(context.db).redis_name());
+    field(text, "keep_databases", show_databases(config.keep_databases));
+    bytes(text, "kept_memory", sum.kept_bytes);
+    bytes(text, "keep_memory_max", config.kept_bytes_max(limit));
     let ratio = if used == 0 { 0.0 } else { process.resident_bytes as f64 / used as f64 };
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
@@ -389,6 +395,17 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
     for (db, (keys, expires)) in counts.enumerate().filter(|(_, (keys, _))| **keys > 0) {
         let value = format_args!("keys={keys},expires={expires},avg_ttl=0").to_string();
         field(text, &format!("db{db}"), value);
+    }
+    // Exporters reject a `db` line with more fields, and some tools take any line for a database.
+    let kept_databases = context.shard.env.config.keep_databases;
+    if kept_databases.is_empty() {
+        return;
+    }
+    let sizes = (0_u8..).zip(context.sum.database_bytes).zip(context.sum.database_evicted);
+    for ((db, bytes), evicted) in sizes.filter(|((_, bytes), _)| *bytes > 0) {
+        let kept = u8::from(kept_databases.contains(db));
+        let value = format!("bytes={bytes},evicted={evicted},kept={kept}");
+        field(text, &format!("memory_db{db}"), value);
     }
 }
 

@@ -13,9 +13,10 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::shard::Shard;
+use crate::shard::{Shard, kept};
 
-pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
+/// CONFIG GET, for a client that has selected `db`.
+pub(crate) fn get(shard: &Shard, db: u8, patterns: Args<'_>, out: &mut Encoder<'_>) {
     let bytes = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
     // As in Redis, a limit set to 0 reads back as 0; INFO shows the effective limit.
     let max_memory = match shard.env.config.max_memory {
@@ -23,7 +24,8 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
         _ => MemoryLimit::Bytes(bytes),
     };
     let shards = Some(shard.env.node_state.shard_count());
-    let config = Config { max_memory, shards, ..shard.env.config.clone() };
+    let eviction = shard.env.config.eviction_in(db);
+    let config = Config { max_memory, shards, eviction, ..shard.env.config.clone() };
     let is_glob = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
     let (globs, names): (Vec<&[u8]>, Vec<&[u8]>) = patterns.iter().partition(is_glob);
     let mut found = redis_names::get(&config, &mut |name| {
@@ -109,6 +111,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.store.engine_mut().set_limits(limits).map_err(|error| failure(setting_name, error))?;
     shard.store.engine_mut().set_policy(config.eviction);
     shard.store.engine_mut().set_compression(config.compression());
+    shard.store.engine_mut().set_dictionary_mode(config.dictionary_mode());
     node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
     shard.env.ctx.stream_node_entries_max = config.stream_node_entries_max;
@@ -126,6 +129,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     let memory = max_memory_changed.then_some(memory_bytes);
     let items = max_items_changed.then_some(shard.env.config.max_items);
     shard.store.limits_changed(&shard.env, memory, items);
+    kept::configure(shard.store.engine_mut(), &shard.env);
     shard.publish();
     shard.restrict();
     Ok(())

@@ -1,10 +1,11 @@
-//! The thread that compresses values which would occupy a shard for too long.
+//! The thread that compresses values which would occupy a shard for too long, and trains
+//! dictionaries.
 //!
 //! ```text
 //! shard ─► jobs ─► worker ─► results of that shard ─► its waker
 //! ```
 //!
-//! A shard has at most `COMPRESSION_JOBS_MAX` jobs here, so neither queue can overflow. The thread
+//! A shard has at most `WORKER_JOBS_MAX` jobs here, so neither queue can overflow. The thread
 //! starts with the first job and has a lower priority than the shards. After some idle time it
 //! frees its codec contexts.
 
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
 use parking_lot::Mutex;
-use velodrome_engine::limits::COMPRESSION_JOBS_MAX;
+use velodrome_engine::limits::WORKER_JOBS_MAX;
 use velodrome_engine::{CompressionJob, CompressionResult, Compressor};
 use velodrome_process::clock::thread_cpu_ns;
 use velodrome_tuning as tuning;
@@ -40,8 +41,8 @@ impl CompressionWorker {
     /// A worker for this many shards, which will run on `cpu`.
     pub(crate) fn new(shards: usize, cpu: Option<usize>, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
         Arc::new(Self {
-            jobs: ArrayQueue::new(shards * COMPRESSION_JOBS_MAX),
-            results: (0..shards).map(|_| ArrayQueue::new(COMPRESSION_JOBS_MAX)).collect(),
+            jobs: ArrayQueue::new(shards * WORKER_JOBS_MAX),
+            results: (0..shards).map(|_| ArrayQueue::new(WORKER_JOBS_MAX)).collect(),
             mailboxes,
             cpu,
             stopping: AtomicBool::new(false),

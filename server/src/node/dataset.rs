@@ -22,6 +22,7 @@ pub(super) fn engine(id: u16, context: &NodeContext) -> Result<Engine, StartErro
     engine.engines = node_state.shard_count();
     engine.policy = config.eviction;
     engine.compression = config.compression();
+    engine.dictionary_mode = config.dictionary_mode();
     engine.clock_ns = boot_ns;
     engine.start = Version::at_start(node_state.started_ms);
     engine.seed = u64::from(id) + 1;

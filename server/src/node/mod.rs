@@ -302,7 +302,7 @@ impl control::Shards for NodeContext {
     }
 
     fn memory_of(&self, node: NodeId) -> Option<control::NodeMemory> {
-        memory_demand(&self.reading_of(node)?, self.node_state.config().eviction)
+        memory_demand(&self.reading_of(node)?, &self.node_state.config())
     }
 
     fn memory_limit_of(&self, node: NodeId) -> Option<u64> {
@@ -325,15 +325,21 @@ impl control::Shards for NodeContext {
     }
 }
 
-/// The node's unevictable and usable memory under this eviction policy, for the control thread.
+/// The node's unevictable and usable memory under these settings, for the control thread.
 /// `None` if all keys may be evicted.
-fn memory_demand(reading: &MetricsReading, policy: Policy) -> Option<NodeMemory> {
-    let sum = *reading.summed().shards.first().filter(|_| policy.can_reject_writes())?;
-    let evictable = if policy == Policy::NoEviction { 0 } else { sum.expires.iter().sum() };
-    let unevictable_share = 1.0 - evictable as f64 / sum.items.max(1) as f64;
-    let used_bytes = sum.accounted_bytes.saturating_sub(sum.dead_bytes);
+fn memory_demand(reading: &MetricsReading, config: &Config) -> Option<NodeMemory> {
+    let (policy, keeps_databases) = (config.eviction, !config.keep_databases.is_empty());
+    let sum = *reading.summed().shards.first()?;
+    let unevictable_share = match policy {
+        Policy::NoEviction => 1.0,
+        _ if policy.can_reject_writes() => {
+            1.0 - sum.expires.iter().sum::<u64>() as f64 / sum.items.max(1) as f64
+        }
+        _ => keeps_databases.then_some(0.0)?,
+    };
+    let unkept_bytes = sum.accounted_bytes.saturating_sub(sum.dead_bytes + sum.kept_bytes);
     Some(NodeMemory {
-        unevictable_bytes: (used_bytes as f64 * unevictable_share) as u64,
+        unevictable_bytes: sum.kept_bytes + (unkept_bytes as f64 * unevictable_share) as u64,
         usable_bytes: reading.memory_max_bytes - reading.memory_max_bytes / REPLICA_HEADROOM_SHARE,
     })
 }

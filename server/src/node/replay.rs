@@ -189,12 +189,13 @@ impl Replay {
             }
             self.databases = aof::database_map(bytes).unwrap_or(self.databases);
         }
+        engine.find_kept_stores(self.databases);
         for batch in local_effects.chunks(COMMANDS_PER_BATCH_MAX) {
             // Prefetch, so that the cache misses overlap.
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
             engine.prefetch(keys.collect::<Vec<_>>().iter());
             for effect in batch {
-                engine.load(effect, now_ms).map_err(|error| limits_exceeded(&error))?;
+                load(engine, effect, now_ms).map_err(|error| limits_exceeded(&error))?;
             }
         }
         engine.maintain(now_ms, 1);
@@ -242,6 +243,21 @@ impl Replay {
         engine.set_limits(limits).map_err(|error| error.to_string())?;
         Ok(positions)
     }
+}
+
+/// Loads an effect. Shards exchange memory only after the replay, so until then the kept items of one
+/// may exceed its quota, though not the node's limit.
+fn load(engine: &mut Engine, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
+    engine.load(effect, now_ms).or_else(|error| {
+        let needed_bytes = engine.kept_bytes() + effect.added_len() as u64;
+        let may_exceed = !engine.kept_databases().is_empty()
+            && !engine.policy().can_reject_writes()
+            && needed_bytes <= engine.effects().memory.node_bytes;
+        match may_exceed {
+            true => engine.without_memory_limit(|it| it.load(effect, now_ms)),
+            false => Err(error),
+        }
+    })
 }
 
 fn has_live_items(engine: &Engine, now_ms: u64) -> bool {

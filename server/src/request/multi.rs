@@ -203,7 +203,8 @@ impl Shard {
             true => self.growth_bytes_max(queued, session.db()).ok_or(Obstacle::Other)?,
             false => 0,
         };
-        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes))
+        let db = Some(session.db());
+        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(db, growth_bytes))
             || queued.may_be_long && self.has_long_command(queued, session.db())
         {
             return Err(Obstacle::Other);

@@ -168,8 +168,8 @@ impl Shard {
             }
             _ => Stores::new(only, self.acquire_slots(keys, mode)?),
         };
-        let all = stores.all;
-        if writes && { all }.any(|shard| self.acquired_store(shard).is_tight(written_bytes as u64))
+        let (all, db) = (stores.all, Some(session.db()));
+        if writes && { all }.any(|it| self.acquired_store(it).is_tight(db, written_bytes as u64))
             || !is_own && self.reads_much(command, session.db())
             || only.is_some_and(|shard| self.is_long_in(shard, command, session.db()))
         {

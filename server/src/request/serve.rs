@@ -156,7 +156,8 @@ impl Shard {
     ) -> bool {
         let is_multi_key =
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
-        let needs_transaction = is_multi_key && self.store.needs_admission(spec, args)
+        let needs_transaction = is_multi_key
+            && self.store.needs_admission(request.caller.db, spec, args)
             || self.is_long(command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.store.owns(&self.env, request.slot)

@@ -22,6 +22,7 @@ use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
+use crate::shard::kept::may_exceed_quota;
 use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
 use crate::transaction::job::keys_of;
@@ -115,7 +116,7 @@ impl Step<'_> {
     }
 
     /// As in Redis, a command without the flag `denyoom` is never refused for lack of memory, so
-    /// that a full node can be drained.
+    /// that a full node can be drained. But `MOVE` must not fill a kept database.
     #[cold]
     fn repeat_beyond_limit(
         self,
@@ -123,8 +124,16 @@ impl Step<'_> {
         start: usize,
         out: &mut Encoder<'_>,
     ) -> Option<ZeroCopyValue> {
-        let may_exceed = self.is_admitted || !self.spec.flags.contains(flags::DENYOOM);
-        if !(may_exceed && data::is_out_of_memory(&out.written_from(start)[1..])) {
+        let error = &out.written_from(start)[1..];
+        let may_exceed = match error.starts_with(data::KEPT_FULL.as_bytes()) {
+            _ if self.is_admitted => true,
+            true => !data::may_need_memory(self.spec),
+            false => {
+                !self.spec.flags.contains(flags::DENYOOM)
+                    || error.starts_with(data::OUT_OF_MEMORY.as_bytes()) && may_exceed_quota(engine)
+            }
+        };
+        if !(may_exceed && data::is_out_of_memory(error)) {
             return None;
         }
         out.bytes().truncate(start);

@@ -128,6 +128,10 @@ impl Effects for Consumers {
         self.memory.spare_bytes()
     }
 
+    fn kept_bytes_elsewhere(&self) -> u64 {
+        self.memory.kept_bytes_elsewhere()
+    }
+
     fn take_spare(&mut self, requested_bytes: u64, bytes_max: u64) -> u64 {
         self.memory.take(requested_bytes, bytes_max)
     }

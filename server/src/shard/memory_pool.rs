@@ -12,7 +12,7 @@
 //! A busy collection, such as a queue, may outgrow its shard's quota faster than the others
 //! respond. Its shard therefore keeps a margin of free or evictable memory, for which all other
 //! shards evict. While much of the margin is missing and another shard has memory to give, the
-//! shard pauses its requests.
+//! shard pauses its requests. Kept databases have such a margin too (`kept.rs`).
 //!
 //! ```text
 //!  requester ── request: bytes, and its eviction estimate ──► other shards
@@ -27,10 +27,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use crossbeam_utils::CachePadded;
 use velodrome_engine::EvictionEstimate;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
 use crate::limits::MEMORY_REQUEST_MS_MAX;
+
+/// The margin for busy collections is their size divided by this, within bounds. It must cover what
+/// one turn can write.
+const MARGIN_SHARE: u64 = 4;
+const MARGIN_BYTES_MIN: u64 = 2 << 20;
+const MARGIN_BYTES_MAX: u64 = 16 << 20;
+
+/// The margin for busy collections that need this many bytes.
+pub(super) fn margin_of(bytes: u64) -> u64 {
+    (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+}
 
 /// Memory moves in steps of a shard's fair share divided by this. A shard keeps up to three steps
 /// free.
@@ -54,6 +66,8 @@ pub(crate) struct Pool {
     pub(super) since_ms: AtomicU64,
     /// How many shards could free memory for another shard's busy collection.
     pub(super) donors: AtomicU32,
+    /// The memory of the kept databases, as the shards last published it.
+    kept_bytes: CachePadded<AtomicU64>,
 }
 
 impl Pool {
@@ -199,11 +213,30 @@ pub(crate) struct PoolHandle {
     pub(crate) generation: u16,
     /// The node's limit divided evenly among the shards.
     pub(crate) fair_share_bytes: u64,
+    /// The node's limit, and the number of its shards.
+    pub(crate) node_bytes: u64,
+    pub(crate) shards: u64,
+    /// This shard's part of the pool's `kept_bytes`.
+    published_kept_bytes: u64,
 }
 
 impl PoolHandle {
     pub(crate) fn new(pool: Arc<Pool>, fair_share_bytes: u64) -> Self {
-        Self { pool, generation: 0, fair_share_bytes }
+        Self { pool, fair_share_bytes, ..Self::default() }
+    }
+
+    /// Publishes the memory of this shard's kept items.
+    #[inline]
+    pub(super) fn publish_kept_bytes(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.published_kept_bytes, bytes);
+        if bytes != before {
+            self.pool.kept_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// The memory of the other shards' kept items.
+    pub(super) fn kept_bytes_elsewhere(&self) -> u64 {
+        self.pool.kept_bytes.load(Relaxed).saturating_sub(self.published_kept_bytes)
     }
 
     /// The smallest amount of memory that moves between shards at a time.

@@ -24,6 +24,7 @@ pub(crate) mod functions;
 mod gauges;
 pub(crate) mod host;
 pub(crate) mod input;
+pub(crate) mod kept;
 pub(crate) mod links;
 pub(crate) mod loans;
 pub(crate) mod maintenance;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use velodrome_access::user::User;
 use velodrome_data::{
-    EachKey, ExecContext, Failure, ItemTransfer, Keyspace, Operation, Output, ZeroCopyValue,
-    write_long_reply,
+    EachKey, ExecContext, Failure, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY, Operation,
+    Output, ZeroCopyValue, write_long_reply,
 };
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
@@ -22,7 +22,9 @@ use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, ExchangeHandle, LongScript};
-use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
+use crate::transaction::job::{
+    Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots, writes_to,
+};
 use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::reply_size::HeldBytes;
 use crate::transaction::rounds::{Origin, Rounds};
@@ -311,14 +313,23 @@ impl Transaction for Attempt {
         self.client.as_ref()?.restricted_user()
     }
 
-    fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool {
+    fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {
         let view = self.rounds.view();
+        // Only the limit of a kept database refuses `MOVE`.
+        let takes_memory = || spec.full_name != "move";
         if view.is_starved || !view.can_reject_writes {
-            return view.is_starved;
+            return (view.is_starved && takes_memory()).then_some(OUT_OF_MEMORY);
         }
+        let is_kept_full = writes_to(view.full_databases, self.origin.caller.db, spec, args);
         let mut shards = spec.keys_in(args).map(|(key, _)| self.shard_of(slot(key))).peekable();
         let keyless = shards.peek().is_none().then_some(view.shard);
-        shards.chain(keyless).any(|shard| view.routes.is_local(shard) && self.host.is_full(shard))
+        let mut local = shards.chain(keyless).filter(|shard| view.routes.is_local(*shard));
+        match is_kept_full {
+            true => local.next().map(|_| KEPT_FULL),
+            false => {
+                (takes_memory() && local.any(|it| self.host.is_full(it))).then_some(OUT_OF_MEMORY)
+            }
+        }
     }
 
     async fn abort_for_memory(&mut self) {

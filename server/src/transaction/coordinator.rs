@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
-use velodrome_data::{self as data, OUT_OF_MEMORY};
-use velodrome_protocol::command::{Command, flags};
+use velodrome_data::{self as data, Keyspace};
+use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{
     Call, Interpreter, LockSet, Mode, Position, Reply, Source, Transaction, exec, run_script,
@@ -418,8 +418,10 @@ async fn run_commands(
     match &job.work {
         Work::Command { args, .. } => {
             let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
-            if script.is_none() && lacks_memory(attempt, &call) {
-                reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
+            if script.is_none()
+                && let Some(text) = memory_error(attempt, &call)
+            {
+                reply.encoder(job.caller.proto).error(text);
             } else if call.is_script() {
                 run_script(attempt, &call, &mut script, &mut reply).await;
             } else {
@@ -439,8 +441,8 @@ async fn run_commands(
         }
         Work::Exec { queued, .. } => {
             let decode = |(_, args)| Call::decode(args, Source::Multi).ok();
-            if queued.calls().filter_map(decode).any(|call| lacks_memory(attempt, &call)) {
-                let text = format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
+            if let Some(text) = exec_memory_error(attempt, queued.calls().filter_map(decode)) {
+                let text = format!("EXECABORT Transaction discarded because of: {text}");
                 reply.encoder(job.caller.proto).error(&text);
             } else {
                 Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
@@ -479,9 +481,27 @@ async fn run_batch(attempt: &mut Attempt, members: &[Member]) -> Reply {
     Reply::default()
 }
 
-/// Whether a command is refused for lack of memory.
-fn lacks_memory(attempt: &Attempt, call: &Call<'_>) -> bool {
-    call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
+/// The error if a command is refused for lack of memory.
+fn memory_error(attempt: &Attempt, call: &Call<'_>) -> Option<&'static str> {
+    data::may_need_memory(call.spec).then(|| attempt.memory_error(call.spec, call.args))?
+}
+
+/// The same for the commands of an `EXEC`, each in the database that is selected by then.
+fn exec_memory_error<'a>(
+    attempt: &mut Attempt,
+    mut calls: impl Iterator<Item = Call<'a>>,
+) -> Option<&'static str> {
+    let first_db = attempt.origin.caller.db;
+    let error = calls.find_map(|call| {
+        if let Command::Select { db } = call.command
+            && let Some(db) = attempt.context().database(db)
+        {
+            attempt.origin.caller.db = db;
+        }
+        memory_error(attempt, &call)
+    });
+    attempt.origin.caller.db = first_db;
+    error
 }
 
 fn unserved_error(job: &Job) -> &'static str {

@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, PairLimits};
+use velodrome_engine::DatabaseSet;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
@@ -114,8 +115,10 @@ pub(crate) struct View {
     /// Replies to writes wait for the append-only log.
     pub(crate) awaits_log: bool,
     pub(crate) is_monitored: bool,
-    /// The eviction policy may leave a shard full.
+    /// The eviction policy or kept databases may leave a shard full.
     pub(crate) can_reject_writes: bool,
+    /// The kept databases, if they have reached their limit.
+    pub(crate) full_databases: DatabaseSet,
     /// The memory limit is so low that every write is refused.
     pub(crate) is_starved: bool,
     pub(crate) thresholds: Thresholds,

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use velodrome_collections::steps;
 use velodrome_data as data;
-use velodrome_engine::SLOT_COUNT;
+use velodrome_engine::{DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, ScriptCommand, Spec,
     flags,
 };
+use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
@@ -318,6 +319,13 @@ fn changes_all_shards(command: &Command<'_>) -> bool {
             | Command::Memcached(MemcachedCommand::Flush { .. })
             | Command::Config(ConfigCommand::Set { .. })
     )
+}
+
+/// Whether a command that is sent while `selected` is would write to one of the `full` databases.
+#[inline]
+pub(crate) fn writes_to(full: DatabaseSet, selected: u8, spec: &Spec, args: Args<'_>) -> bool {
+    let written = || spec.decode(args).map_or(selected, |it| data::written_database(&it, selected));
+    !full.is_empty() && full.contains(written())
 }
 
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.

@@ -1,7 +1,7 @@
 //! `EVAL`, `EVALSHA` and `FCALL`: a script that awaits each command that it calls.
 
 use velodrome_access::permission::Context;
-use velodrome_data::{Failure, NO_DATABASE, OUT_OF_MEMORY};
+use velodrome_data::{Failure, KEPT_FULL, NO_DATABASE, may_need_memory};
 use velodrome_protocol::command::{Command, CommandError, Spec, flags, is_unsupported_command};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_scripts::{Event, Script, ScriptRun};
@@ -36,6 +36,8 @@ pub struct Interpreter {
     answer: Reply,
     /// The database that it has selected.
     db: u8,
+    /// The database for which it was admitted: that of its last write, or else its first one.
+    admitted_db: u8,
     /// Its calls since it last yielded, or their equivalent.
     work: u32,
     is_read_only: bool,
@@ -82,9 +84,11 @@ impl Interpreter {
         let run = transaction.start_script(&call.command)?;
         let script = run.script();
         let is_read_only_command = matches!(call.command, Command::Eval { read_only: true, .. });
-        if script.declares_writes && !script.allows_oom && transaction.is_full(call.spec, call.args)
+        if script.declares_writes
+            && !script.allows_oom
+            && let Some(text) = transaction.memory_error(call.spec, call.args)
         {
-            return Err(OUT_OF_MEMORY.into());
+            return Err(text.into());
         }
         if script.declares_writes && is_read_only_command {
             return Err(DECLARES_WRITES.into());
@@ -95,6 +99,7 @@ impl Interpreter {
             event: None,
             answer: Reply { bytes: Vec::with_capacity(ANSWER_CAPACITY), values: Vec::new() },
             db: transaction.db(),
+            admitted_db: transaction.db(),
             work: 0,
             has_written: false,
         })
@@ -141,9 +146,19 @@ impl Interpreter {
         let args = self.run.args();
         match self.admit(transaction, args).and_then(|spec| decode(spec, args)) {
             Ok(call) => {
+                // It may have written elsewhere already, so it can only be refused by a rollback.
+                if self.db != self.admitted_db
+                    && may_need_memory(call.spec)
+                    && !self.run.script().allows_oom
+                    && transaction.memory_error(call.spec, args) == Some(KEPT_FULL)
+                {
+                    Box::pin(transaction.abort_for_memory()).await;
+                }
                 run_called(transaction, &call, &mut self.answer).await;
                 limit_copies(transaction, &mut self.answer);
-                self.has_written |= call.spec.flags.contains(flags::WRITE);
+                if call.spec.flags.contains(flags::WRITE) {
+                    (self.has_written, self.admitted_db) = (true, self.db);
+                }
                 self.db = transaction.db();
             }
             Err((error, text)) => {
@@ -179,8 +194,11 @@ impl Interpreter {
             return Err((CallError::Denied(spec, denial), text));
         }
         let is_admitted = self.has_written || self.script().declares_writes;
-        if !is_admitted && spec.flags.contains(flags::DENYOOM) && transaction.is_full(spec, args) {
-            return Err(reject(OUT_OF_MEMORY));
+        if !is_admitted
+            && may_need_memory(spec)
+            && let Some(text) = transaction.memory_error(spec, args)
+        {
+            return Err(reject(text));
         }
         Ok(spec)
     }

@@ -28,8 +28,8 @@ pub trait Transaction: Keyspace {
     /// The user whose permissions apply; `None` if the client may do everything.
     fn user(&self) -> Option<&User>;
 
-    /// Whether a command with these arguments would find a shard without free memory.
-    fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool;
+    /// The error for a command with these arguments if its database, or a shard of its keys, is full.
+    fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str>;
 
     /// Undoes the transaction, because one of its commands has failed for lack of memory. Returns only
     /// if it cannot be undone.

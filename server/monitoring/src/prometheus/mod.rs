@@ -206,6 +206,13 @@ fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
     all.gauge("velodrome_database_items", "Items in a database").series(by_db(&sum.keys, ""));
     all.gauge("velodrome_database_expiring_items", "Items with a TTL in a database")
         .series(by_db(&sum.expires, ""));
+    all.gauge("velodrome_database_bytes", "Memory of a database's items, including replicas")
+        .series(by_db(&sum.database_bytes, ""));
+    all.counter("velodrome_database_evicted_items_total", "Items evicted from a database")
+        .series(by_db(&sum.database_evicted, ""));
+    all.gauge("velodrome_kept_bytes", "Memory of the kept databases").set(sum.kept_bytes);
+    all.gauge("velodrome_kept_limit_bytes", "Memory limit of the kept databases")
+        .set(scrape.config.kept_bytes_max(reading.memory_max_bytes));
     all.gauge("velodrome_compressed_raw_bytes", "Size of compressed values before compression")
         .set(sum.packed_raw_bytes);
     all.gauge("velodrome_compressed_stored_bytes", "Size of compressed values as stored")
@@ -509,6 +516,7 @@ mod tests {
                 down: vec!["b".into()],
                 misplaced: 2,
                 queue_problem: None,
+                kept_usage: 0.0,
             },
             process: &Process::read(),
             queues: &[],

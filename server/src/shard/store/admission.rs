@@ -14,6 +14,7 @@ use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::{Caller, Request, Ticket};
 use crate::session::Session;
 use crate::shard::env::Env;
+use crate::shard::kept;
 use crate::shard::store::Store;
 use crate::transaction::job::keys_of;
 
@@ -37,19 +38,22 @@ pub(crate) fn groups_of(command: &Command<'_>, slot: u16) -> Groups {
 
 impl Store {
     /// Whether writing this many bytes in several pieces might fail half way for lack of memory.
-    pub(crate) fn is_tight(&self, bytes: u64) -> bool {
+    /// Without `db`, they may go to any database.
+    #[inline]
+    pub(crate) fn is_tight(&self, db: Option<u8>, bytes: u64) -> bool {
         let (engine, limits) = (&self.engine, self.engine.limits());
         let available = || limits.memory_bytes_max + engine.effects().memory.spare_bytes();
         engine.policy().can_reject_writes()
             && (limits.items_max.is_some()
                 || engine.accounted_bytes() + bytes + TIGHT_BYTES > available())
+            || kept::is_enabled(engine) && kept::is_tight(engine, db, bytes)
     }
 
     /// Whether a multi-key command must run as a transaction, which is admitted or refused whole.
-    pub(crate) fn needs_admission(&self, spec: &Spec, args: Args<'_>) -> bool {
+    pub(crate) fn needs_admission(&self, db: u8, spec: &Spec, args: Args<'_>) -> bool {
         spec.flags.contains(flags::WRITE)
-            && self.engine.policy().can_reject_writes()
-            && self.is_tight(args.iter().map(|arg| arg.len() as u64).sum())
+            && self.can_reject_writes()
+            && self.is_tight(Some(db), args.iter().map(|arg| arg.len() as u64).sum())
     }
 
     /// Whether the memory limit is below the node's minimum and nothing may be evicted. As in

@@ -13,7 +13,8 @@ use crate::limits::{
 use crate::mail::batch::Message;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
-use crate::shard::memory_pool::{PoolHandle, UnassignedBytes};
+use crate::shard::kept;
+use crate::shard::memory_pool::{PoolHandle, UnassignedBytes, margin_of};
 use crate::shard::store::Store;
 
 /// A shard requests this many steps at once, because it evicts its own items until they arrive. The
@@ -22,12 +23,6 @@ const REQUEST_STEPS: u64 = 16;
 
 /// A donor promises at most this many steps, so that several can contribute.
 const PROMISED_STEPS_MAX: u64 = 4;
-
-/// The margin for busy collections is their size divided by this, within bounds. It must cover what
-/// one turn can write.
-const MARGIN_SHARE: u64 = 4;
-const MARGIN_BYTES_MIN: u64 = 2 << 20;
-const MARGIN_BYTES_MAX: u64 = 16 << 20;
 
 /// The estimate that a shard requests its margin with. It outranks any item on another shard except
 /// a busy collection.
@@ -82,11 +77,6 @@ struct WaitingWrite {
     tried_ms: u64,
 }
 
-/// The margin for busy collections that need this many bytes.
-fn margin_of(bytes: u64) -> u64 {
-    (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
-}
-
 impl Store {
     /// Whether a write is waiting for memory from other shards.
     pub(crate) fn has_waiting_write(&self) -> bool {
@@ -99,6 +89,7 @@ impl Store {
         let fair_share_bytes = memory_bytes / env.node_state.shard_count() as u64;
         let pool = Arc::clone(&env.node_state.memory_pool);
         self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes);
+        kept::configure(&mut self.engine, env);
         self.spare_memory(env);
     }
 
@@ -132,7 +123,7 @@ impl Store {
         let memory = &self.engine.effects().memory;
         let kept_bytes = memory.min_bytes().max(self.memory_requests.busy_limit_bytes);
         let is_donor = self.engine.limits().memory_bytes_max >= kept_bytes + memory.step_bytes()
-            && self.engine.can_evict_any();
+            && (self.engine.can_evict_any() || self.has_evictable_replicas());
         match (std::mem::replace(&mut self.memory_requests.is_donor, is_donor), is_donor) {
             (false, true) => _ = memory.pool.donors.fetch_add(1, Ordering::Relaxed),
             (true, false) => _ = memory.pool.donors.fetch_sub(1, Ordering::Relaxed),
@@ -181,12 +172,21 @@ impl Store {
     /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
     #[inline]
     pub(crate) fn request_memory_if_low(&mut self, env: &mut Env) {
-        let needed_bytes = self.engine.limit_for_busy_collections(env.ctx.now_ms);
-        if needed_bytes.is_some() || self.memory_requests.busy_limit_bytes > 0 {
-            self.keep_margin(env, needed_bytes);
+        let needed = self.needed_quota(env.ctx.now_ms);
+        if needed.is_some() || self.memory_requests.busy_limit_bytes > 0 {
+            self.keep_margin(env, needed);
         }
         if self.memory_requests.is_short && env.budget.is_busy() {
             self.request_some_memory(env);
+        }
+    }
+
+    /// The quota that busy collections or kept items need, and the margin on top of it.
+    #[inline]
+    fn needed_quota(&self, now_ms: u64) -> Option<(u64, u64)> {
+        match kept::is_enabled(&self.engine) {
+            true => kept::needed_quota(&self.engine, self.is_replicated(), now_ms),
+            false => self.engine.limit_for_busy_collections(now_ms).map(|it| (it, margin_of(it))),
         }
     }
 
@@ -195,7 +195,7 @@ impl Store {
         let (now_ms, requests) = (env.ctx.now_ms, &self.memory_requests);
         let memory = &self.engine.effects().memory;
         let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
-        let lacks_margin = |bytes: u64| bytes + margin_of(bytes) > available_bytes;
+        let lacks_margin = |(bytes, margin): (u64, u64)| bytes + margin > available_bytes;
         let is_short = memory.spare_bytes() == 0 && self.engine.is_low_on_memory();
         // One shard requests at a time, unless another would have to reject writes.
         let may_request = || memory.pool.requester().is_none() || !self.engine.can_evict_any();
@@ -205,18 +205,17 @@ impl Store {
         };
         let is_ready = || is_short && now_ms >= requests.backoff_until_ms && may_request();
         requests.request.as_ref().map_or_else(is_ready, is_due)
-            || self.engine.limit_for_busy_collections(now_ms).is_some_and(lacks_margin)
+            || self.needed_quota(now_ms).is_some_and(lacks_margin)
     }
 
     /// Requests the missing part of the margin for busy collections, and pauses requests if much is
     /// missing.
     #[inline(never)]
-    fn keep_margin(&mut self, env: &mut Env, needed_bytes: Option<u64>) {
+    fn keep_margin(&mut self, env: &mut Env, needed: Option<(u64, u64)>) {
         let can_request = env.node_state.shard_count() > 1
             && self.engine.policy() != Policy::NoEviction
             && !env.node_state.is_replaying();
-        let (needed_bytes, margin_bytes) =
-            needed_bytes.filter(|_| can_request).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
+        let (needed_bytes, margin_bytes) = needed.filter(|_| can_request).unwrap_or((0, 0));
         // Keep more than the margin, so that requests are less frequent.
         self.memory_requests.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
         let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
@@ -332,11 +331,22 @@ impl Store {
     }
 
     /// Whether this shard has a step of free memory, or would evict items less valuable than the
-    /// requester's.
+    /// requester's. For kept items, a replica also gives what compaction would free.
     fn yields(&mut self, env: &Env, step_bytes: u64) -> bool {
         let requester_estimate = self.engine.effects().memory.pool.estimate();
         self.engine.free_for_other_shards(step_bytes, env.ctx.now_ms, 0) == step_bytes
             || self.outlook(env).is_some_and(|own| own.is_clearly_below(&requester_estimate))
+            || requester_estimate == BUSY
+                && self.has_evictable_replicas()
+                && self.engine.replica_headroom() >= 2 * step_bytes.cast_signed()
+    }
+
+    /// Whether the primaries of its replicas would evict to make room for other shards' kept items.
+    fn has_evictable_replicas(&self) -> bool {
+        kept::is_enabled(&self.engine)
+            && self.is_replicated()
+            && !self.engine.policy().can_reject_writes()
+            && self.engine.unkept_items() > 0
     }
 
     /// The value of what this shard would evict next, recomputed at most ten times a second.
@@ -396,8 +406,8 @@ impl Store {
                 _ if policy.can_reject_writes() => it.expires.iter().sum(),
                 _ => it.keys.iter().sum(),
             };
-            let evictable_bytes =
-                it.accounted_bytes as f64 * evictable as f64 / it.items.max(1) as f64;
+            let unkept_bytes = it.accounted_bytes.saturating_sub(it.kept_bytes);
+            let evictable_bytes = unkept_bytes as f64 * evictable as f64 / it.items.max(1) as f64;
             let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + evictable_bytes as u64;
             free.min(it.quota_bytes.saturating_sub(min_bytes))
         };

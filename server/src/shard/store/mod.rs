@@ -38,6 +38,7 @@ use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::env::Env;
+use crate::shard::kept;
 use crate::shard::store::handover::Handover;
 use crate::shard::store::memory_requests::MemoryRequests;
 use crate::shard::store::quota::NodeLimits;
@@ -155,6 +156,17 @@ impl Store {
     #[inline]
     pub(crate) fn is_replicated(&self) -> bool {
         self.replication.is_enabled()
+    }
+
+    /// Whether it may fill up with items that must not be evicted.
+    #[inline]
+    pub(crate) fn can_reject_writes(&self) -> bool {
+        self.engine.policy().can_reject_writes() || kept::is_enabled(&self.engine)
+    }
+
+    /// Whether it has, and no other shard is about to make room.
+    pub(crate) fn is_full(&self) -> bool {
+        self.engine.is_full() && !kept::may_exceed_quota(&self.engine)
     }
 
     pub(crate) fn replication(&self) -> &Replication {

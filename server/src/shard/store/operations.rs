@@ -132,7 +132,7 @@ impl Store {
             && participant.overdraft_bytes <= self.overdraft_bytes_max() + UNCOMMITTED_BYTES_MAX as u64;
         let skips_limit = may_overdraw
             && (self.engine.is_full()
-                || matches!(writes, Writes::Once { bytes } if self.is_tight(bytes)));
+                || matches!(writes, Writes::Once { bytes } if self.is_tight(None, bytes)));
         let within_limit = (!skips_limit).then(|| self.engine.withhold_lookups(&mut run));
         let (result, lookups) = match within_limit {
             Some(ran) if !(may_overdraw && lacks_memory(&ran.0)) => ran,

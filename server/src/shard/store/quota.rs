@@ -66,10 +66,15 @@ impl NodeLimits {
 }
 
 impl Store {
-    /// Lets the coordinators on all shards know whether this one rejects writes.
+    /// Lets the coordinators on all shards know whether this one rejects writes, and how much its
+    /// kept items take.
     #[inline]
-    pub(crate) fn publish_fullness(&self, env: &Env) {
-        let is_full = self.engine.policy().can_reject_writes() && self.engine.is_full();
+    pub(crate) fn publish_fullness(&mut self, env: &Env) {
+        let is_full = self.can_reject_writes() && {
+            let kept_bytes = self.engine.kept_bytes();
+            self.engine.effects_mut().memory.publish_kept_bytes(kept_bytes);
+            self.is_full()
+        };
         let below = if is_full { env.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
         if env.node_state.full_below.of(self.id) != below {
             env.node_state.full_below.set(self.id, below);
@@ -154,7 +159,7 @@ impl Store {
             (published.quota_items.saturating_sub(published.items), shard)
         });
         let Some((donor_free, donor)) = free_items.max() else { return };
-        let items = match self.engine.policy().can_reject_writes() {
+        let items = match self.can_reject_writes() {
             true if donor_free / 2 >= local_free => (donor_free - local_free) / 2,
             false if local_free == 0 && donor_free > 1 => items_max.div_ceil(8),
             _ => 0,

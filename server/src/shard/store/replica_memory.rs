@@ -130,7 +130,7 @@ impl Store {
         }
         // A transaction that has started writing runs to completion.
         let has_begun = self.participants().active().is_some_and(|journal| journal.has_written());
-        let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;
+        let evicts = !self.can_reject_writes() || self.engine.evictable_items() > 0;
         let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
         let members = &cluster.groups[usize::from(group)].configuration.copies;
         let is_replica = |address| {

@@ -25,6 +25,7 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::kept::full_databases;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
 use crate::shard::worker::slow_clients::enforce_output_limit;
@@ -173,7 +174,8 @@ impl Shard {
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.is_monitored(),
-            can_reject_writes: self.store.engine().policy().can_reject_writes(),
+            can_reject_writes: self.store.can_reject_writes(),
+            full_databases: full_databases(self.store.engine()),
             is_starved: self.store.is_starved(&self.env),
             thresholds: self.env.thresholds,
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
@@ -598,14 +600,16 @@ impl Shard {
                 form.encode_ok("OK", "", out.bytes());
             }
             (_, Command::Info { sections }) => {
+                let first_db = self.worker.transaction(id).job.caller.db;
                 let session = match self.worker.transaction(id).recipient {
                     Recipient::Client { conn, .. } => self.worker.session(conn),
                     _ => None,
                 };
-                let is_cluster =
-                    session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
+                let client = session.map_or((first_db, false), |it| {
+                    (it.db(), admin::is_cluster_enabled(&self.env.config, it))
+                });
                 let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
-                admin::info(self, &sections, is_cluster, parts.iter().map(|it| it.text()), out);
+                admin::info(self, &sections, client, parts.iter().map(|it| it.text()), out);
             }
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
                 let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();

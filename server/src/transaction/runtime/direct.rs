@@ -13,7 +13,10 @@ use std::task::{Context, Waker};
 use smallvec::SmallVec;
 use velodrome_access::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
-use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
+use velodrome_data::{
+    EachKey, ExecContext, Failure, KEPT_FULL, Keyspace, Operation, Output, ZeroCopyValue,
+    written_database,
+};
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::Measured;
@@ -39,11 +42,14 @@ use crate::request::step::{self, Step, Stores};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::shard::kept::full_databases;
 use crate::shard::loans::Obstacle;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::store::operations::Stop;
 use crate::transaction::coordinator::{Continuation, Host};
-use crate::transaction::job::{is_irrevocable, keys_of, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::job::{
+    is_irrevocable, keys_of, locks_of, mode_of, sorts_by_other_slots, writes_to,
+};
 use crate::transaction::participant::Participant;
 use crate::transaction::reply_size::ReplySize;
 use crate::transaction::side_effects::SideEffects;
@@ -197,8 +203,9 @@ impl Shard {
         // Near the memory limit, only a coordinator admits or refuses writes and the flags of scripts.
         let mode = mode_of(call.spec);
         let needs_memory = mode == Mode::Exclusive || call.is_script();
+        let db = written_database(&call.command, origin.caller.db);
         if !self.env.allowed_routes.direct
-            || needs_memory && self.store.is_tight(0)
+            || needs_memory && self.store.is_tight(Some(db), 0)
             || mode == Mode::Exclusive && self.spans_groups(keys_of(&call.command).map(slot))
         {
             return Err(Obstacle::Other);
@@ -237,7 +244,8 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         let shard = self.acquire_store_of(slot, mode)?;
-        let is_tight = needs_memory && self.acquired_store(shard).is_tight(0);
+        let is_tight =
+            needs_memory && self.acquired_store(shard).is_tight(Some(origin.caller.db), 0);
         if is_tight { Err(Obstacle::Other) } else { Ok(shard) }
     }
 
@@ -647,9 +655,10 @@ impl<W: Wire> Transaction for Direct<'_, W> {
         self.origin.client?.restricted_user()
     }
 
-    /// It writes to no store that is short of memory.
-    fn is_full(&self, _: &'static Spec, _: Args<'_>) -> bool {
-        false
+    /// It writes to no store that is short of memory, but a script may turn to another database.
+    fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {
+        writes_to(full_databases(self.shard.store.engine()), self.caller.db, spec, args)
+            .then_some(KEPT_FULL)
     }
 
     async fn abort_for_memory(&mut self) {

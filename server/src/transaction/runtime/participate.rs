@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use velodrome_data::OUT_OF_MEMORY;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Position;
@@ -208,8 +207,10 @@ impl Shard {
         wire: &impl Wire,
     ) -> bool {
         let first = step.next_op;
-        if first == 0 && self.refuses_step(participant, step) {
-            step.results.end = Some(Err(Abort::Refused(OUT_OF_MEMORY)));
+        if first == 0
+            && let Some(text) = self.refusal_of_step(participant, step)
+        {
+            step.results.end = Some(Err(Abort::Refused(text)));
             return true;
         }
         while step.next_op < step.step.ops.len() {

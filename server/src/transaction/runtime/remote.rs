@@ -3,7 +3,7 @@
 //! A `Run` is a transaction by itself, for a command that needs no locks across shards. The steps of
 //! a distributed transaction (`distributed.rs`) are spelt in the same way.
 
-use velodrome_data::{Action, Operation, Output};
+use velodrome_data::{Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, may_need_memory};
 use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
@@ -17,8 +17,9 @@ use crate::mail::step::{Abort, Op, OpResult, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::kept::full_databases;
 use crate::shard::store::replies::Acknowledgements;
-use crate::transaction::job::locks_of;
+use crate::transaction::job::{locks_of, writes_to};
 use crate::transaction::participant::{CROWDED, Participant, PendingStep};
 
 /// Tells a coordinator on another node how a step has ended.
@@ -62,13 +63,30 @@ impl Shard {
         }
     }
 
-    /// Whether a step must be refused as a whole, as the first to write on a full shard.
-    pub(super) fn refuses_step(&self, participant: &Participant, step: &PendingStep) -> bool {
+    /// The error if a step must be refused as a whole, as the first to write on a full shard or to a
+    /// full database.
+    pub(super) fn refusal_of_step(
+        &self,
+        participant: &Participant,
+        step: &PendingStep,
+    ) -> Option<&'static str> {
+        if !step.needs_admission || participant.journal().has_written() {
+            return None;
+        }
+        let (TransactionStep { args, ops, .. }, full) =
+            (&step.step, full_databases(self.store.engine()));
+        let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_need_memory(it))) {
+            (Task::Apply(operation), Some(_)) => operation.writes() && full.contains(operation.db),
+            (Task::Run, Some(spec)) => {
+                writes_to(full, op.request.caller.db, spec, args.get(op.request.args))
+            }
+            _ => false,
+        };
+        if !full.is_empty() && ops.iter().any(fills_database) {
+            return Some(KEPT_FULL);
+        }
         let needs_memory = |op: &Op| op.spec.is_some_and(|it| it.flags.contains(flags::DENYOOM));
-        step.needs_admission
-            && !participant.journal().has_written()
-            && step.step.ops.iter().any(needs_memory)
-            && self.store.engine().is_full()
+        (ops.iter().any(needs_memory) && self.store.is_full()).then_some(OUT_OF_MEMORY)
     }
 
     /// Answers a step that is over. Returns whether the transaction has ended here.

@@ -1,0 +1,84 @@
+//! Kept databases on a shard: their node-wide limit, and the quota that they need.
+//!
+//! Every shard publishes its kept bytes to the pool after each turn, so the limit may be exceeded by
+//! what the other shards write in one turn.
+//!
+//! One queue is one key, so one shard may have most of the kept memory. Like a busy collection
+//! (`memory_pool.rs`), kept items have a margin of free or evictable memory, for which the other
+//! shards evict. If a write comes before that memory, it may exceed the quota for a moment.
+
+use std::sync::atomic::Ordering;
+
+use velodrome_engine::{DatabaseSet, Limits};
+
+use crate::limits::{KEPT_OVERDRAFT_BYTES_MAX, REPLICA_HEADROOM_SHARE, TIGHT_BYTES};
+use crate::shard::consumers::Engine;
+use crate::shard::env::Env;
+use crate::shard::memory_pool::margin_of;
+
+/// The margins of all shards take at most 1/N of the memory that is always the cache's.
+const MARGINS_SHARE: u64 = 4;
+
+/// Applies `keep-databases` and `keep-memory-max`. The latter may depend on `maxmemory`.
+pub(crate) fn configure(engine: &mut Engine, env: &Env) {
+    let node_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    let kept_bytes_max = env.config.kept_bytes_max(node_bytes);
+    let limits = Limits { kept_bytes_max, ..*engine.limits() };
+    engine.set_limits(limits).expect("the other limits are unchanged");
+    engine.set_kept_databases(env.config.keep_databases, env.ctx.now_ms);
+    let kept_bytes = engine.kept_bytes();
+    let memory = &mut engine.effects_mut().memory;
+    (memory.node_bytes, memory.shards) = (node_bytes, env.node_state.shard_count() as u64);
+    memory.publish_kept_bytes(kept_bytes);
+}
+
+#[inline]
+pub(crate) fn is_enabled(engine: &Engine) -> bool {
+    !engine.kept_databases().is_empty()
+}
+
+/// The kept databases if they have reached their limit, and otherwise none.
+#[inline]
+pub(crate) fn full_databases(engine: &Engine) -> DatabaseSet {
+    let is_full = is_enabled(engine) && engine.kept_headroom() == 0;
+    if is_full { engine.kept_databases() } else { DatabaseSet::NONE }
+}
+
+/// Whether kept databases might make a write of this many bytes fail half way. A full cache does not.
+#[inline(never)]
+pub(crate) fn is_tight(engine: &Engine, db: Option<u8>, bytes: u64) -> bool {
+    let (limits, memory) = (engine.limits(), &engine.effects().memory);
+    let is_near_limit =
+        || limits.items_max.is_some() || engine.kept_headroom() < bytes + TIGHT_BYTES;
+    let fills_quota = || {
+        engine.limit_for_kept_items() + bytes + memory.step_bytes() / 2
+            > limits.memory_bytes_max + memory.spare_bytes()
+    };
+    db.is_none_or(|db| engine.kept_databases().contains(db)) && is_near_limit()
+        || engine.kept_bytes() > 0 && fills_quota()
+}
+
+/// The quota that the kept items need, and the margin on top of it.
+#[inline(never)]
+pub(crate) fn needed_quota(
+    engine: &Engine,
+    is_replicated: bool,
+    now_ms: u64,
+) -> Option<(u64, u64)> {
+    let bytes = engine.limit_for_kept_databases(now_ms)?;
+    let memory = &engine.effects().memory;
+    let cache_bytes = memory.node_bytes.saturating_sub(engine.limits().kept_bytes_max);
+    let margin_max = (cache_bytes / MARGINS_SHARE / memory.shards).max(memory.step_bytes());
+    let margin = margin_of(bytes).min(margin_max);
+    // A replica reports a shortage before it is full.
+    let headroom = (bytes + margin) / (REPLICA_HEADROOM_SHARE - 1);
+    Some((bytes + if is_replicated { headroom } else { 0 }, margin))
+}
+
+/// Whether a write may exceed the quota of a shard that kept items have filled, because other shards
+/// are about to evict for it.
+pub(crate) fn may_exceed_quota(engine: &Engine) -> bool {
+    engine.kept_bytes() > 0
+        && engine.effects().memory.pool.donors.load(Ordering::Relaxed) > 0
+        && engine.accounted_bytes() < engine.limits().memory_bytes_max + KEPT_OVERDRAFT_BYTES_MAX
+}
