@@ -50,6 +50,14 @@ groups:
           summary: 'High memory usage: {{ $value | humanizePercentage }}'
           description: '{{ $labels.instance }} is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
 
+      - alert: KeptMemoryHigh
+        expr: velodrome_kept_bytes / velodrome_kept_limit_bytes > 0.80
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Kept databases use {{ $value | humanizePercentage }} of their limit'
+          description: 'At the limit, {{ $labels.instance }} rejects their writes with OOM. Look for a queue without workers, or raise keep-memory-max.'
+
       - alert: NodeDown
         expr: up{job="velodrome"} == 0
         for: 30s
@@ -74,7 +82,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} evicts lists or streams'
-          description: 'If they were queues, their jobs are lost. Set --eviction volatile-lru or noeviction.'
+          description: 'If they were queues, their jobs are lost. Put them into --keep-databases, or set --eviction noeviction.'
 
       - alert: CertificateEnds
         expr: min by (job, instance) (velodrome_certificate_expires_timestamp_seconds) - time() < 14 * 86400
