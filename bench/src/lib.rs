@@ -29,6 +29,8 @@ pub mod workload;
 pub mod trace;
 // Memory overhead per item.
 pub mod density;
+// Items and hit ratio in a given memory, against other servers.
+pub mod capacity;
 // Single operations, for counting their instructions.
 pub mod micro;
 // Benchmark records, and the documents generated from them.

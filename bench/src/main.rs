@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
+use velodrome_bench::capacity::Capacity;
 use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
 use velodrome_bench::commands::Commands;
@@ -58,6 +59,9 @@ enum Command {
     Trace(Replay),
     /// Measure the memory overhead per item
     Density(Density),
+    /// Measure items per GiB and the hit ratio, with and without a dictionary, against Valkey and
+    /// memcached
+    Capacity(Capacity),
     /// Regenerate the tables and plots in PERFORMANCE.md from the records it references
     Report(Report),
     #[command(hide = true)]
@@ -81,6 +85,7 @@ fn main() -> ExitCode {
         Command::Web(it) => it.run(),
         Command::Trace(it) => it.run(),
         Command::Density(it) => it.run(),
+        Command::Capacity(it) => it.run(),
         Command::Report(it) => it.run(),
         Command::Weigh(it) => it.run(),
         Command::Micro(it) => it.run(),
