@@ -14,7 +14,7 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import failover, one_primary, operating
+from cluster import failover, kept_databases, one_primary, operating
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -318,6 +318,10 @@ ISOLATED_CHECKS = {
     },
     "one primary: frameworks": with_one_primary(frameworks_work_as_on_one_node),
     "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
+    "kept databases: jobs on one shard": kept_databases.on_one_node(1),
+    "kept databases: jobs on eight shards": kept_databases.on_one_node(8),
+    "kept databases: jobs through a failover": kept_databases.through_a_failover,
+    "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
     "port per core": port_per_core,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,

@@ -41,10 +41,10 @@ class Framework:
             log = directory / "jobs"
             log.touch()
             env = os.environ | {"JOBS_LOG": str(log)}
-            subprocess.run(self._command("enqueue", entry), env=env, check=True, timeout=WAIT_MAX_S)
+            subprocess.run(self.command("enqueue", entry), env=env, check=True, timeout=WAIT_MAX_S)
             workers = []
             for number in range(WORKERS):
-                workers.append(ServerProcess(self._command("work", entry), directory / f"worker{number}", env=env))
+                workers.append(ServerProcess(self.command("work", entry), directory / f"worker{number}", env=env))
                 stack.callback(workers[-1].kill)
 
             assert wait_for_jobs(JOBS_BEFORE_KILL, log, workers) < JOBS, "the kill comes too late"
@@ -54,8 +54,8 @@ class Framework:
         cluster.wait_until_healthy()
         equal(entry.client().flushall(), True)
 
-    def _command(self, role: str, node: Node) -> list[str]:
-        return [self.interpreter, str(CLIENTS / self.program), role, f"redis://{node.host}:{node.port}", str(JOBS)]
+    def command(self, role: str, node: Node, jobs: int = JOBS, db: int = 0) -> list[str]:
+        return [self.interpreter, str(CLIENTS / self.program), role, f"redis://{node.host}:{node.port}/{db}", str(jobs)]
 
 
 FRAMEWORKS = {

@@ -30,6 +30,8 @@ class Topology:
     filters_events: bool = False
     # Touches, hits and misses are compared too.
     compares_accesses: bool = False
+    # Every string is compressed with a dictionary when it is written.
+    compresses: bool = False
 
 
 # Longest first, because they run in parallel.
@@ -42,6 +44,7 @@ TOPOLOGIES = (
     Topology("shards-4-log", shards=4, has_aof=True),
     Topology("shards-4", shards=4, filters_events=True, compares_accesses=True),
     Topology("shards-4-full", shards=4, full=True),
+    Topology("shards-4-compressed", shards=4, compresses=True),
     Topology("shards-1", shards=1),
     Topology("shards-1-full", shards=1, full=True),
 )
@@ -146,8 +149,9 @@ def deploy(topology: Topology, programs: Programs) -> Iterator[Deployment]:
             yield Deployment(cluster.nodes, cluster.wait_until_healthy)
     else:
         flags = VELODROME_FLAGS + (["--appendonly=yes"] if topology.has_aof else [])
+        env = {"VELODROME_COMPRESSION": "dictionary", "VELODROME_COMPRESS_ALL": "1"} if topology.compresses else {}
         config = NodeConfig(velodrome=programs.velodrome, shards=topology.shards)
-        with Node(config, flags) as node:
+        with Node(config, flags, env=env) as node:
             yield Deployment([node])
 
 

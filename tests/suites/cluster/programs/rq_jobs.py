@@ -16,7 +16,7 @@ def record(number: int) -> None:
 def main(role: str, url: str, count: int) -> None:
     # Unlike `from_url`, the constructor enables retries. Without them, RQ exits whenever its connection closes.
     address = urllib.parse.urlsplit(url)
-    connection = Redis(address.hostname, address.port)
+    connection = Redis(address.hostname, address.port, int(address.path[1:] or 0))
     queue = Queue(connection=connection)
     if role == "work":
         SimpleWorker([queue], connection=connection).work()
