@@ -52,6 +52,14 @@ groups:
           summary: 'High memory usage: {{ $value | humanizePercentage }}'
           description: '{{ $labels.instance }} is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
 
+      - alert: KeptMemoryHigh
+        expr: max by (job, instance) (velodrome_alert_firing{alert="kept-memory"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The kept databases of {{ $labels.instance }} are near their limit'
+          description: 'Look for a queue without workers, or raise keep-memory-max with CONFIG SET.'
+
       - alert: NodeDown
         expr: up{job="velodrome"} == 0
         for: 5s
@@ -123,7 +131,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} evicts keys while it has queues'
-          description: 'Set --eviction volatile-lru, so that only keys with a TTL are evicted, or noeviction; or move the cache to another node. If no list or stream has jobs, set --alert-queue-eviction no.'
+          description: 'Give the queues a database of their own and set --keep-databases, or set --eviction volatile-lru or noeviction. If no list or stream has jobs, set --alert-queue-eviction no.'
 
       - alert: CertificateExpired
         expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expired"} == 1)

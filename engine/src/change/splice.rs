@@ -99,6 +99,9 @@ impl<E: Effects> Engine<E> {
     ) -> Result<(), EngineError> {
         let SpliceWrite { key, splices, old_len, len, buffer_len, .. } = *write;
         self.admit_patch(key, len, splices.growth())?;
+        if len > old_len {
+            self.check_kept(key.store, (len - old_len) as u64, write.source_version)?;
+        }
         match found.map(|at| (at, self.item(at).value)) {
             // A value that shrinks much gets a smaller mapping.
             Some((_, ValueRef::Large(value))) if 2 * len > value.mapped_len() => {

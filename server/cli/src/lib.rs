@@ -8,6 +8,7 @@ mod doctor;
 mod hot_transactions;
 mod keys;
 mod local;
+mod memory_advice;
 mod ready;
 mod rollout;
 mod settings;

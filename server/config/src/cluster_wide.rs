@@ -24,6 +24,8 @@ const CLUSTER_WIDE: &[(&str, Sharing)] = &[
     ("default-ttl", Sharing::OnceSet),
     ("value-len-max", Sharing::OnceSet),
     ("stream-node-max-entries", Sharing::OnceSet),
+    ("keep-databases", Sharing::Always),
+    ("keep-memory-max", Sharing::Always),
 ];
 
 /// The settings that need a restart, and by which clients would notice which node they use.

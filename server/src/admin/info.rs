@@ -48,13 +48,13 @@ const SECTIONS: [Section; 17] = [
 /// With "Server", the only section on the Sentinel port.
 const SENTINEL: Section = ("Sentinel", true, sections::sentinel);
 
-/// INFO: writes the requested sections. `reports` has each shard's keys, subscriptions and errors
-/// (`Shard::info_report`), for `INFO keyspace` also from other nodes; everything else comes from the
-/// published metrics.
+/// INFO: writes the requested sections, for a client that has selected `db`. `reports` has each
+/// shard's keys, subscriptions and errors (`Shard::info_report`), for `INFO keyspace` also from other
+/// nodes; the rest comes from the published metrics.
 pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
-    (is_cluster_enabled, scope): (bool, Scope),
+    (db, is_cluster_enabled, scope): (u8, bool, Scope),
     sentinel: Option<&SentinelView<'_>>,
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
@@ -90,6 +90,7 @@ pub(crate) fn info<'a>(
     let context = InfoContext {
         key_counts,
         shard,
+        db,
         is_cluster_enabled,
         sentinel,
         process: LazyCell::new(Process::read),

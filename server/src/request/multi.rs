@@ -192,7 +192,8 @@ impl Shard {
             true => self.growth_bytes_max(queued, caller.db).ok_or(Obstacle::Other)?,
             false => 0,
         };
-        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes))
+        let db = Some(caller.db);
+        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(db, growth_bytes))
             || queued.may_be_long && self.has_long_command(queued, caller.db)
         {
             return Err(Obstacle::Other);

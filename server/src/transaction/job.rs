@@ -6,11 +6,12 @@ use std::sync::Arc;
 use velodrome_collections::steps;
 use velodrome_config::cluster_wide;
 use velodrome_data as data;
-use velodrome_engine::SLOT_COUNT;
+use velodrome_engine::{DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, Keys, MemcachedCommand, Route,
     ScriptCommand, Spec, flags,
 };
+use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
@@ -335,6 +336,13 @@ pub(crate) fn cluster_wide_count(command: &Command<'_>, caller: &Caller, routes:
 /// Whether a CONFIG SET of this client changes a parameter on all nodes.
 pub(super) fn is_cluster_wide(parameter: &[u8], caller: &Caller) -> bool {
     cluster_wide::setting_of(parameter, caller.scope == Scope::Cluster).is_some()
+}
+
+/// Whether a command that is sent while `selected` is would write to one of the `full` databases.
+#[inline]
+pub(crate) fn writes_to(full: DatabaseSet, selected: u8, spec: &Spec, args: Args<'_>) -> bool {
+    let written = || spec.decode(args).map_or(selected, |it| data::written_database(&it, selected));
+    !full.is_empty() && full.contains(written())
 }
 
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.

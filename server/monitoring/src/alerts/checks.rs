@@ -22,6 +22,8 @@ const READS_DECAY: f64 = 29.0 / 30.0;
 /// last `WINDOW_SECONDS`.
 const WINDOW_SECONDS: usize = 10;
 const BAD_SECONDS_MIN: usize = 3;
+/// The share of their limit beyond which kept databases raise an alert.
+const KEPT_USAGE_MAX: f64 = 0.8;
 /// A node that has recently failed this often is flapping.
 const FAILURES_MIN: usize = 3;
 /// Packet loss needs this many lost probes, and this fraction of all.
@@ -278,6 +280,13 @@ impl Level {
         let (is_breached, is_recovered) = (value > threshold, value <= threshold * (1.0 - MARGIN));
         Self { text, value, threshold, is_breached, is_recovered }
     }
+}
+
+pub(super) fn kept_memory(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let percent = second.kept_usage * 100.0;
+    (second.kept_usage > KEPT_USAGE_MAX).then(|| {
+        format!("Kept databases use {percent:.1}% of keep-memory-max, at which their writes are rejected.")
+    })
 }
 
 /// The used fraction of `maxmemory`.

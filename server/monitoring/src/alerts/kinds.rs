@@ -222,6 +222,13 @@ pub static KINDS: &[Kind] = &[
                receiving node is out of memory.",
     },
     Kind {
+        name: "kept-memory",
+        severity: Warning,
+        scope: Scope::Node,
+        check: Check::Fault(checks::kept_memory, Delay::Seconds(0)),
+        cure: "Look for a queue without workers, or raise keep-memory-max with CONFIG SET.",
+    },
+    Kind {
         name: "memory",
         severity: Warning,
         scope: Scope::Node,

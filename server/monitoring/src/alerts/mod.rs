@@ -119,6 +119,8 @@ pub(crate) struct Second<'a> {
     pub(crate) errors: ErrorCounts,
     /// How eviction endangers this node's queues, if it does.
     pub(crate) queue_problem: Option<String>,
+    /// The share of their limit that this node's kept databases use.
+    pub(crate) kept_usage: f64,
     pub(crate) observation: &'a Observation,
     pub(crate) failovers: &'a Failovers,
     pub(crate) thresholds: Thresholds,
@@ -304,6 +306,7 @@ mod tests {
                     sample: &Sample { at_ms: s * 1000, ..self.sample.clone() },
                     errors: self.errors,
                     queue_problem: None,
+                    kept_usage: 0.0,
                     observation: &self.observation,
                     failovers: &Failovers::default(),
                     thresholds: self.thresholds,

@@ -28,6 +28,7 @@ use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::kept::full_databases;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{
     LOST_RESULT, close_for_lost_result, close_instead, is_lost,
@@ -175,7 +176,8 @@ impl Shard {
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.is_monitored(),
-            can_reject_writes: self.store.engine().policy().can_reject_writes(),
+            can_reject_writes: self.store.can_reject_writes(),
+            full_databases: full_databases(self.store.engine()),
             is_starved: self.store.is_starved(&self.env),
             thresholds: self.env.thresholds,
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
@@ -616,7 +618,7 @@ impl Shard {
                 form.encode_ok("OK", "", out.bytes());
             }
             (_, Command::Info { sections }) => {
-                let scope = self.worker.transaction(id).job.caller.scope;
+                let caller = self.worker.transaction(id).job.caller;
                 let session = match self.worker.transaction(id).recipient {
                     Recipient::Client { conn, .. } => self.worker.session(conn),
                     _ => None,
@@ -627,7 +629,8 @@ impl Shard {
                 let sentinel = session.map(|it| admin::SentinelView::of(&self.env, it));
                 let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
                 let reports = parts.iter().map(|it| it.text());
-                admin::info(self, &sections, (is_cluster, scope), sentinel.as_ref(), reports, out);
+                let client = (session.map_or(caller.db, Session::db), is_cluster, caller.scope);
+                admin::info(self, &sections, client, sentinel.as_ref(), reports, out);
             }
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
                 let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();
