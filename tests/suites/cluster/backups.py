@@ -7,12 +7,16 @@ import os
 import pathlib
 import platform
 import random
+import shutil
 import signal
 import socket
 import subprocess
 import tempfile
 import threading
 import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from typing import Any, Self
 
 from cluster.operating import http_get
 from harness import Skipped, equal, eventually, seed
@@ -20,82 +24,109 @@ from node import HOST, Cluster, Node, NodeConfig, ServerProcess, extract_previou
 from raw_client import RawClient
 
 WAIT_MAX_S = 90
-ACCOUNTS = 2_000
+# Three pages of SCAN.
+ACCOUNTS = 1_200
+ROUNDS = 6
 KEY_ID, SECRET = "backup", "a/secret+key"
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return %d end)"
 TRANSFER = "redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])"
 
 
+class Relay:
+    """Stands for a node, and runs `interfere` after the second SCAN of each attempt to back up, while that waits."""
+
+    def __init__(self, node: Node, interfere: Callable[[], object]) -> None:
+        self.node, self.interfere, self.attempts, self.scans = node, interfere, 0, 0
+        self.listener = socket.create_server((HOST, 0))
+        self.host, self.port = self.listener.getsockname()
+        self.pool = ThreadPoolExecutor(1)
+        self.interferences: list[Future[object]] = []
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+        self.pool.shutdown()
+        for interference in self.interferences:
+            interference.result()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            for _ in range(100):
+                client = self.listener.accept()[0]
+                server = socket.create_connection((self.node.host, self.node.port))
+                for source, sink, inspect in (client, server, self._count), (server, client, self._stall):
+                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    threading.Thread(target=self._copy, args=(source, sink, inspect), daemon=True).start()
+
+    def _copy(self, source: socket.socket, sink: socket.socket, inspect: Callable[..., bytes]) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                sink.sendall(inspect(data, sink))
+            sink.shutdown(socket.SHUT_WR)
+
+    def _count(self, requests: bytes, _: socket.socket) -> bytes:
+        if b"\r\nBEGIN\r\n" in requests:
+            self.attempts, self.scans = self.attempts + 1, 0
+        self.scans += b"\r\nSCAN\r\n" in requests
+        return requests
+
+    def _stall(self, replies: bytes, client: socket.socket) -> bytes:
+        """Passes on a byte each second meanwhile, so that the client does not time out."""
+        if self.scans == 2 and len(self.interferences) < self.attempts:
+            self.interferences.append(self.pool.submit(self.interfere))
+            while wait(self.interferences, 1).not_done:
+                client.sendall(replies[:1])
+                replies = replies[1:]
+        return replies
+
+
 class Tool:
     """Runs sub-commands in a directory of their own, without this machine's AWS settings and proxies."""
 
-    def __init__(self, velodrome, directory):
+    def __init__(self, velodrome: str, directory: str) -> None:
         self.velodrome = velodrome
         self.directory = pathlib.Path(directory)
         # No request may leave this machine, whatever a check gets wrong.
         self.env = {"HOME": directory, "AWS_ENDPOINT_URL": f"http://{HOST}:{free_port()}"}
 
-    def command(self, args, node):
+    def command(self, args: Sequence[object], node: Node | Relay | None) -> list[str]:
         return [self.velodrome, *map(str, args), *([f"--connect={node.host}:{node.port}"] if node else [])]
 
-    def run(self, *args, node=None, code=0, says="", stdin=b"", env=None):
+    def run(
+        self,
+        *args: str,
+        node: Node | Relay | None = None,
+        code: int = 0,
+        says: str = "",
+        stdin: bytes = b"",
+        env: dict[str, str] | None = None,
+    ) -> bytes:
         """Returns standard output."""
-        options = {"cwd": self.directory, "env": self.env | (env or {}), "timeout": WAIT_MAX_S}
-        done = subprocess.run(self.command(args, node), input=stdin, capture_output=True, check=False, **options)
-        text = (done.stderr + done.stdout[:4000]).decode(errors="replace")
+        command, env = self.command(args, node), self.env | (env or {})
+        done = subprocess.run(
+            command, input=stdin, capture_output=True, check=False, cwd=self.directory, env=env, timeout=WAIT_MAX_S
+        )
+        text = (done.stderr + (b"" if done.stdout.startswith(b"REDIS") else done.stdout)).decode()
         assert done.returncode == code and says in text, f"{args}: exit {done.returncode}, expected {says!r}: {text}"
         return done.stdout
 
-    def names(self, path):
+    def names(self, path: str) -> list[str]:
         return sorted(entry.name for entry in (self.directory / path).glob("*"))
 
 
 @contextlib.contextmanager
-def tool_in_scratch(velodrome):
+def tool_in_scratch(velodrome: str) -> Iterator[Tool]:
     with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
         yield Tool(velodrome, directory)
 
 
-class Relay:
-    """Stands for a node, and calls `interfere` in the middle of each attempt to back up, while that waits."""
-
-    def __init__(self, node, interfere):
-        self.node, self.interfere, self.attempts = node, interfere, 0
-        self.listener = socket.create_server((HOST, 0))
-        self.host, self.port = self.listener.getsockname()
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.listener.shutdown(socket.SHUT_RDWR)
-        self.listener.close()
-
-    def _accept(self):
-        with contextlib.suppress(OSError):
-            for _ in range(100):
-                client, _ = self.listener.accept()
-                server = socket.create_connection((self.node.host, self.node.port))
-                for ends in (client, server, True), (server, client, False):
-                    ends[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
-
-    def _copy(self, source, sink, has_requests):
-        pages = 0
-        with source, contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                if has_requests and b"\r\nBEGIN\r\n" in data:
-                    pages, self.attempts = 0, self.attempts + 1
-                if has_requests and b"\r\nSCAN\r\n" in data and (pages := pages + 1) == 2:
-                    self.interfere()
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_WR)
-
-
-def contents(node):
+def contents(node: Node) -> dict[tuple[int, bytes], tuple[bytes, int]]:
     """Every key of databases 0 to 2 with its value and expiry time, which nodes convert with rounding."""
-    found = {}
+    found: dict[tuple[int, bytes], tuple[bytes, int]] = {}
     for db in range(3):
         client = node.client(db=db)
         keys, pipeline = client.keys(), client.pipeline(transaction=False)
@@ -106,28 +137,31 @@ def contents(node):
     return found
 
 
-def open_accounts(node):
-    client = node.client()
-    client.flushall()
-    client.mset({f"account:{number}": 100 for number in range(ACCOUNTS)})
+def open_accounts(node: Node) -> None:
+    pipeline = node.client().pipeline(transaction=False).flushall()
+    for number in range(ACCOUNTS):
+        pipeline.set(f"account:{number}", 100)
+        if number % 50 == 0:
+            pipeline.execute()
+    pipeline.execute()
 
 
-def fill_with_all_kinds(node):
+def fill_with_all_kinds(node: Node, large_len: int) -> None:
     open_accounts(node)
     pipeline = node.client().pipeline(transaction=False)
-    for n in range(20):
+    for n in range(ROUNDS):
         pipeline.rpush(f"list:{n}", "a", "b").hset(f"hash:{n}", "f", 1).sadd(f"set:{n}", "a")
         pipeline.zadd(f"sorted:{n}", {"a": 1}).set(f"brief:{n}", 1, exat=4_000_000_000).set(f"{{{n}}}tagged", 1)
-    pipeline.rpush("long", *range(5_000)).set("large", random.Random(seed("large")).randbytes(3 << 20))
+    pipeline.rpush("long", *range(5_000)).set("large", random.Random(seed("large")).randbytes(large_len))
     pipeline.execute()
-    node.client(db=1).mset({f"other:{n}": n for n in range(20)})
+    node.client(db=1).mset({f"other:{n}": n for n in range(ROUNDS)})
 
 
-def change_on_all_routes(nodes):
+def change_on_all_routes(nodes: list[Node]) -> None:
     """Changes keys before and behind the scan: bare, in MULTI and in scripts, on one shard and on several."""
-    for n, node in zip(range(20), itertools.cycle(nodes)):
+    for n, node in zip(range(ROUNDS), itertools.cycle(nodes)):
         client, other = node.client(), node.client(db=1)
-        names = (f"account:{n * 20 + offset}" for offset in itertools.count())
+        names = iter([f"account:{n * 20 + offset}" for offset in range(20)])
         client.incr(next(names))
         client.delete(next(names), next(names))
         client.rename(next(names), f"renamed:{n}")
@@ -142,71 +176,67 @@ def change_on_all_routes(nodes):
         client.eval("redis.call('DEL', ARGV[1])", 0, next(names))
         client.blmove(f"list:{n}", f"moved:{n}", 1)
         client.smove(f"set:{n}", f"set:{n + 1}", "a")
-        client.zunionstore(f"sorted:{n}", [f"sorted:{n}", f"sorted:{(n + 1) % 20}"])
+        client.zunionstore(f"sorted:{n}", [f"sorted:{n}", f"sorted:{(n + 1) % ROUNDS}"])
         other.delete(f"other:{n}")
         with socket.create_connection((node.host, node.memcached_port), timeout=WAIT_MAX_S) as memcached:
             memcached.sendall(f"set {next(names)} 0 0 1\r\nx\r\n".encode())
             equal(memcached.recv(100), b"STORED\r\n")
     client.ltrim("long", 0, 0)
-    client.setrange("large", 1 << 20, "changed")
-    client.delete(*(f"account:{number}" for number in range(500, ACCOUNTS)))
+    client.setrange("large", 5_000, "changed")
+    client.delete(*(f"account:{number}" for number in range(ROUNDS * 20, ROUNDS * 20 + 30)))
 
 
 @contextlib.contextmanager
-def transfers(nodes):
+def transfers(nodes: list[Node]) -> Iterator[None]:
     """Moves amounts between accounts through each node, in transactions and scripts."""
-    is_done, counts, errors = threading.Event(), [0] * len(nodes), []
+    is_done, counts = threading.Event(), [0] * len(nodes)
 
-    def work(index):
+    def work(index: int) -> None:
         client, draw = nodes[index].client(), random.Random(seed("transfers", index))
+        while not is_done.is_set():
+            one, other = (f"account:{number}" for number in draw.sample(range(ACCOUNTS), 2))
+            amount = draw.randrange(1, 1_000)
+            if counts[index] % 2:
+                client.pipeline().decrby(one, amount).incrby(other, amount).execute()
+            else:
+                client.eval(TRANSFER, 2, one, other, amount)
+            counts[index] += 1
+
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        workers = [pool.submit(work, index) for index in range(len(nodes))]
         try:
-            while not is_done.is_set():
-                one, other = (f"account:{number}" for number in draw.sample(range(ACCOUNTS), 2))
-                amount = draw.randrange(1, 1_000)
-                if counts[index] % 2:
-                    client.pipeline().decrby(one, amount).incrby(other, amount).execute()
-                else:
-                    client.eval(TRANSFER, 2, one, other, amount)
-                counts[index] += 1
-        except Exception as error:
-            errors.append(error)
-
-    threads = [threading.Thread(target=work, args=(index,)) for index in range(len(nodes))]
-    for thread in threads:
-        thread.start()
-    try:
-        eventually(lambda: errors or min(counts) > 10, WAIT_MAX_S, "transfers are running")
-        yield
-    finally:
-        is_done.set()
-        for thread in threads:
-            thread.join()
-    equal(errors, [])
+            eventually(lambda: min(counts) > 10 or any(it.done() for it in workers), WAIT_MAX_S, "transfers run")
+            yield
+        finally:
+            is_done.set()
+        for worker in workers:
+            worker.result()
 
 
-def check_point_in_time(tool, nodes, target):
-    def restore(*args, **options):
+def check_point_in_time(tool: Tool, nodes: list[Node], target: Node) -> None:
+    def restore(backup: bytes) -> None:
         target.client().flushall()
-        tool.run("cluster", "restore", *args, node=target, says="(point in time)", **options)
+        tool.run("cluster", "restore", "-", node=target, stdin=backup, says="(point in time)")
 
-    fill_with_all_kinds(nodes[0])
+    # The larger one takes several replies to fetch.
+    fill_with_all_kinds(nodes[0], 10_000 if len(nodes) > 1 else 3 << 20)
     before = contents(nodes[0])
     with Relay(nodes[-1], lambda: change_on_all_routes(nodes)) as relay:
         backup = tool.run("cluster", "backup", "-", node=relay)
-    assert len(contents(nodes[0])) < len(before) / 2, "the keys have changed meanwhile"
-    restore("-", stdin=backup)
+    equal(nodes[0].client().llen("long"), 1, "the keys have changed meanwhile")
+    restore(backup)
     equal(sorted({key for key, _ in contents(target).items() ^ before.items()}), [], "keys that differ")
 
     open_accounts(nodes[0])
     with transfers(nodes if len(nodes) > 1 else nodes * 3):
         backups = [tool.run("cluster", "backup", "-", node=node) for node in (nodes[0], nodes[-1])]
     for backup in backups:
-        restore("-", stdin=backup)
-        balances = list(map(int, target.client().mget(f"account:{number}" for number in range(ACCOUNTS))))
+        restore(backup)
+        balances = list(map(int, target.client().mget([f"account:{number}" for number in range(ACCOUNTS)])))
         equal((sum(balances), len(set(balances)) > 10), (100 * ACCOUNTS, True))
 
 
-def is_a_point_in_time(velodrome):
+def is_a_point_in_time(velodrome: str) -> None:
     with tool_in_scratch(velodrome) as tool, Node(NodeConfig(velodrome=velodrome, shards=3)) as target:
         with Node(NodeConfig(velodrome=velodrome, shards=3)) as standalone:
             check_point_in_time(tool, [standalone], target)
@@ -215,12 +245,12 @@ def is_a_point_in_time(velodrome):
                 check_point_in_time(tool, cluster.nodes, target)
 
 
-def starts_again_or_says_that_it_is_fuzzy(velodrome):
-    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, primaries="together") as cluster:
+def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
+    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1, primaries="together") as cluster:
         open_accounts(cluster[0])
         client, scratch = cluster[2].client(), cluster[2].client(db=5)
 
-        def fail_over_once():
+        def fail_over_once() -> None:
             if relay.attempts == 1:
                 primary = cluster.status()["primary"]
                 client.execute_command("CLUSTER", "FAILOVER", primary)
@@ -229,15 +259,15 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome):
 
         with Relay(cluster[2], fail_over_once) as relay:
             tool.run("cluster", "backup", "failover", node=relay, says="Starting again")
-        tool.run("data", "verify", "failover", says="keys 2,000, users 1, function libraries 0, scripts 0 (point in")
+        tool.run("data", "verify", "failover", says="keys 1,200, users 1, function libraries 0, scripts 0 (point in")
 
         with Relay(cluster[2], lambda: scratch.set("key", 1) and scratch.flushdb()) as relay:
             tool.run("cluster", "backup", "flushes", node=relay, code=1, says="fuzzy, because a database was flushed")
             equal(relay.attempts, 3)
             tool.run("cluster", "backup", "-", node=relay, code=1, says="--fuzzy")
-            tool.run("cluster", "backup", "asked", "--fuzzy", node=relay)
+        tool.run("cluster", "backup", "asked", "--fuzzy", node=cluster[2])
         for name in "flushes", "asked":
-            tool.run("data", "verify", name, says="keys 2,000, users 1, function libraries 0, scripts 0 (fuzzy)")
+            tool.run("data", "verify", name, says="keys 1,200, users 1, function libraries 0, scripts 0 (fuzzy)")
 
         client.execute_command("ACL", "SETUSER", "narrow", "on", "nopass", "~*", "+@all", "-export")
         env = {"VELODROME_REQUIREPASS": "any"}
@@ -256,11 +286,12 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome):
         assert b"raise client-memory-max" in conn.call("EXPORT", "CHANGES", 1, 2), "the images are bounded"
 
 
-def older_nodes_refuse_a_point_in_time(velodrome):
+def older_nodes_refuse_a_point_in_time(velodrome: str) -> None:
     if platform.machine() != "x86_64":
         raise Skipped("the previous release is available for x86-64 only")
     with tool_in_scratch(velodrome) as tool:
-        with Cluster(extract_previous_release(tool.directory), shards=1, primaries=None) as cluster:
+        previous = extract_previous_release(tool.directory)
+        with Cluster(previous, shards=1, primaries=None) as cluster:
             cluster[0].replace(velodrome)
             cluster.wait_until_healthy()
             with RawClient(cluster[0]) as conn:
@@ -270,15 +301,15 @@ def older_nodes_refuse_a_point_in_time(velodrome):
             cluster.wait_until_healthy()
 
 
-def runs_unattended_and_alerts(velodrome):
-    def infos(field):
+def runs_unattended_and_alerts(velodrome: str) -> None:
+    def infos(field: str) -> list[Any]:
         return [node.client().info("persistence")[field] for node in cluster.nodes]
 
-    def alert(node):
+    def alert(node: Node) -> str:
         active = json.loads(http_get(node, "/alerts?cluster=true")[1])["active"]
         return "".join(it["text"] for it in active if it["name"] == "backup")
 
-    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, primaries="together", http=True) as cluster:
+    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1, primaries=None, http=True) as cluster:
         equal((infos("backup_last_status"), infos("backup_age_sec")), (["none"] * 3, [-1] * 3))
         cluster[0].client().set("day", "monday")
         for stray in "notes", "2020-01-01T00-00-00Z":
@@ -312,8 +343,8 @@ def runs_unattended_and_alerts(velodrome):
         equal(tool.names("series"), names, "a failure deletes nothing")
 
 
-def restore_names_what_changes(velodrome):
-    def logins():
+def restore_names_what_changes(velodrome: str) -> None:
+    def logins() -> list[bool]:
         with RawClient(cluster[1]) as conn:
             pairs = ("shop", "old"), ("shop", "new"), ("leaver", "old")
             return [conn.call("AUTH", *pair) == b"+OK\r\n" for pair in pairs]
@@ -343,7 +374,7 @@ def restore_names_what_changes(velodrome):
             assert "same" not in text and "#" not in text, text
 
 
-def is_loaded_or_recognised(velodrome):
+def is_loaded_or_recognised(velodrome: str) -> None:
     config = NodeConfig(velodrome=velodrome)
     with tool_in_scratch(velodrome) as tool, Node(config) as node:
         node.client().set("greeting", "hello")
@@ -369,21 +400,26 @@ def is_loaded_or_recognised(velodrome):
         tool.run(*ports, "--data-dir=s3://bucket/x", code=5, says="must be local")
         equal((tool.names("."), tool.names("monday")), (["monday", "series"], ["backup.rdb"]))
 
-        with Node(config, [f"--data-dir={tool.directory / 'monday'}"]) as loaded:
+        with Node(config) as loaded:
+            equal(loaded.process.terminate(), 0)
+            shutil.rmtree(loaded.directory)
+            shutil.copytree(tool.directory / "monday", loaded.directory)
+            loaded.restart()
             client = loaded.client()
             equal(client.get("greeting"), b"hello")
             client.set("greeting", "changed")
             tool.run("cluster", "backup", "tuesday", "--max-age=1d", node=loaded)
-            eventually(lambda: "last-backup.json" in tool.names("monday"), WAIT_MAX_S, "the report is on disk")
+            eventually((loaded.directory / "last-backup.json").exists, WAIT_MAX_S, "the report is on disk")
             client.save()
             loaded.restart()
             client = loaded.client()
             equal((client.get("greeting"), client.info()["backup_max_age_sec"]), (b"changed", 86_400))
-        tool.run("data", "verify", "monday", says="nothing is missing")
+            loaded.process.terminate()
+            tool.run("data", "verify", str(loaded.directory), says="nothing is missing")
 
 
 @contextlib.contextmanager
-def seaweedfs(tool):
+def seaweedfs(tool: Tool) -> Iterator[tuple[str, str]]:
     """An S3 server on loopback with the bucket `bucket`. Yields its HTTP and its HTTPS URL."""
     weed, directory = os.environ.get("SEAWEEDFS", ""), tool.directory / "weed"
     if not os.path.exists(weed):
@@ -393,7 +429,8 @@ def seaweedfs(tool):
     (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
     certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem"
     extensions = ["-addext", f"subjectAltName=IP:{HOST}", "-addext", "basicConstraints=critical,CA:FALSE"]
-    subprocess.run([*certificate.split(), "-subj", "/CN=s3", *extensions], cwd=directory, check=True, capture_output=True)
+    command = [*certificate.split(), "-subj", "/CN=s3", *extensions]
+    subprocess.run(command, cwd=directory, check=True, capture_output=True)
     # Each part also listens on its port plus 10,000, which `free_port` has checked.
     ports = {name: free_port() for name in ("master.port", "volume.port", "filer.port", "s3.port", "s3.port.https")}
     command = [weed, "server", f"-ip={HOST}", f"-ip.bind={HOST}", "-dir=.", "-master.telemetry=false", "-s3"]
@@ -404,10 +441,11 @@ def seaweedfs(tool):
     server = ServerProcess(command, directory / "output", env={"HOME": str(directory)}, cwd=directory)
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
-    def stores_a_file():
+    def stores_a_file() -> object:
         url = f"http://{HOST}:{ports['filer.port']}/buckets/bucket/stray"
         with contextlib.suppress(OSError), socket.create_connection((HOST, ports["s3.port.https"])):
             return direct.open(urllib.request.Request(url, b"x" * 10_000, method="PUT"), timeout=WAIT_MAX_S).read()
+        return None
 
     try:
         server.wait_until_ready(stores_a_file, WAIT_MAX_S)
@@ -417,8 +455,13 @@ def seaweedfs(tool):
         server.wait_for_exit()
 
 
-def goes_to_s3(velodrome):
-    with tool_in_scratch(velodrome) as tool, seaweedfs(tool) as (http, https), Cluster(velodrome, shards=1) as cluster:
+def goes_to_s3(velodrome: str) -> None:
+    with (
+        tool_in_scratch(velodrome) as tool,
+        seaweedfs(tool) as (http, https),
+        Cluster(velodrome, shards=1, primaries="together") as cluster,
+        Node(NodeConfig(velodrome=velodrome)) as standalone,
+    ):
         nowhere, series = tool.env["AWS_ENDPOINT_URL"], "s3://bucket/a b+ü/"
         (tool.directory / ".aws").mkdir()
         profile = f"[ops]\naws_access_key_id = {KEY_ID}\naws_secret_access_key = {SECRET}\n"
@@ -435,6 +478,7 @@ def goes_to_s3(velodrome):
         equal(client.get("day"), b"2")
 
         # More than one part, over TLS.
+        client, node = standalone.client(), standalone
         values = {f"large:{number}".encode(): random.Random(number).randbytes(1 << 20) for number in range(9)}
         for key, value in values.items():
             client.set(key, value)

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use velodrome_protocol::resp::{ReplyParser, Value};
 
 use super::failover::retrying;
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError};
 
 /// An export that has begun on all primaries.
 pub(super) struct PointInTime {
@@ -14,27 +14,24 @@ pub(super) struct PointInTime {
     round: u64,
     /// For each shard, the beginning of an image whose rest has yet to come.
     unparsed: HashMap<Vec<u8>, Vec<u8>>,
-    has_raised_consistency: bool,
 }
 
 impl PointInTime {
     pub(super) fn begin(connection: &mut Connection) -> Result<Self, RequestError> {
         let id = (RandomState::new().hash_one(std::process::id()) >> 1).to_string();
-        let mut export =
-            Self { id, round: 0, unparsed: HashMap::new(), has_raised_consistency: false };
+        let export = Self { id, round: 0, unparsed: HashMap::new() };
+        // At `one`, a replica might answer with a value from before the beginning. And with a level of its own, a
+        // connection gets an error for a read that a failover has lost, instead of being closed.
+        match connection.call(&["CLIENT", "CONSISTENCY", "QUORUM"]) {
+            Ok(_) | Err(RequestError::Rejected(_)) => {}
+            Err(error) => return Err(error),
+        }
         if let Err(error) = retrying(|| connection.call(&["EXPORT", "BEGIN", &export.id])) {
             // Some shards may have begun.
             if matches!(error, RequestError::Rejected(_)) {
                 export.end(connection);
             }
             return Err(error);
-        }
-        // At `one`, a replica might answer with a value from before the beginning.
-        let value = |reply: &Value<'_>| Some(reply.items().get(1).and_then(text_of));
-        let level = connection.call_with(&["CONFIG", "GET", "consistency"], value);
-        if level.ok().flatten().is_none_or(|level| level == "one") {
-            export.has_raised_consistency =
-                connection.call(&["CLIENT", "CONSISTENCY", "QUORUM"]).is_ok();
         }
         Ok(export)
     }
@@ -61,9 +58,7 @@ impl PointInTime {
     /// If this fails, the shards end the export when it has been idle.
     pub(super) fn end(self, connection: &mut Connection) {
         let _ = connection.call(&["EXPORT", "END", &self.id]);
-        if self.has_raised_consistency {
-            let _ = connection.call(&["CLIENT", "CONSISTENCY", "DEFAULT"]);
-        }
+        let _ = connection.call(&["CLIENT", "CONSISTENCY", "DEFAULT"]);
     }
 }
 

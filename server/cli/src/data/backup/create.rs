@@ -22,7 +22,7 @@ use crate::data::destination::{Destination, standard_output};
 use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
 use crate::data::failover::retrying;
 use crate::table::duration;
-use crate::{Failure, unusable, usage_error};
+use crate::{EXIT_USAGE, Failure, unusable, usage_error};
 
 /// The last one is completed as a fuzzy backup if need be.
 const ATTEMPTS_MAX: u32 = 3;
@@ -198,11 +198,17 @@ impl Job<'_> {
             };
             match self.attempt(&mut connection, (folder, &name), mode) {
                 Err(Failure { code: ABORTED, text }) => {
-                    eprintln!("Starting again, because {text}.")
+                    eprintln!("Starting again, because {text}.");
+                    self.sleep(ATTEMPT_DELAY);
+                }
+                // The node has restarted, or has not answered in time.
+                Err(Failure { code: EXIT_USAGE, .. }) if attempts_left > 0 => {
+                    eprintln!("Starting again, because the connection to the node was lost.");
+                    self.sleep(ATTEMPT_DELAY);
+                    connection = self.node.open()?;
                 }
                 written => break written?,
             }
-            self.sleep(ATTEMPT_DELAY);
         };
         let flaw = match &written.timing {
             Timing::Aborted(reason) => Some(Failure::from(format!(

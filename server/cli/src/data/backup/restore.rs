@@ -50,8 +50,7 @@ impl Restore {
         }
         let contents = Contents::verify(&backup)?;
         let mut text = format!("{backup} has {contents}.\n");
-        // Verifying may have taken longer than the node keeps an idle connection.
-        let mut target = Target::new(node.open()?, false)?;
+        let mut target = Target::new(connection, false)?;
         if !self.keys_only {
             text += &replaced_libraries(&mut target.connection, &contents)?;
         }
