@@ -138,7 +138,7 @@ async fn on_disk<T: Send + 'static>(
             StatusCode::UNPROCESSABLE_ENTITY,
             "The file is not a snapshot, or is corrupt. Any items before the corruption were \
              loaded. JSON must be a map from keys to values, or a list of items with `key` \
-             and `value`",
+             and `value`. An RDB file or a backup needs `velodrome cluster restore`",
         ),
         _ => {
             Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Snapshot I/O error: {error}"))

@@ -5,6 +5,7 @@ The checks share one cluster, and each must leave it healthy. Takes about five m
 """
 
 import argparse
+import functools
 import pathlib
 import queue
 import shutil
@@ -322,7 +323,10 @@ ISOLATED_CHECKS = {
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
-    "backup: point in time": backups.is_a_point_in_time,
+    **{
+        f"backup: point in time, {mode or 'standalone'}": functools.partial(backups.is_a_point_in_time, mode)
+        for mode in (None, "together", "spread")
+    },
     "backup: interrupted": backups.starts_again_or_says_that_it_is_fuzzy,
     "backup: older nodes": backups.older_nodes_refuse_a_point_in_time,
     "backup: schedule and alert": backups.runs_unattended_and_alerts,

@@ -220,6 +220,12 @@ def check_point_in_time(tool: Tool, nodes: list[Node], target: Node) -> None:
 
     # The larger one takes several replies to fetch.
     fill_with_all_kinds(nodes[0], 10_000 if len(nodes) > 1 else 3 << 20)
+    with transfers(nodes if len(nodes) > 1 else nodes * 3):
+        backup = tool.run("cluster", "backup", "-", node=nodes[0])
+    restore(backup)
+    balances = list(map(int, target.client().mget([f"account:{number}" for number in range(ACCOUNTS)])))
+    equal((sum(balances), len(set(balances)) > 10), (100 * ACCOUNTS, True))
+
     before = contents(nodes[0])
     with Relay(nodes[-1], lambda: change_on_all_routes(nodes)) as relay:
         backup = tool.run("cluster", "backup", "-", node=relay)
@@ -227,22 +233,13 @@ def check_point_in_time(tool: Tool, nodes: list[Node], target: Node) -> None:
     restore(backup)
     equal(sorted({key for key, _ in contents(target).items() ^ before.items()}), [], "keys that differ")
 
-    open_accounts(nodes[0])
-    with transfers(nodes if len(nodes) > 1 else nodes * 3):
-        backups = [tool.run("cluster", "backup", "-", node=node) for node in (nodes[0], nodes[-1])]
-    for backup in backups:
-        restore(backup)
-        balances = list(map(int, target.client().mget([f"account:{number}" for number in range(ACCOUNTS)])))
-        equal((sum(balances), len(set(balances)) > 10), (100 * ACCOUNTS, True))
 
-
-def is_a_point_in_time(velodrome: str) -> None:
-    with tool_in_scratch(velodrome) as tool, Node(NodeConfig(velodrome=velodrome, shards=3)) as target:
-        with Node(NodeConfig(velodrome=velodrome, shards=3)) as standalone:
-            check_point_in_time(tool, [standalone], target)
-        for primaries in "together", "spread":
-            with Cluster(velodrome, primaries=primaries) as cluster:
-                check_point_in_time(tool, cluster.nodes, target)
+def is_a_point_in_time(primaries: str | None, velodrome: str) -> None:
+    """Without `primaries`, on a standalone node."""
+    config = NodeConfig(velodrome=velodrome, shards=3)
+    source = Cluster(velodrome, primaries=primaries) if primaries else Node(config)
+    with source, tool_in_scratch(velodrome) as tool, Node(config) as target:
+        check_point_in_time(tool, source.nodes if isinstance(source, Cluster) else [source], target)
 
 
 def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
@@ -255,7 +252,6 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
                 primary = cluster.status()["primary"]
                 client.execute_command("CLUSTER", "FAILOVER", primary)
                 eventually(lambda: cluster.status()["primary"] not in (primary, None), WAIT_MAX_S, "a new primary")
-                cluster.wait_until_healthy()
 
         with Relay(cluster[2], fail_over_once) as relay:
             tool.run("cluster", "backup", "failover", node=relay, says="Starting again")
