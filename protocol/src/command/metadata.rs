@@ -32,6 +32,7 @@ pub const CATEGORIES: &[&str] = &[
     "transaction",
     "scripting",
     "bloom",
+    "json",
     "memcached",
 ];
 

@@ -28,9 +28,8 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
 ];
 
 /// Commands and ACL categories of the modules that come with Redis 8 and Valkey.
-const MODULES: &[&str] = &["json", "ft", "ts", "cf", "cms", "topk", "tdigest", "search"];
-const MODULE_CATEGORIES: &[&str] =
-    &["json", "search", "timeseries", "cuckoo", "cms", "topk", "tdigest"];
+const MODULES: &[&str] = &["ft", "ts", "cf", "cms", "topk", "tdigest", "search"];
+const MODULE_CATEGORIES: &[&str] = &["search", "timeseries", "cuckoo", "cms", "topk", "tdigest"];
 
 /// Whether Redis or Valkey has a command with this lower-case full name, such as `script|debug`.
 #[must_use]
@@ -60,7 +59,7 @@ mod tests {
 
     #[test]
     fn only_exact_names_match() {
-        for name in ["vadd", "debug", "client|import-source", "json.get"] {
+        for name in ["vadd", "debug", "client|import-source", "ts.get"] {
             assert!(is_unsupported_command(name), "{name}");
         }
         for name in
@@ -68,6 +67,6 @@ mod tests {
         {
             assert!(!is_unsupported_command(name), "{name}");
         }
-        assert!(is_unsupported_category("json") && !is_unsupported_category("list"));
+        assert!(is_unsupported_category("search") && !is_unsupported_category("list"));
     }
 }

@@ -320,7 +320,7 @@ mod tests {
             ("on >pw ~* &* +@all reset", "off resetchannels -@all"),
             ("alldbs +llen -DEBUG", "off resetchannels -@all +llen -debug"),
             ("db=3,1 db=1 -xgroup|create", "off resetchannels db=1,3 -@all -xgroup|create"),
-            ("db=1 resetdbs -@json", "off resetchannels resetdbs -@all -@json"),
+            ("db=1 resetdbs -@search", "off resetchannels resetdbs -@all -@search"),
             ("db=1 alldbs", "off resetchannels -@all"),
         ] {
             let user = user(rules);

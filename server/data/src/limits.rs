@@ -43,3 +43,22 @@ pub(crate) const RESERVED_REPLY_BYTES_MAX: usize = 256 << 20;
 /// The most rows for which an intermediate result reserves memory before it needs it. Growing would
 /// copy it in one step.
 pub(crate) const RESERVED_ROWS_MAX: usize = 1 << 21;
+
+/// Levels of arrays and objects in a JSON document; the same limit as in Redis.
+pub(crate) const JSON_DEPTH_MAX: usize = 127;
+
+/// Longest path of a JSON command.
+pub(crate) const JSON_PATH_BYTES_MAX: usize = 16 << 10;
+
+/// Levels of filters and parentheses in such a path. Each takes stack.
+pub(crate) const JSON_FILTER_DEPTH_MAX: usize = 32;
+
+/// A JSON command may scan its document and its arguments this many times, and at least these bytes.
+pub(crate) const JSON_WORK_FACTOR_MAX: usize = 1024;
+pub(crate) const JSON_WORK_BYTES_MIN: usize = 64 << 20;
+
+/// Largest regular expression in a path, as text and compiled.
+pub(crate) const JSON_REGEX_BYTES_MAX: usize = 64 << 10;
+
+/// Longest string that such an expression searches.
+pub(crate) const JSON_REGEX_SUBJECT_BYTES_MAX: usize = 1 << 20;

@@ -21,6 +21,7 @@ pub(super) mod hot_keys;
 pub(super) mod hyperloglog;
 pub(super) mod increx;
 pub(super) mod introspection;
+pub(super) mod json;
 pub(super) mod keyspace;
 pub(super) mod lists;
 pub(super) mod memcached;
@@ -60,6 +61,7 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("hyperloglog", &["hyperloglog"], hyperloglog::SPECS),
     ("geo", &["geo"], geo::SPECS),
     ("bf", &["bloom"], bloom::SPECS),
+    ("json", &["json"], json::SPECS),
     ("generic", &["keyspace"], keyspace::SPECS),
     ("generic", &["keyspace"], sort::SPECS),
     ("transactions", &["transaction"], keyspace::TRANSACTIONS),

@@ -48,7 +48,6 @@ pub(super) fn one_key((tag, name, flags): Row, args: Args<'_>) -> Command<'_> {
     Command::Packed { key: args.get(key_at), command }
 }
 
-#[allow(dead_code, reason = "not every build has a type with such a command")]
 pub(super) fn many_keys(row: Row, values: usize, shared: usize, args: Args<'_>) -> Decoded<'_> {
     let ((tag, name, flags), end) = (row, args.len() - shared);
     if !(end - 1).is_multiple_of(values + 1) {

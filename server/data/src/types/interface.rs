@@ -79,7 +79,6 @@ pub(crate) struct Request<'a> {
 
 /// What a command does to its key. An existing key keeps its TTL; a new one gets the default TTL.
 #[derive(Debug)]
-#[allow(dead_code, reason = "a type need not use all of them")]
 pub(crate) enum Outcome {
     Unchanged,
     /// Unchanged, and the command has written no reply. That is a bulk string of the whole value

@@ -52,7 +52,7 @@ pub(crate) async fn run_on_each(
     for entry in repeats {
         // An earlier part may have replaced what this one was tried on. It then has no effect.
         let is_obsolete = |failure: &Failure| {
-            ["ERR ", "WRONGTYPE "].iter().any(|code| failure.starts_with(code))
+            ["ERR ", "Err ", "WRONGTYPE "].iter().any(|code| failure.starts_with(code))
                 && !is_out_of_memory(failure.as_bytes())
         };
         match keyspace.apply_all([write(entry)]).await {

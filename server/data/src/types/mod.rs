@@ -10,6 +10,7 @@
 
 mod bloom;
 mod interface;
+mod json;
 pub(crate) mod keys;
 pub(crate) mod long;
 pub(crate) mod run;
@@ -47,7 +48,7 @@ macro_rules! packed_types {
     };
 }
 
-packed_types![bloom::Bloom];
+packed_types![bloom::Bloom, json::Json];
 
 /// What the commands of packed types need to know about their node.
 #[derive(Clone, Copy, Debug, Default)]

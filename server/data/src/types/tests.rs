@@ -8,8 +8,10 @@ use crate::test_client::TestClient;
 use crate::{hash_key, packed_of_payload, restore_payload_of_packed};
 
 /// For each type, its name and requests that create a short value `k` and then change it.
-const SAMPLES: &[(&str, [&str; 2])] =
-    &[("MBbloom--", ["BF.INSERT k CAPACITY 2 ITEMS a b c", "BF.ADD k d"])];
+const SAMPLES: &[(&str, [&str; 2])] = &[
+    ("MBbloom--", ["BF.INSERT k CAPACITY 2 ITEMS a b c", "BF.ADD k d"]),
+    ("ReJSON-RL", [r#"JSON.SET k $ '{"a":[1,"x"]}'"#, "JSON.ARRAPPEND k .a 2"]),
+];
 
 /// The commands that replace their key or do not look at its value.
 const TYPELESS: &str = "set setex psetex setnx mset msetnx msetex mget delex";

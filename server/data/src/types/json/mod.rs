@@ -1,0 +1,138 @@
+//! JSON documents: `JSON.*`, with the replies of Redis 8.8.
+//!
+//! There is no tree. A document is stored as its *canonical text*, which `JSON.GET` returns as it is:
+//!
+//! - no white space, and at most [`JSON_DEPTH_MAX`](crate::limits::JSON_DEPTH_MAX) levels;
+//! - members in the order in which they were added, each name once;
+//! - numbers and strings in one spelling (`number.rs`, `string.rs`), so equal names have equal bytes.
+//!
+//! All input passes `canonical.rs`, and all other code trusts the text. A path is evaluated by
+//! skipping over it (`node.rs`), so it takes time in proportion to the text before its match. A read
+//! copies the matches, and a write turns them into splices (`edits.rs`). Every loop counts its work
+//! on the command's `Meter`.
+
+mod canonical;
+mod change;
+mod compare;
+mod delete;
+mod edits;
+mod get;
+mod merge;
+mod meter;
+mod node;
+mod number;
+mod path;
+mod precision;
+mod query;
+mod rdb;
+mod set;
+mod string;
+#[cfg(test)]
+mod tests;
+mod update;
+
+use std::ops::RangeInclusive;
+use std::pin::Pin;
+
+use velodrome_protocol::command::CommandError;
+use velodrome_protocol::resp::{Args, Encoder, parse_i64};
+
+use self::meter::Meter;
+use self::path::Path;
+use self::query::Query;
+use super::{Outcome, PackedType, Request};
+use crate::dump::module::{ModuleReader, ModuleWriter};
+use crate::dump::read::RestoreError;
+use crate::{Failure, IS_JSON};
+
+const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't exist";
+const NO_PATH: &str = "ERR Path does not exist";
+const NOT_AN_ARRAY: &str = "ERR Path does not exist or not an array";
+const NOT_A_STRING: &str = "WRONGTYPE wrong type of path value - expected string";
+
+/// The future of a function that calls itself.
+type Recursive<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
+
+pub(super) struct Json;
+
+impl PackedType for Json {
+    const TAG: u8 = 9;
+    const NAME: &'static str = "ReJSON-RL";
+    const MODULE: (&'static str, i64) = ("ReJSON", 80800);
+    const RDB_VERSIONS: RangeInclusive<u16> = 2..=4;
+    const RDB_VERSION: u16 = 3;
+    const CLIENT_FLAGS: Option<u32> = Some(IS_JSON);
+
+    async fn run(request: Request<'_>, out: &mut Encoder<'_>) -> Result<Outcome, Failure> {
+        let Request { name, args, value, budget, .. } = request;
+        if let ("json.get", Some(_), Some(send)) = (name, value, get::whole_document(args)) {
+            return Ok(send);
+        }
+        let len = value.map_or(0, <[u8]>::len) + args.lens().sum::<usize>();
+        let (request, meter) = (&request, &mut Meter::new(len, budget));
+        let query = match name {
+            "json.get" => return get::get(request, out, meter).await.map(|()| Outcome::Unchanged),
+            "json.mget" => {
+                return get::mget(request, out, meter).await.map(|()| Outcome::Unchanged);
+            }
+            "json.set" | "json.mset" | "json.merge" => return set::run(request, out, meter).await,
+            "json.del" | "json.forget" => return delete::delete(request, out, meter).await,
+            "json.clear" => return delete::clear(request, out, meter).await,
+            "json.type" => Query::Type,
+            "json.resp" => Query::Resp,
+            "json.debug|memory" => Query::Memory,
+            "json.strlen" => Query::StringLen,
+            "json.arrlen" => Query::ArrayLen,
+            "json.objlen" => Query::ObjectLen,
+            "json.objkeys" => Query::Names,
+            "json.arrindex" => Query::find(request, meter).await?,
+            _ => return update::run(request, out, meter).await,
+        };
+        query.run(request, out, meter).await.map(|()| Outcome::Unchanged)
+    }
+
+    fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize {
+        let path = path_or_root(args);
+        let passes = match name {
+            "json.get" if get::whole_document(args).is_some() => 0,
+            "json.get" => args.iter().map(Path::passes).sum(),
+            "json.set" | "json.mset" | "json.del" | "json.forget" if Path::is_root(path) => 0,
+            _ => Path::passes(path),
+        };
+        value_len.saturating_mul(passes).saturating_add(args.lens().sum())
+    }
+
+    fn on_wrong_type(name: &str) -> Result<(), Failure> {
+        if name == "json.mget" { Ok(()) } else { Err("Existing key has wrong Redis type".into()) }
+    }
+
+    fn events(name: &str) -> &'static [&'static str] {
+        if name == "json.forget" { &["json.del"] } else { &[] }
+    }
+
+    fn from_rdb(version: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError> {
+        rdb::read(version, from)
+    }
+
+    fn to_rdb(value: &[u8], to: &mut ModuleWriter<'_>) {
+        to.string(value);
+    }
+}
+
+fn path_or_root(args: Args<'_>) -> &[u8] {
+    args.try_get(0).unwrap_or(b".")
+}
+
+fn integer(arg: &[u8]) -> Result<i64, &'static str> {
+    parse_i64(arg).ok_or("Couldn't parse as integer")
+}
+
+/// Checks the value of a `FORMAT` option.
+fn check_format(format: &[u8]) -> Result<(), &'static str> {
+    let is_text = format.eq_ignore_ascii_case(b"STRING") || format.eq_ignore_ascii_case(b"JSON");
+    if is_text { Ok(()) } else { Err("ERR only FORMAT STRING is supported") }
+}
+
+fn wrong_arity(request: &Request<'_>) -> Failure {
+    CommandError::WrongArity { command: request.name }.into()
+}

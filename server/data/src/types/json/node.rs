@@ -1,0 +1,250 @@
+//! The values in a canonical document, found by skipping over its text. Nothing here validates it.
+
+use std::ops::Range;
+
+use velodrome_collections::steps::sort_by;
+
+use super::meter::{Meter, TooMuchWork};
+use super::string::{flat_len, plain_len};
+use crate::Failure;
+use crate::limits::PACKED_STEP_BYTES;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Null,
+    Boolean,
+    Number,
+    String,
+    Array,
+    Object,
+}
+
+/// A value in a document. Only its start is known, so a path never scans what follows its match.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Node<'a> {
+    text: &'a [u8],
+    start: usize,
+    /// The length of the `"name":` before it, if it is a member.
+    label_len: u32,
+    depth: u8,
+}
+
+impl<'a> Node<'a> {
+    pub(crate) fn root(text: &'a [u8]) -> Self {
+        Self { text, start: 0, label_len: 0, depth: 0 }
+    }
+
+    /// The same value in a copy of the document that begins with it.
+    pub(super) fn moved_to(self, text: &[u8]) -> Node<'_> {
+        Node { depth: self.depth, ..Node::root(text) }
+    }
+
+    pub(crate) fn kind(self) -> Kind {
+        match self.text[self.start] {
+            b'n' => Kind::Null,
+            b't' | b'f' => Kind::Boolean,
+            b'"' => Kind::String,
+            b'[' => Kind::Array,
+            b'{' => Kind::Object,
+            _ => Kind::Number,
+        }
+    }
+
+    pub(super) fn is_container(self) -> bool {
+        matches!(self.kind(), Kind::Array | Kind::Object)
+    }
+
+    /// The whole document.
+    pub(super) fn text(self) -> &'a [u8] {
+        self.text
+    }
+
+    pub(super) fn start(self) -> usize {
+        self.start
+    }
+
+    /// How many arrays and objects enclose it.
+    pub(super) fn depth(self) -> usize {
+        self.depth.into()
+    }
+
+    /// The `"name":` of a member; empty for any other value.
+    pub(super) fn label(self) -> &'a [u8] {
+        &self.text[self.start - self.label_len as usize..self.start]
+    }
+
+    /// The name of a member, with its quotes.
+    pub(super) fn name(self) -> &'a [u8] {
+        &self.text[self.start - self.label_len as usize..self.start - 1]
+    }
+
+    pub(super) async fn range(self, meter: &mut Meter) -> Result<Range<usize>, TooMuchWork> {
+        Ok(self.start..value_end(self.text, self.start, meter).await?)
+    }
+
+    /// Its canonical text.
+    pub(crate) async fn bytes(self, meter: &mut Meter) -> Result<&'a [u8], TooMuchWork> {
+        Ok(&self.text[self.start..value_end(self.text, self.start, meter).await?])
+    }
+
+    /// The elements of an array, or the members of an object.
+    pub(super) fn children(self) -> Children<'a> {
+        debug_assert!(self.is_container());
+        Children { parent: self, at: self.start + 1, is_at_child: false }
+    }
+
+    /// The number of its children, and the offset of the bracket or brace that follows them.
+    pub(super) async fn count(self, meter: &mut Meter) -> Result<(usize, usize), TooMuchWork> {
+        let (mut children, mut count) = (self.children(), 0);
+        while children.next(meter).await?.is_some() {
+            count += 1;
+        }
+        Ok((count, children.at))
+    }
+
+    /// The member with this canonical name.
+    pub(super) async fn member(
+        self,
+        name: &[u8],
+        meter: &mut Meter,
+    ) -> Result<Option<Self>, TooMuchWork> {
+        let mut members = self.children();
+        loop {
+            match members.next(meter).await? {
+                Some(member) if member.name() != name => {}
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Its members, sorted by name.
+    pub(super) async fn sorted_members(self, meter: &mut Meter) -> Result<Vec<Self>, Failure> {
+        let (mut members, mut sorted) = (self.children(), Vec::new());
+        while let Some(member) = members.next(meter).await? {
+            meter.budget.check(2 * size_of_val(&sorted[..]))?;
+            sorted.push(member);
+        }
+        sort_by(&mut sorted, |one, other| one.name().cmp(other.name())).await;
+        Ok(sorted)
+    }
+}
+
+/// A cursor over the children of an array or an object.
+#[derive(Debug)]
+pub(super) struct Children<'a> {
+    parent: Node<'a>,
+    at: usize,
+    /// `at` is the start of the last child returned, which has not been skipped yet.
+    is_at_child: bool,
+}
+
+impl<'a> Children<'a> {
+    #[inline]
+    pub(super) async fn next(
+        &mut self,
+        meter: &mut Meter,
+    ) -> Result<Option<Node<'a>>, TooMuchWork> {
+        let (text, end) = (self.parent.text, self.end(meter).await?);
+        let first = match text[end] {
+            b']' | b'}' => return Ok(None),
+            b',' => end + 1,
+            _ => end,
+        };
+        let start = match self.parent.kind() {
+            Kind::Object => value_end(text, first, meter).await? + 1,
+            _ => first,
+        };
+        (self.at, self.is_at_child) = (start, true);
+        let (label_len, depth) = ((start - first) as u32, self.parent.depth + 1);
+        Ok(Some(Node { text, start, label_len, depth }))
+    }
+
+    /// Skips `count` children, and returns the next.
+    pub(super) async fn nth(
+        &mut self,
+        count: usize,
+        meter: &mut Meter,
+    ) -> Result<Option<Node<'a>>, TooMuchWork> {
+        for _ in 0..count {
+            if self.next(meter).await?.is_none() {
+                return Ok(None);
+            }
+        }
+        self.next(meter).await
+    }
+
+    /// Where the last child returned ends.
+    #[inline]
+    pub(super) async fn end(&mut self, meter: &mut Meter) -> Result<usize, TooMuchWork> {
+        if std::mem::take(&mut self.is_at_child) {
+            self.at = value_end(self.parent.text, self.at, meter).await?;
+        }
+        Ok(self.at)
+    }
+
+    /// Continues behind the last child returned, whose own cursor has reached its end.
+    pub(super) fn resume_after(&mut self, inner: &Self) {
+        (self.at, self.is_at_child) = (inner.at + 1, false);
+    }
+}
+
+/// Takes the next token from canonical text: a punctuation mark, or a whole string, number or word.
+pub(super) async fn take_token<'a>(
+    text: &mut &'a [u8],
+    meter: &mut Meter,
+) -> Result<Option<&'a [u8]>, TooMuchWork> {
+    let len = match text.first() {
+        None => return Ok(None),
+        Some(b'[' | b']' | b'{' | b'}' | b',' | b':') => meter.advance(1).await.map(|()| 1)?,
+        Some(_) => value_end(text, 0, meter).await?,
+    };
+    Ok(text.split_off(..len))
+}
+
+#[inline]
+async fn value_end(text: &[u8], start: usize, meter: &mut Meter) -> Result<usize, TooMuchWork> {
+    let mut skip = Skip { at: start, depth: 0, is_in_string: false };
+    loop {
+        let from = skip.at;
+        let has_ended = skip.step(text);
+        meter.advance(skip.at - from).await?;
+        if has_ended {
+            return Ok(skip.at);
+        }
+    }
+}
+
+/// The progress of skipping one value.
+struct Skip {
+    at: usize,
+    depth: usize,
+    is_in_string: bool,
+}
+
+impl Skip {
+    /// Skips a bounded number of bytes. Returns whether the value has ended.
+    fn step(&mut self, text: &[u8]) -> bool {
+        let Self { mut at, mut depth, mut is_in_string } = *self;
+        if depth == 0 && !is_in_string && !matches!(text[at], b'"' | b'[' | b'{') {
+            self.at += text[at..].iter().take_while(|it| !matches!(it, b',' | b']' | b'}')).count();
+            return true;
+        }
+        let step = &text[..text.len().min(at + PACKED_STEP_BYTES)];
+        while at < step.len() {
+            at += if is_in_string { plain_len(&step[at..]) } else { flat_len(&step[at..]) };
+            match step.get(at) {
+                None => break,
+                Some(b'"') => is_in_string = !is_in_string,
+                Some(b'\\') => at += 1,
+                Some(b'[' | b'{') => depth += 1,
+                Some(_) => depth -= 1,
+            }
+            at += 1;
+            if depth == 0 && !is_in_string {
+                break;
+            }
+        }
+        *self = Self { at, depth, is_in_string };
+        depth == 0 && !is_in_string
+    }
+}

@@ -1,0 +1,91 @@
+//! Tests of the commands as pure functions. The replies are compared with Redis's in `tests/` at the
+//! top of the repository.
+
+mod input;
+mod limits;
+mod model;
+
+use std::future::poll_fn;
+use std::pin::pin;
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use velodrome_collections::steps::complete;
+use velodrome_protocol::command::Command;
+use velodrome_protocol::resp::{Args, Encoder, Proto, Span};
+
+use super::Json;
+use crate::Budget;
+use crate::types::{Outcome, PackedSettings, PackedType, Request};
+
+/// The value of one key.
+struct Key {
+    value: Option<Vec<u8>>,
+    budget: Budget,
+    value_len_max: usize,
+    /// Of the last command.
+    pauses: usize,
+}
+
+impl Key {
+    fn new(document: &str) -> Self {
+        let budget = Budget::new(8 << 20);
+        let mut key = Self { value: None, budget, value_len_max: 64 << 20, pauses: 0 };
+        assert_eq!(key.run(&["SET", "$", document]), "+OK");
+        key
+    }
+
+    fn text(&self) -> &str {
+        str::from_utf8(self.value.as_deref().unwrap_or_default()).expect("a document is UTF-8")
+    }
+
+    /// Runs a command, given without `JSON.` and the key. Returns its reply, with spaces for CRLF.
+    fn run(&mut self, words: &[impl AsRef<[u8]>]) -> String {
+        let name = [b"JSON.", words[0].as_ref()].concat();
+        let (mut bytes, mut spans, mut reply) = (Vec::new(), Vec::new(), Vec::new());
+        for word in [&name[..], b"k"].into_iter().chain(words[1..].iter().map(AsRef::as_ref)) {
+            spans.push(Span::of_request(bytes.len(), word.len()));
+            bytes.extend_from_slice(word);
+        }
+        let Ok(Command::Packed { command, .. }) = Command::decode(Args::new(&bytes, &spans)) else {
+            panic!("{} is no valid request", bytes.escape_ascii());
+        };
+        let request = Request {
+            name: command.name,
+            args: command.args,
+            value: self.value.as_deref(),
+            value_len_max: self.value_len_max,
+            budget: self.budget,
+            settings: PackedSettings::default(),
+        };
+        let (mut out, mut polls) = (Encoder::new(&mut reply, Proto::Resp2), 0);
+        let outcome = {
+            let mut work = pin!(Json::run(request, &mut out));
+            complete(poll_fn(|context| {
+                polls += 1;
+                work.as_mut().poll(context)
+            }))
+        };
+        self.pauses = polls - 1;
+        match outcome {
+            Err(failure) => return format!("-{failure}"),
+            Ok(Outcome::Unchanged) => {}
+            Ok(Outcome::Send(before, after)) => {
+                out.bulk_str(&[before, self.text(), after].concat())
+            }
+            Ok(Outcome::Store(value)) => self.value = Some(value),
+            Ok(Outcome::Splice(it)) => it.as_list().apply(self.value.as_mut().expect("a document")),
+            Ok(Outcome::Delete) => self.value = None,
+        }
+        String::from_utf8_lossy(&reply).trim_end_matches("\r\n").replace("\r\n", " ")
+    }
+}
+
+/// Runs a test with each of `count` seeds, or only with `VELODROME_SEED`.
+fn for_each_seed(count: u64, test: impl Fn(&mut SmallRng)) {
+    let chosen = std::env::var("VELODROME_SEED").ok().map(|it| it.parse().expect("a number"));
+    for seed in chosen.map_or(0..count, |seed| seed..seed + 1) {
+        let run = std::panic::AssertUnwindSafe(|| test(&mut SmallRng::seed_from_u64(seed)));
+        assert!(std::panic::catch_unwind(run).is_ok(), "VELODROME_SEED={seed} replays this");
+    }
+}
