@@ -43,8 +43,9 @@ const IDS: &str = "0 0-0 1-1 1-1 2-1 - + $ > > * 1-* (0-0 (1-1 18446744073709551
     18446744073709551615-18446744073709551615 (18446744073709551615-18446744073709551615";
 const BOUNDS: &str = "- + - + [ ( [1 (1 -inf +inf (inf (-inf";
 const PATTERNS: &str = "* # string* hash*->1 *->1 [ \\ *[^ ?*?*?*?*?*x";
+const PATHS: &str = "$ . $..* ..* $[*] $[-1].1 $[2,2,2] $[1:] $..[0] $[?(@>0)] $.new";
 const TYPES: &[&str] =
-    &["string", "list", "set", "hash", "sorted-set", "stream", "hyperloglog", "bf"];
+    &["string", "list", "set", "hash", "sorted-set", "stream", "hyperloglog", "bf", "json"];
 
 type Argv = Vec<Vec<u8>>;
 
@@ -170,6 +171,10 @@ fn fill() -> Vec<u8> {
                 "BF.INSERT bf{suffix} CAPACITY {} ITEMS{}",
                 value.len(),
                 each(&|n| format!(" {n}"))
+            ),
+            format!(
+                r#"JSON.SET json{suffix} $ [true,1{}]"#,
+                each(&|_| format!(r#",{{"1":["{value}"]}}"#))
             ),
             format!("PFADD hyperloglog{suffix}{}", each(&|n| format!(" {n}"))),
         ]);
@@ -347,6 +352,9 @@ impl<'a> Generator<'a> {
             }
             _ if is_named(&["min", "max", "start", "stop"]) && self.random.random_bool(0.5) => {
                 self.one_of(BOUNDS)
+            }
+            _ if self.spec.group == "json" && arg.name == "path" && !is_extreme => {
+                self.one_of(PATHS)
             }
             _ if is_named(&["encoding"]) => self.one_of("i64 u63 i1 u8 u64 i0"),
             _ if is_named(&["operation"]) => self.one_of("AND OR XOR NOT"),

@@ -1,7 +1,11 @@
-//! Runs the checks of the fuzz targets for RDB files, RESTORE and `redis.conf` on seeded mutations of their seed inputs.
+//! Runs the checks of the fuzz targets for RDB files, RESTORE, JSON and `redis.conf` on seeded
+//! mutations of their seed inputs.
 //!
 //! `VELODROME_SEEDS=100` runs longer, and `VELODROME_SEED=n` repeats one seed.
 
+#[path = "../../protocol/fuzz/src/json.rs"]
+#[allow(unreachable_pub, reason = "a module of a library")]
+mod json;
 #[path = "../../protocol/fuzz/src/rdb.rs"]
 #[allow(unreachable_pub, reason = "a module of a library")]
 mod rdb;
@@ -56,6 +60,11 @@ fn rdb_files() {
 #[test]
 fn restore_payloads() {
     mutate("restore", 5000, BINARY_TOKENS, rdb::check_value);
+}
+
+#[test]
+fn json_paths_and_documents() {
+    mutate("json", 1000, TEXT_TOKENS, json::check);
 }
 
 #[test]

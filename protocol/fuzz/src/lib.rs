@@ -1,5 +1,6 @@
 //! The properties checked by the file and payload fuzz targets. `server/tests/mutations.rs` checks
 //! the same properties in every test run.
 
+pub mod json;
 pub mod rdb;
 pub mod redis_conf;

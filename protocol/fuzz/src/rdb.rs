@@ -16,6 +16,7 @@ const USES: &str = "GETITEM k; MEMORY USAGE k; OBJECT ENCODING k; SORT k ALPHA; 
     ZINCRBY k 1 a; ZPOPMAX k 2; XINFO STREAM k FULL; XINFO GROUPS k; XINFO CONSUMERS k g; XPENDING k g; \
     XPENDING k g - + 9; XREADGROUP GROUP g c STREAMS k 0; XADD k * f v; XREADGROUP GROUP g c STREAMS k >; \
     XCLAIM k g d 0 1-1; XAUTOCLAIM k g d 0 0; XACK k g 1-1; XTRIM k MAXLEN 1; XGROUP DELCONSUMER k g d; \
+    JSON.RESP k; JSON.GET k SPACE _ $..*; JSON.NUMMULTBY k $..* 2; JSON.MERGE k $..* {}; JSON.DEL k $..[0]; \
     XINFO GROUPS k; XGROUP DESTROY k g; DUMP k";
 
 /// Checks that every parsed RDB entry is within the file, does not parse when truncated, and passes
@@ -41,7 +42,7 @@ pub fn check_value(input: &[u8]) -> bool {
     input.split_first().is_some_and(|(kind, object)| Cache::new().check(*kind, object))
 }
 
-struct Cache {
+pub(super) struct Cache {
     engine: Engine<NoEffects>,
     ctx: ExecContext,
 }
@@ -60,7 +61,7 @@ impl CommandEffects for NoEffects {
 }
 
 impl Cache {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
         let engine = Engine::new(config, NoEffects::default()).expect("the limits are valid");
         let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::for_node(0, 0));
@@ -100,7 +101,7 @@ impl Cache {
     }
 
     /// Runs a command and checks that it produces exactly one reply.
-    fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
+    pub(super) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let (mut bytes, mut spans, mut reply) = (Vec::new(), Vec::new(), Vec::new());
         for word in words {
             spans.push(Span::of_request(bytes.len(), word.len()));

@@ -15,6 +15,7 @@ import time
 
 from clients.checks import backends, celery_results, frameworks
 from cluster import failover, one_primary, operating
+from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -319,6 +320,7 @@ ISOLATED_CHECKS = {
     "one primary: frameworks": with_one_primary(frameworks_work_as_on_one_node),
     "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
     "port per core": port_per_core,
+    "JSON documents": documents_in_a_cluster,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,

@@ -33,7 +33,7 @@ DIRECTORY = pathlib.Path(__file__).parent
 PLACEHOLDER = re.compile(rb"\$([a-z]\w*)")
 SLOTS = 16384
 CONTAINERS = {"acl", "client", "cluster", "command", "config", "function", "latency", "memory", "object", "pubsub"}
-CONTAINERS |= {"commandlog", "module", "script", "sentinel", "slowlog", "xgroup", "xinfo"}
+CONTAINERS |= {"commandlog", "json.debug", "module", "script", "sentinel", "slowlog", "xgroup", "xinfo"}
 
 
 class Mode(enum.StrEnum):
