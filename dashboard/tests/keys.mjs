@@ -40,6 +40,21 @@ const edit = async (page) => {
 // The browser reports the missing key as an error.
 await check("a value is edited, and a conflict shows both sides", edit, { expected: /404/ });
 
+await check("a JSON document is a tree that follows its changes", async (page) => {
+  const key = `${FOLDER}document`;
+  await command(page, "JSON.SET", key, "$", '{"id":12345678901234567890,"user":{"name":"Zoë"}}');
+  await open(page, `keys?key=${encodeURIComponent(key)}`);
+  await see(page, '"id": 12345678901234567890');
+  await page.getByText("{1 member}").click();
+  await see(page, '"name": "Zoë"');
+  await command(page, "JSON.SET", key, "$.user.age", "30");
+  await see(page, '"age": 30');
+  await page.getByText("Text", { exact: true }).click();
+  await see(page, '"user": {');
+  await page.goto("about:blank");
+  await command(page, "UNLINK", key);
+});
+
 await check("a key's TTL is changed and removed", async (page) => {
   const key = `${FOLDER}expiring`;
   await put(page, key, "x");

@@ -9,6 +9,7 @@ import { useView } from "../../view";
 import { type Bytes, labelOf } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import { COLLECTIONS } from "./collections";
+import { DOCUMENT_TYPE, Document } from "./Document";
 import { type Key, keyInfoRoute, runOnKey } from "./database";
 import { Elements } from "./Elements";
 import { Export } from "./Export";
@@ -72,6 +73,8 @@ export function KeyDetails({ name }: { name: Bytes }) {
           <Expiry key={String(info.ttlMs < 0)} item={item} ttlMs={info.ttlMs} />
           {collection ? (
             <Elements key={info.type} item={item} info={info} collection={collection} />
+          ) : info.type === DOCUMENT_TYPE ? (
+            <Document item={item} info={info} />
           ) : (
             <Value item={item} info={info} />
           )}

@@ -3,8 +3,9 @@ import { Action } from "../../components/Action";
 import { Dialog } from "../../components/Dialog";
 import dialogCss from "../../components/Dialog.module.css";
 import { refreshAll } from "../../resource";
-import { labelOf, nameOf, unescaped } from "./bytes";
+import { bytesOf, labelOf, nameOf, unescaped } from "./bytes";
 import { COLLECTIONS } from "./collections";
+import { DOCUMENT_TYPE } from "./Document";
 import { runOnKey } from "./database";
 import css from "./KeyDetails.module.css";
 import { useKeysView } from "./view";
@@ -34,7 +35,9 @@ function NewKeyDialog({ close }: { close: () => void }) {
     const key = { db, name: nameOf(label) };
     const isCreated = collection
       ? !(await runOnKey(key, "EXISTS")) && (await collection.add(key, { name: nameOf(elementName), value }))
-      : await runOnKey(key, "SET", unescaped(value), "NX");
+      : type === DOCUMENT_TYPE
+        ? await runOnKey(key, "JSON.SET", "$", bytesOf(value), "NX")
+        : await runOnKey(key, "SET", unescaped(value), "NX");
     if (!isCreated) throw new Error("This key already exists.");
     close();
     setView({ key: labelOf(key.name) });
@@ -59,6 +62,7 @@ function NewKeyDialog({ close }: { close: () => void }) {
           {["string", ...Object.keys(COLLECTIONS)].map((name) => (
             <option key={name}>{name}</option>
           ))}
+          <option value={DOCUMENT_TYPE}>JSON</option>
         </select>
       </label>
       {collection?.isNamed && (
@@ -85,7 +89,7 @@ function NewKeyDialog({ close }: { close: () => void }) {
           />
         </label>
       </div>
-      <p className="dim">{collection?.hint} Escape bytes as \x00 to \xff.</p>
+      {type !== DOCUMENT_TYPE && <p className="dim">{collection?.hint} Escape bytes as \x00 to \xff.</p>}
       <div className={dialogCss.actions}>
         <button type="button" onClick={close}>
           Cancel

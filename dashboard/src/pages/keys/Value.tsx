@@ -12,7 +12,7 @@ import css from "./KeyDetails.module.css";
 import { formatJson, hexDump } from "./value";
 
 /** Larger values are loaded only on request. */
-const READ_BYTES_MAX = 1 << 20;
+export const READ_BYTES_MAX = 1 << 20;
 /** Rendering more than this makes browsers slow. */
 const SHOWN_BYTES_MAX = 128 << 10;
 

@@ -3,7 +3,7 @@ import { bytesOf, escaped, labelOf, nameOf, textOf, unescaped } from "./bytes";
 import { fieldsOf, linesOf } from "./collections";
 import { type Entry, entriesOf, lineOf } from "./file";
 import { foldersTo, patternOf, patternOfFolder } from "./pattern";
-import { formatJson, hexDump } from "./value";
+import { formatJson, hexDump, parseJson } from "./value";
 
 test("text without wildcards is a substring search", () => {
   expect(["user", "user:*", "a?c"].map(patternOf)).toEqual(["*user*", "user:*", "a?c"]);
@@ -16,6 +16,20 @@ test("deleting a folder never matches other keys", () => {
 test("opening a folder opens its ancestors", () => {
   expect(foldersTo("a:b:", ":")).toEqual(["a:", "a:b:"]);
   expect(foldersTo("", ":")).toEqual([]);
+});
+
+test("a JSON tree keeps large numbers and the order of names", () => {
+  expect(parseJson('{"2":12345678901234567890,"1":[[],"]\\","]}').children).toEqual([
+    { name: '"2"', token: "12345678901234567890" },
+    {
+      name: '"1"',
+      token: "[",
+      children: [
+        { name: "0", token: "[", children: [] },
+        { name: "1", token: '"]\\","' },
+      ],
+    },
+  ]);
 });
 
 test("JSON is formatted without changing its values", () => {

@@ -9,7 +9,7 @@ export function formatJson(text: string, indent: number): string | null {
   } catch {
     return null;
   }
-  const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+  const tokens = tokensOf(text);
   let depth = 0;
   let result = "";
   const line = () => (indent > 0 ? `\n${" ".repeat(indent * depth)}` : "");
@@ -24,6 +24,33 @@ export function formatJson(text: string, indent: number): string | null {
     if (token === ":" && indent > 0) result += " ";
   });
   return result;
+}
+
+/** A JSON value: the text of a scalar, or an opening bracket or brace with its children. */
+export type JsonNode = { name: string; token: string; children?: JsonNode[] };
+
+/** Parses valid JSON. Unlike `JSON.parse`, it keeps large numbers and the order of numeric names. */
+export function parseJson(text: string): JsonNode {
+  const tokens = tokensOf(text);
+  let at = 0;
+  const value = (name: string): JsonNode => {
+    const token = tokens[at++];
+    if (token !== "{" && token !== "[") return { name, token };
+    const children: JsonNode[] = [];
+    while (tokens[at] !== "}" && tokens[at] !== "]") {
+      if (children.length > 0) at += 1;
+      const child = token === "{" ? tokens[at] : String(children.length);
+      if (token === "{") at += 2;
+      children.push(value(child));
+    }
+    at += 1;
+    return { name, token, children };
+  };
+  return value("$");
+}
+
+function tokensOf(text: string): string[] {
+  return text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
 }
 
 /** A hex dump: offset, 16 bytes, and their printable ASCII characters. */
