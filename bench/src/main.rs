@@ -7,6 +7,7 @@ use clap::Parser;
 use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
 use velodrome_bench::commands::Commands;
+use velodrome_bench::commands::json::Json;
 use velodrome_bench::commands::long::LongCommands;
 use velodrome_bench::compare::Compare;
 use velodrome_bench::density::{Density, DensityCase};
@@ -46,6 +47,8 @@ enum Command {
     Stalls(LongCommands),
     /// Benchmark lists, sets, hashes, sorted sets and streams against another server
     Collections(Collections),
+    /// Measure the CPU time and memory of JSON documents, against strings and against Redis
+    Json(Json),
     /// Measure the overhead of a three-node cluster relative to a standalone node
     Cluster(Cluster),
     /// Benchmark the append-only log (AOF), restarts and snapshots against Redis
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
         Command::Commands(it) => it.run(),
         Command::Stalls(it) => it.run(),
         Command::Collections(it) => it.run(),
+        Command::Json(it) => it.run(),
         Command::Cluster(it) => it.run(),
         Command::Durability(it) => it.run(),
         Command::Suite(it) => it.run(),

@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use velodrome_protocol::resp::encode_command;
 
 use crate::report::{Cell, Table};
-use crate::server::{Server, query};
+use crate::server::{Server, used_bytes};
 use crate::signals;
 
 const ELEMENTS: u64 = 1_000_000;
@@ -69,10 +69,4 @@ fn overhead_bytes(server: &Server, command: &str, (keys, elements): (u64, u64)) 
     let payload_bytes: usize =
         lens.iter().map(|(word, len)| len * command.matches(word).count()).sum();
     Ok((used_bytes(server)? - before) / elements as f64 - payload_bytes as f64)
-}
-
-fn used_bytes(server: &Server) -> Result<f64> {
-    let info = query(server.address(), &[b"INFO", b"memory"])?;
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
-    Ok(used.context("INFO has no used_memory")?.parse()?)
 }

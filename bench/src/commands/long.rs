@@ -113,7 +113,7 @@ fn measure(server: &Server, command: &str) -> Result<(f64, f64)> {
 
 /// The most CPU time that Velodrome has spent between two polls of its sockets, since its statistics
 /// were reset. It covers the work after a reply, and no delay of the client's CPU.
-fn longest_turn_ms(server: &Server) -> Result<f64> {
+pub(super) fn longest_turn_ms(server: &Server) -> Result<f64> {
     cpu_ns_when_idle(server)?;
     let info = query(server.address(), &[b"INFO", b"turns"])?;
     let us = info.lines().find_map(|line| line.strip_prefix("turn_cpu_us_max:"));

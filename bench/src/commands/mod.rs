@@ -4,6 +4,7 @@
 //! Each measurement draws its keys at random from a million, so they miss the CPU caches.
 
 mod client;
+pub mod json;
 pub mod long;
 
 use std::path::{Path, PathBuf};

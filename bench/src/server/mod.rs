@@ -284,6 +284,13 @@ pub fn query(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
     Ok(String::from_utf8(text)?)
 }
 
+/// The server's `used_memory`.
+pub(crate) fn used_bytes(server: &Server) -> Result<f64> {
+    let info = query(server.address(), &[b"INFO", b"memory"])?;
+    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
+    Ok(used.context("INFO has no used_memory")?.parse()?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
