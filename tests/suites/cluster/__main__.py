@@ -16,6 +16,7 @@ import time
 
 from clients.checks import backends, celery_results, frameworks
 from cluster import backups, failover, kept_databases, one_primary, operating, sentinel, sentinel_comparison, settings
+from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -325,6 +326,7 @@ ISOLATED_CHECKS = {
     "kept databases: jobs through a failover": kept_databases.through_a_failover,
     "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
     "port per core": port_per_core,
+    "JSON documents": documents_in_a_cluster,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
