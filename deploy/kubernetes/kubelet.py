@@ -11,13 +11,18 @@ import pathlib
 import secrets
 import ssl
 import subprocess
+import sys
 import threading
 import time
 import urllib.error
 import urllib.request
 from typing import Any
 
-from rollout import Pod, ServerProcess, set_address
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests" / "lib"))
+
+from rollout import Pod, set_address
+
+from node import ServerProcess
 
 Object = dict[str, Any]
 

@@ -10,6 +10,7 @@ import pathlib
 import subprocess
 import sys
 import threading
+import time
 import urllib.error
 import urllib.request
 
@@ -34,6 +35,11 @@ VALUES = {
 }
 
 
+def wait_for(condition, what):
+    """Polls slowly, because each look costs a TLS handshake."""
+    eventually(lambda: condition() or time.sleep(0.5), WAIT_MAX_S, what)
+
+
 class Release:
     def __init__(self, velodrome, image):
         self.velodrome, self.api = velodrome, ApiServer()
@@ -53,7 +59,7 @@ class Release:
         spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": versions}
         definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
         self.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
-        eventually(lambda: self.api.call("GET", f"/apis/{group}/v1/{plural}"), WAIT_MAX_S, f"{kind} is served")
+        wait_for(lambda: self.api.call("GET", f"/apis/{group}/v1/{plural}"), f"{kind} is served")
 
     def helm(self, action, *flags, error=None):
         print("helm", action, *flags, flush=True)
@@ -70,14 +76,14 @@ class Release:
             counts = {pods["status"].get(name) for name in ("replicas", "readyReplicas", "updatedReplicas")}
             return pods["status"].get("observedGeneration") == pods["metadata"]["generation"] and counts == {replicas}
 
-        eventually(is_done, WAIT_MAX_S, f"{replicas} pods are ready")
-        eventually(lambda: self.cluster("restart-check").returncode == 0, WAIT_MAX_S, "all replicas are in place")
+        wait_for(is_done, f"{replicas} pods are ready")
+        wait_for(lambda: self.cluster("restart-check").returncode == 0, "all replicas are in place")
         nodes = json.loads(self.cluster("status", "--json").stdout)["nodes"]
         equal([node["name"] for node in nodes], [f"{NAME}-{ordinal}" for ordinal in range(replicas)], "members")
 
     def wait_for_jobs(self):
         jobs = lambda: self.get("batch", "jobs")["items"]
-        eventually(lambda: all(job["status"].get("succeeded") for job in jobs()), WAIT_MAX_S, "the Jobs succeed")
+        wait_for(lambda: all(job["status"].get("succeeded") for job in jobs()), "the Jobs succeed")
 
     def cluster(self, *args):
         command = [self.velodrome, "cluster", *args, "--connect", NAME, "--tls"]
@@ -141,12 +147,12 @@ def update_stops_no_second_node(release):
     first, last = kubelet.nodes[f"{NAME}-0"], kubelet.nodes[f"{NAME}-2"]
     kubelet.broken.add(first.name)
     first.process.kill()
-    eventually(lambda: "is down" in release.cluster("restart-check").stdout, WAIT_MAX_S, "the node is down")
+    wait_for(lambda: "is down" in release.cluster("restart-check").stdout, "the node is down")
     release.helm("upgrade", *change, error="restart-check")
     assert last.is_ready
     # Without the check, as with `kubectl rollout restart`, the pod is deleted, and its preStop hook waits.
     release.helm("upgrade", *change, "--no-hooks")
-    eventually(lambda: not last.is_ready, WAIT_MAX_S, "the last pod is deleted")
+    wait_for(lambda: not last.is_ready, "the last pod is deleted")
     # This outlasts the hook's own pause.
     equal(release.cluster("pre-stop", "--timeout=7", "--pause=0").returncode, 1)
     assert last.process.is_running()
