@@ -133,7 +133,8 @@ fn incompressible_values_are_neither_copied_nor_tried() {
 #[test]
 fn new_dictionaries_follow_the_values_while_old_records_stay() {
     let mut cache = Cache::new(Policy::Lru, DictionaryMode::NearLimit);
-    cache.fill(RAW_ITEMS, Some(0));
+    // Until it evicts, it compresses only as much as it must.
+    cache.fill(3 * RAW_ITEMS, Some(0));
     // One value of each schema keeps its dictionary in use, until there are more than eight.
     let mut survivors: Vec<u64> = Vec::new();
     for schema in 0..10 {
