@@ -6,6 +6,7 @@ import { bytes, count, percent, trimZeros } from "../format";
 import { useResource } from "../resource";
 import { useView } from "../view";
 import { Curve } from "./sizing/Curve";
+import { Databases } from "./sizing/Databases";
 import css from "./sizing/Sizing.module.css";
 
 export default function Sizing() {
@@ -19,6 +20,7 @@ export default function Sizing() {
           {data.byBytes.length > 0 && <HitRatioEstimate report={data} />}
           <h2 className={css.heading}>Memory and hits by key prefix</h2>
           <Prefixes prefixes={data.prefixes} />
+          <Databases />
         </>
       )}
     </>
