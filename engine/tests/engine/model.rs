@@ -20,7 +20,7 @@ use crate::support::{
 };
 
 /// The tag of all values: neither 0, which costs no byte, nor that of a collection.
-const TAG: u8 = 8;
+const TAG: u8 = 32;
 
 struct Run {
     rng: SmallRng,

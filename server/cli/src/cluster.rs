@@ -1,6 +1,7 @@
 //! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};

@@ -349,7 +349,7 @@ mod tests {
         let bytes: Vec<u8> = (0..15_000_u32).map(|n| (n * n / 7) as u8).collect();
         for len in (1..bytes.len()).step_by(173) {
             let expected: u32 = bytes[..len].iter().map(|byte| byte.count_ones()).sum();
-            assert_eq!(ones(&bytes, 0..8 * len), expected.into());
+            assert_eq!(ones(&bytes, 0..8 * len), u64::from(expected));
             let sparse = [vec![0; len], vec![1], vec![0; 300]].concat();
             assert_eq!(first_bit(&sparse, 3..8 * sparse.len(), true), Some(8 * len + 7));
         }

@@ -87,7 +87,8 @@ impl Health {
             sample: &Sample::between(before, now),
             errors: sum.errors.since(&sum_before.errors),
             queue_problem: eviction_problem(&sum, config),
-            kept_usage: sum.kept_bytes as f64 / config.kept_bytes_max(now.memory_max_bytes).max(1) as f64,
+            kept_usage: sum.kept_bytes as f64
+                / config.kept_bytes_max(now.memory_max_bytes).max(1) as f64,
             observation: &observation,
             failovers: &self.failovers,
             thresholds: config.alert_thresholds(),

@@ -3,7 +3,9 @@
 //! A `Run` is a transaction by itself, for a command that needs no locks across shards. The steps of
 //! a distributed transaction (`distributed.rs`) are spelt in the same way.
 
-use velodrome_data::{Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_need_memory};
+use velodrome_data::{
+    Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_need_memory,
+};
 use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
