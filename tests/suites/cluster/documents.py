@@ -2,13 +2,14 @@
 
 import json
 import urllib.request
+from typing import Any
 
 from harness import equal, eventually
-from node import CLUSTER_WAIT_MAX_S, Cluster
+from node import CLUSTER_WAIT_MAX_S, Cluster, Node
 from raw_client import RawClient, parsed
 
 
-def documents_in_a_cluster(velodrome):
+def documents_in_a_cluster(velodrome: str) -> None:
     with Cluster(velodrome, http=True) as cluster:
         langchain_caches_answers(cluster)
         http_returns_the_document(cluster)
@@ -16,14 +17,14 @@ def documents_in_a_cluster(velodrome):
         splices_survive_a_failover(cluster)
 
 
-def call(node, *args):
+def call(node: Node, *args: object) -> Any:
     with RawClient(node) as conn:
         return parsed(conn.call(*args))
 
 
-def langchain_caches_answers(cluster):
-    from langchain_core.language_models import FakeListChatModel
-    from langchain_redis import RedisCache
+def langchain_caches_answers(cluster: Cluster) -> None:
+    from langchain_core.language_models import FakeListChatModel  # type: ignore[import-not-found]
+    from langchain_redis import RedisCache  # type: ignore[import-not-found]
 
     caches = [RedisCache(redis_url=f"redis://{node.host}:{node.port}", ttl=1000) for node in cluster.nodes]
     questions = [f'question "{number}"' for number in range(12)]
@@ -40,17 +41,17 @@ def langchain_caches_answers(cluster):
     equal(call(cluster[0], "KEYS", "*"), [])
 
 
-def http_returns_the_document(cluster):
+def http_returns_the_document(cluster: Cluster) -> None:
     for number, text in enumerate(['{"id":18446744073709551615,"name":"Zoë","tags":[1.0]}', '"text"', "null"]):
         equal(call(cluster[0], "JSON.SET", f"http{number}", "$", text), b"+OK")
         with urllib.request.urlopen(f"{cluster[1].http_url}/cache/http{number}", timeout=CLUSTER_WAIT_MAX_S) as response:
             equal(json.load(response)["value"], json.loads(text))
 
 
-def mset_writes_all_or_nothing(cluster):
+def mset_writes_all_or_nothing(cluster: Cluster) -> None:
     keys = [f"part{number}" for number in range(30)]
 
-    def triplets(path, value):
+    def triplets(path: str, value: object) -> list[object]:
         return [word for key in keys for word in (key, path, value)]
 
     equal(call(cluster[0], "JSON.MSET", *triplets("$", '{"n":1}')), b"+OK")
@@ -59,9 +60,9 @@ def mset_writes_all_or_nothing(cluster):
     equal(call(cluster[2], "JSON.MGET", *keys, "$.n"), [b"[1]"] * 30)
 
 
-def splices_survive_a_failover(cluster):
+def splices_survive_a_failover(cluster: Cluster) -> None:
     """The documents are too large to be replicated whole, and the last one's commands run in steps."""
-    expected = {f"log{number}": {"padding": "x" * 2000, "count": 0, "lines": []} for number in range(30)}
+    expected: dict[str, Any] = {f"log{number}": {"padding": "x" * 2000, "count": 0, "lines": []} for number in range(30)}
     expected["log29"]["padding"] *= 200
     with RawClient(cluster[0]) as conn:
         for key, document in expected.items():
@@ -74,7 +75,7 @@ def splices_survive_a_failover(cluster):
     cluster[0].process.kill()
     for key, document in expected.items():
 
-        def read(key=key):
+        def read(key: str = key) -> object:
             reply = call(cluster[1], "JSON.GET", key)
             return not reply.startswith(b"-") and json.loads(reply)
 
