@@ -14,6 +14,7 @@ from raw_client import RawClient, parsed
 MEMORY = 16 << 20
 BATCH = 200
 GAIN_MIN = 1.8
+TRAINING_WAIT_MAX_S = 120
 
 
 def start(node, *flags):
@@ -22,10 +23,10 @@ def start(node, *flags):
     return Node(dataclasses.replace(node.config, shards=1), [f"--max-memory={MEMORY}", *flags])
 
 
-def write(conn, values, size):
+def write(conn, values, size, start=0):
     """Writes new keys until their values have `size` bytes, or one is refused. Returns the accepted keys' numbers."""
     accepted = []
-    for first in range(0, size * len(values) // sum(map(len, values)), BATCH):
+    for first in range(start, start + size * len(values) // sum(map(len, values)), BATCH):
         numbers = range(first, first + BATCH)
         replies = pipeline(conn, (("SET", f"airport:{n}", values[n % len(values)]) for n in numbers))
         assert all(reply == OK or reply.startswith(b"-OOM") for reply in replies), set(replies)
@@ -41,14 +42,23 @@ def verify(conn, values, numbers):
         equal(parsed(conn.call("MGET", *(f"airport:{n}" for n in batch))), [values[n % len(values)] for n in batch])
 
 
-def gain(node, values):
+def gain(node, values, *, is_compressible=True):
     """How many times as many items an evicting node has with a dictionary."""
-    items = []
-    for compression, size in ("none", MEMORY), ("dictionary", MEMORY * 5 // 2):
-        with start(node, f"--compression={compression}") as own, RawClient(own) as conn:
-            write(conn, values, size)
-            items.append(parsed(conn.call("DBSIZE")))
-    return items[1] / items[0]
+    with start(node) as own, RawClient(own) as conn:
+        write(conn, values, MEMORY)
+        plain = parsed(conn.call("DBSIZE"))
+    with start(node, "--compression=dictionary") as own, RawClient(own) as conn:
+        numbers = write(conn, values, MEMORY)
+
+        def compresses():
+            numbers.extend(write(conn, values, MEMORY // 64, len(numbers)))
+            return int(info(conn)["compressed_items"]) > 0
+
+        # Until the background thread has trained a dictionary, the node evicts.
+        if is_compressible:
+            eventually(compresses, TRAINING_WAIT_MAX_S, "a dictionary is in use")
+        write(conn, values, MEMORY * 2, len(numbers))
+        return parsed(conn.call("DBSIZE")) / plain
 
 
 @check
@@ -61,7 +71,7 @@ def nearly_twice_as_many_real_values_fit(node):
 @check
 def random_values_lose_nothing(node):
     rng = random.Random(1)
-    found = gain(node, [rng.randbytes(500) for _ in range(20_000)])
+    found = gain(node, [rng.randbytes(500) for _ in range(20_000)], is_compressible=False)
     assert 0.97 < found < 1.03, found
 
 
