@@ -146,6 +146,8 @@ mod tests {
         let mut fields = std::collections::BTreeSet::new();
         for line in body.split("\r\n").filter(|line| !line.is_empty() && !line.starts_with("# ")) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
+            // As in Redis, each module has a line with this name.
+            let name = if name == "module" { line } else { name };
             assert!(fields.insert(name), "{name} appears twice");
         }
         for name in [

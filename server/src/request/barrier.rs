@@ -9,17 +9,11 @@ use velodrome_control::features::Features;
 use velodrome_data as data;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::slot;
-use velodrome_sync::ShardSet;
-use velodrome_transactions::{Call, Mode, Reply};
+use velodrome_transactions::Call;
 
 use crate::limits::{KEYS_PER_OP_MAX, LOCK_PATIENCE_MS};
 use crate::mail::Delivery;
-use crate::mail::batch::{
-    Caller, ForwardedRequest, Message, MessageBatch, NO_SLOT, Request, Scope, Ticket,
-};
-use crate::request::confirm::Deferral;
-use crate::request::step::{Step, Stores};
+use crate::mail::batch::{Caller, ForwardedRequest, MessageBatch, Request, Scope, Ticket};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
@@ -27,7 +21,7 @@ use crate::shard::loans::Obstacle;
 impl Shard {
     /// The shard that takes this shard's barriers for the node of `home`, if that is the sole primary.
     pub(super) fn link_end_at(&self, home: u16) -> Option<u16> {
-        let peer = self.env.routes.peer(home).filter(|_| self.commits_in_batches())?;
+        let peer = self.env.routes.peer(home).filter(|_| self.env.commits_in_batches())?;
         // Batches leave over the newest link.
         let link = self.env.links.to(peer.member).last()?;
         let core = link.number % peer.addresses.len() as u16;
@@ -41,7 +35,7 @@ impl Shard {
         (spec, command): (&Spec, &Command<'a>),
     ) -> Option<Keys<'a>> {
         let Route::Keys(keys) = command.route() else { return None };
-        (self.commits_in_batches()
+        (self.env.commits_in_batches()
             && spec.flags.contains(flags::READONLY)
             && data::is_bulk(command)
             && keys.len() <= KEYS_PER_OP_MAX
@@ -59,28 +53,6 @@ impl Shard {
         !self.env.routes.is_local(from)
             && self.env.routes.is_sole_primary()
             && self.env.supports(from, Features::ANY_RECEIVER)
-    }
-
-    /// Runs a [split read](Shard::split_read) as one step. Returns its reply, and what that must wait for.
-    pub(super) fn read_in_loans(
-        &mut self,
-        (call, keys): (&Call<'_>, Keys<'_>),
-        caller: &Caller,
-    ) -> Result<(Reply, Option<Deferral>), Obstacle> {
-        let Call { spec, ref command, .. } = *call;
-        let mut stores = Stores::new(None, self.acquire_slots(keys, Mode::Shared)?);
-        if self.reads_much(command, caller.db) {
-            return Err(Obstacle::Other);
-        }
-        for (key, _) in keys.iter() {
-            self.depend_on(&mut stores.dependency, caller, (slot(key), Some(key)), Mode::Shared)?;
-        }
-        let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
-        let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
-        let tail = self.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
-        reply.extend(b"", tail);
-        self.record_reply(spec, &reply);
-        Ok((reply, self.end_direct(ShardSet::default(), stores.dependency, caller)))
     }
 
     /// Tries a barrier again when a busy store may be free. Returns false if that would not help, or
@@ -103,29 +75,8 @@ impl Shard {
         true
     }
 
-    /// Passes a barrier on to the shard that coordinates it. Returns false if that is this one.
-    pub(super) fn pass_barrier(
-        &mut self,
-        (from, request): (u16, &Request),
-        call: &Call<'_>,
-    ) -> bool {
-        let batch_slot = match call.command {
-            Command::Eval { keys, .. } => self.batch_slot_of_script(call.spec, keys),
-            _ => None,
-        };
-        let slot = batch_slot.or(Some(request.slot).filter(|slot| *slot != NO_SLOT));
-        let home = slot.map(|slot| self.env.routes.shard_of(slot));
-        let Some(home) = home.filter(|it| *it != self.env.id && self.env.routes.is_local(*it))
-        else {
-            return false;
-        };
-        let batch = Box::new(self.repack(request, call));
-        self.env.send(home, Message::Remote { from, batch });
-        true
-    }
-
     /// The current request as a batch of its own, which is timed when it runs.
-    fn repack(&mut self, request: &Request, call: &Call<'_>) -> MessageBatch {
+    pub(super) fn repack(&mut self, request: &Request, call: &Call<'_>) -> MessageBatch {
         let Request { ticket: Ticket::Reply { conn, reply_index }, caller, slot, .. } = *request
         else {
             unreachable!("a barrier is a whole request")

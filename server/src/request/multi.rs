@@ -153,7 +153,7 @@ impl Shard {
 
     /// A slot of the shard that could put a transaction into a batch, if that is another one.
     fn home_of(&self, session: &Session, queued: &MultiQueue) -> Option<u16> {
-        let first = queued.slots().next().filter(|_| self.commits_in_batches())?;
+        let first = queued.slots().next().filter(|_| self.env.commits_in_batches())?;
         let slot = self.batch_slot_for(queued.slots()).unwrap_or(first);
         let home = self.env.routes.shard_of(slot);
         (home != self.env.id

@@ -4,19 +4,21 @@ use std::sync::Arc;
 
 use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_engine::Key;
-use velodrome_protocol::command::{Command, Route, Scan, Spec, flags};
+use velodrome_protocol::command::{Command, Keys, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_transactions::{Call, Position, Reply};
+use velodrome_ring::slot;
+use velodrome_sync::ShardSet;
+use velodrome_transactions::{Call, Mode, Position, Reply};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::{Request, Ticket};
+use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket};
 use crate::mail::client::Client;
 use crate::request::confirm::Deferral;
 use crate::request::multi::unpack;
 use crate::request::record;
 use crate::request::reply::LINK_FLOODED;
-use crate::request::step::{Step, UNKNOWN};
+use crate::request::step::{Step, Stores, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
@@ -128,6 +130,45 @@ impl Shard {
             _ => self.exec_packed(call, origin, wire),
         };
         ran.map_err(|obstacle| Interrupted { obstacle, script: None })
+    }
+
+    /// Passes a barrier on to the shard that coordinates it. Returns false if that is this one.
+    fn pass_barrier(&mut self, (from, request): (u16, &Request), call: &Call<'_>) -> bool {
+        let batch_slot = match call.command {
+            Command::Eval { keys, .. } => self.batch_slot_of_script(call.spec, keys),
+            _ => None,
+        };
+        let slot = batch_slot.or(Some(request.slot).filter(|slot| *slot != NO_SLOT));
+        let home = slot.map(|slot| self.env.routes.shard_of(slot));
+        let Some(home) = home.filter(|it| *it != self.env.id && self.env.routes.is_local(*it))
+        else {
+            return false;
+        };
+        let batch = Box::new(self.repack(request, call));
+        self.env.send(home, Message::Remote { from, batch });
+        true
+    }
+
+    /// Runs a [split read](Shard::split_read) as one step. Returns its reply, and what that must wait for.
+    fn read_in_loans(
+        &mut self,
+        (call, keys): (&Call<'_>, Keys<'_>),
+        caller: &Caller,
+    ) -> Result<(Reply, Option<Deferral>), Obstacle> {
+        let Call { spec, ref command, .. } = *call;
+        let mut stores = Stores::new(None, self.acquire_slots(keys, Mode::Shared)?);
+        if self.reads_much(command, caller.db) {
+            return Err(Obstacle::Other);
+        }
+        for (key, _) in keys.iter() {
+            self.depend_on(&mut stores.dependency, caller, (slot(key), Some(key)), Mode::Shared)?;
+        }
+        let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
+        let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
+        let tail = self.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
+        reply.extend(b"", tail);
+        self.record_reply(spec, &reply);
+        Ok((reply, self.end_direct(ShardSet::default(), stores.dependency, caller)))
     }
 
     /// Returns true if a request may run now. Otherwise it waits for its locks, has become a

@@ -164,7 +164,7 @@ impl Shard {
         session: &mut Session,
         obstacle: Obstacle,
     ) -> bool {
-        !(matches!(obstacle, Obstacle::Locked(_)) && self.commits_in_batches())
+        !(matches!(obstacle, Obstacle::Locked(_)) && self.env.commits_in_batches())
             && self.postpone(session, obstacle)
     }
 }

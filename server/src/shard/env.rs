@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
-use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
+use velodrome_config::{Config, Consistency, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
@@ -208,6 +208,12 @@ impl Env {
     /// Whether the node at this address is this one, or is linked and has a feature.
     pub(crate) fn supports(&self, address: u16, feature: Features) -> bool {
         self.routes.is_local(address) || self.any_link(address, |it| it.features.contains(feature))
+    }
+
+    /// Whether transactions that need a coordinator commit in batches. With several primaries, each
+    /// member's calls could be round trips.
+    pub(crate) fn commits_in_batches(&self) -> bool {
+        self.routes.batch_slot().is_some() && self.config.consistency != Consistency::One
     }
 
     /// Whether requests for this address can be sent at the moment.

@@ -64,7 +64,8 @@ fn the_commands_of_other_types_neither_read_nor_change_a_value() {
     let is_in = |list: &str, word| list.split(' ').any(|it| it == word);
     for (packed, mut client, _) in clients() {
         let (before, mut refused) = (stored(&client, "k"), 0);
-        for spec in COMMANDS.iter().filter(|spec| !is_in(TYPELESS, spec.name)) {
+        let is_served = |name| name == "getitem" && packed.client_flags.is_some();
+        for spec in COMMANDS.iter().filter(|it| !is_in(TYPELESS, it.name) && !is_served(it.name)) {
             let mut is_refused = false;
             for (request, tag) in requests_on_key(spec) {
                 if tag.map_or(is_in(groups, spec.group), |tag| tag != packed.tag) {

@@ -9,7 +9,6 @@
 //! clients that it unblocks before the next one runs. A batch that meets a conflict tries once more.
 //! After any other rollback each member runs alone, so only the commit's error can reach them all.
 
-use velodrome_config::Consistency;
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::TransactionId;
@@ -20,24 +19,18 @@ use crate::transaction::job::{Job, Member, Work};
 use crate::transaction::table::{Recipient, Start, State};
 
 impl Shard {
-    /// Whether transactions that need a coordinator commit in batches. With several primaries, each
-    /// member's calls could be round trips.
-    pub(crate) fn commits_in_batches(&self) -> bool {
-        self.env.routes.batch_slot().is_some() && self.env.config.consistency != Consistency::One
-    }
-
     /// The slot whose shard gathers the writes to these slots, if they need an atomic commit. One
     /// shard does, because a commit costs as much as twenty members.
     pub(crate) fn batch_slot_for(&self, slots: impl Iterator<Item = u16>) -> Option<u16> {
         self.env
             .routes
             .batch_slot()
-            .filter(|_| self.commits_in_batches() && self.spans_groups(slots))
+            .filter(|_| self.env.commits_in_batches() && self.spans_groups(slots))
     }
 
     /// Lets a new transaction wait for the next batch, if it can be a member.
     pub(super) fn join_batch(&mut self, id: TransactionId) -> bool {
-        let joins = self.commits_in_batches()
+        let joins = self.env.commits_in_batches()
             && self.env.routes.is_sole_primary()
             // A full replica refuses only the first write of an attempt.
             && self.store.replication().shortages.replicas(self.env.ctx.now_ms).next().is_none()
