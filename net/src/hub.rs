@@ -367,12 +367,14 @@ impl Hub {
         if matches!(connection.phase, Phase::Ending | Phase::Closed) {
             return None;
         }
+        match &connection.socket {
+            Some(socket) if reset => sockets::reset_on_close(socket),
+            Some(socket) if connection.phase == Phase::Closing => sockets::end_output(socket),
+            _ => {}
+        }
         connection.phase = Phase::Ending;
         connection.wants_receive = false;
         connection.output.discard_queued();
-        if reset && let Some(socket) = &connection.socket {
-            sockets::reset_on_close(socket);
-        }
         Some(connection)
     }
 

@@ -61,6 +61,12 @@ pub(crate) fn cork_until_close(socket: impl AsFd) {
     let _ = SockRef::from(&socket).set_tcp_cork(true);
 }
 
+/// Sends what a cork holds back, with the FIN. Closing a socket that has unread input would discard it.
+pub(crate) fn end_output(socket: impl AsFd) {
+    // It fails only if the peer is gone.
+    let _ = SockRef::from(&socket).shutdown(std::net::Shutdown::Write);
+}
+
 /// Makes the next close send a reset, so that the kernel discards unsent data.
 pub(crate) fn reset_on_close(socket: impl AsFd) {
     // On failure the socket is closed normally.

@@ -76,10 +76,8 @@ async fn read_within_limits(
     let (mut entries_left, mut bytes_left) = (limit(read.total_count_max), limit(read.size_max));
     for (key, mut query) in queries(read) {
         if entries_left == 0 || bytes_left == 0 {
-            // A stream of the wrong type fails the command wherever it comes.
-            if read.group.is_none() {
-                keyspace.apply_one(key, Action::ReadStream(query.into_check())).await?;
-            }
+            // Wherever a stream comes, a wrong type fails the command, and a group gets its consumer.
+            keyspace.apply_one(key, Action::ReadStream(query.into_check())).await?;
             continue;
         }
         if read.total_count_max > 0 && !(1..entries_left).contains(&query.count) {
