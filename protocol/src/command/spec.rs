@@ -206,6 +206,11 @@ impl Spec {
         let at = match keys.find {
             FindKeys::One => keys.begin,
             FindKeys::ToEnd { step } if args.len() <= keys.begin + step => keys.begin,
+            FindKeys::AllButLast
+                if args.len() == keys.begin + 2 && !self.flags.contains(BLOCKING) =>
+            {
+                keys.begin
+            }
             FindKeys::Counted { .. } if args.try_get(keys.begin) == Some(b"1") => keys.begin + 1,
             _ => return None,
         };
