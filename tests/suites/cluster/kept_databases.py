@@ -20,7 +20,7 @@ JOBS = 200
 WAIT_MAX_S = 120
 
 
-def jobs_survive_a_flood(node: Node, fail_over: Callable[[], None] = lambda: None) -> None:
+def jobs_survive_a_flood(node: Node, fail_over: Callable[[], Node] | None = None) -> None:
     """All frameworks enqueue into a full node. Their jobs wait through the flood, and then run."""
     frameworks = {name: it for name, it in FRAMEWORKS.items() if shutil.which(it.interpreter)}
     with tempfile.TemporaryDirectory(prefix="velodrome-test-") as path, contextlib.ExitStack() as stack:
@@ -44,9 +44,10 @@ def jobs_survive_a_flood(node: Node, fail_over: Callable[[], None] = lambda: Non
             equal(producer.wait_for_exit(deadline - time.monotonic()), 0, producer.log_tail())
             assert "Eviction policy" not in producer.log(), "BullMQ warns of eviction"
         flood.write(max(2 * MEMORY, 10 * MEMORY - flood.keys * len(Flood.VALUE)))
-        fail_over()
-        # The new primary must keep them too.
-        flood.write(2 * MEMORY)
+        if fail_over:
+            node = fail_over()
+            # The new primary must keep them too.
+            Flood(stack.enter_context(RawClient(node))).write(2 * MEMORY)
         workers = {name: start(name, "work") for name in frameworks}
         for name, worker in workers.items():
             wait_for_jobs(JOBS, directory / name, [worker])
@@ -62,16 +63,17 @@ def on_one_node(shards: int) -> Callable[[str], None]:
 
 def through_a_failover(velodrome: str) -> None:
     with Cluster(velodrome, flags=lambda _: FLAGS, primaries=None) as cluster:
-        victim = primary_of(cluster, "celery")
-        entry = next(node for node in cluster.nodes if node is not victim)
 
-        def fail_over() -> None:
-            with RawClient(entry) as conn:
-                gone = info(conn, "replication")["primary_node"]
-                victim.process.kill()
-                eventually(lambda: info(conn, "replication").get("primary_node", gone) != gone, WAIT_MAX_S, "a failover")
+        def fail_over() -> Node:
+            # The primary follows its clients, so it is known only now.
+            victim = primary_of(cluster, "celery")
+            survivor = next(node for node in cluster.nodes if node is not victim)
+            victim.process.kill()
+            with RawClient(survivor) as conn:
+                eventually(lambda: conn.call("GET", "probe") == b"$-1\r\n", WAIT_MAX_S, "a failover")
+            return survivor
 
-        jobs_survive_a_flood(entry, fail_over)
+        jobs_survive_a_flood(primary_of(cluster, "celery"), fail_over)
 
 
 def a_growing_queue_stops_at_the_limit(velodrome: str) -> None:
