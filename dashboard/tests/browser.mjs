@@ -42,10 +42,10 @@ export async function check(name, body, { expected, ...options } = {}) {
 /** Every control that a test has used, as `page tag label`. */
 export const used = new Set();
 
-/** Identifies a control. Unlabelled controls in the rows of a table or list count as one. */
+/** Identifies a control. Unlabelled controls in rows count as one, as do summaries, whose text changes. */
 const CONTROL_ID = `(element) => {
   const own = element.getAttribute("aria-label") ?? element.labels?.[0]?.textContent;
-  const label = own ?? (element.closest("li, td") ? "one-of-many" : element.textContent);
+  const label = own ?? (element.closest("li, td, summary") ? "one-of-many" : element.textContent);
   return location.pathname + " " + element.tagName.toLowerCase() + " " + label.trim().split(/[ …]/)[0];
 }`;
 
