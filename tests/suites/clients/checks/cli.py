@@ -114,6 +114,7 @@ TABLE = [
     ("LPUSH l 1", "(integer) 1"),
     ("ZADD z 1 m", "(integer) 1"),
     ("SORT none", "(empty array)"),
+    ("FUNCTION FLUSH", "OK"),
     ("FUNCTION LIST", "(empty array)"),
     ("SET c new IFEQ 3xy", PerServer("(error) ERR syntax error", "OK")),
     ("SET c new IFEQ 3xy", PerServer("(error) ERR syntax error", "(nil)")),
