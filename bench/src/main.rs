@@ -8,6 +8,7 @@ use velodrome_bench::capacity::Capacity;
 use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
 use velodrome_bench::commands::Commands;
+use velodrome_bench::commands::bloom::Bloom;
 use velodrome_bench::commands::json::Json;
 use velodrome_bench::commands::long::LongCommands;
 use velodrome_bench::compare::Compare;
@@ -50,6 +51,8 @@ enum Command {
     Collections(Collections),
     /// Measure the CPU time and memory of JSON documents, against strings and against Redis
     Json(Json),
+    /// Measure the CPU time of a Bloom filter, against Redis
+    Bloom(Bloom),
     /// Measure the overhead of a three-node cluster relative to a standalone node
     Cluster(Cluster),
     /// Benchmark the append-only log (AOF), restarts and snapshots against Redis
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
         Command::Stalls(it) => it.run(),
         Command::Collections(it) => it.run(),
         Command::Json(it) => it.run(),
+        Command::Bloom(it) => it.run(),
         Command::Cluster(it) => it.run(),
         Command::Durability(it) => it.run(),
         Command::Suite(it) => it.run(),

@@ -112,8 +112,9 @@ impl Capacity {
         let (server, mut client) = filled((2 * self.memory).saturating_sub(first_bytes))?;
         let zipf = Zipf::new((batches * BATCH) as f64, ZIPF_EXPONENT)?;
         let mut rng = SmallRng::seed_from_u64(2);
+        let spent_ns = || cpu_ns(server.pid()).context("the server is gone");
         let mut serve = || -> Result<(f64, f64)> {
-            let (mut misses, before_ns) = (0, cpu_ns(server.pid()).unwrap_or(0));
+            let (mut misses, before_ns) = (0, spent_ns()?);
             for _ in 0..batches {
                 signals::check()?;
                 let keys: Vec<u64> = (0..BATCH).map(|_| zipf.sample(&mut rng) as u64 - 1).collect();
@@ -121,7 +122,7 @@ impl Capacity {
                 client.write(&missing)?;
                 misses += missing.len();
             }
-            let took_ns = cpu_ns(server.pid()).context("the server is gone")? - before_ns;
+            let took_ns = spent_ns()? - before_ns;
             let reads = (batches * BATCH) as f64;
             Ok((100.0 - 100.0 * misses as f64 / reads, took_ns as f64 / 1e3 / reads))
         };

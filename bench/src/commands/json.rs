@@ -1,19 +1,14 @@
 //! Measures JSON documents against the same text in a string, and against Redis's JSON module.
 
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
-use rustix::thread::{CpuSet, sched_setaffinity};
 use velodrome_protocol::resp::encode_command;
 
-use super::client::Client;
-use super::cpu_ns_when_idle;
 use super::long::longest_turn_ms;
-use crate::compare::{median, ratio_cells};
+use super::module::{Comparison, PIPELINE, cpu_ns_each};
+use crate::compare::median;
 use crate::report::{Cell, Output, Record, Table};
-use crate::server::{Cores, Kind, Server, query, used_bytes};
-use crate::signals;
+use crate::server::{Server, query, used_bytes};
 use crate::units::count;
 
 /// Each command, with `K` for the key and `D` for the document, and its target CPU time as a fraction
@@ -30,27 +25,17 @@ const STRING_COMMANDS: [&str; 2] = ["SET K D", "GET K"];
 const MEMORY_GOAL: f64 = 0.6;
 /// Target for the longest turn during a command on a large document.
 const TURN_GOAL_MS: f64 = 5.0;
-const PIPELINE: usize = 16;
 
 #[derive(Args, Debug)]
 pub struct Json {
-    /// Path of the velodrome binary
-    #[arg(long, default_value = Kind::Velodrome.program())]
-    velodrome: PathBuf,
-    /// Path of Redis's JSON module; with it, redis-server is measured too
-    #[arg(long)]
-    module: Option<PathBuf>,
     /// Sizes of the documents in bytes, comma-separated
     #[arg(long, value_delimiter = ',', default_value = "250,1k,20k,76k,1m", value_parser = count)]
     sizes: Vec<u64>,
     /// Bytes in all documents of one size; each gets one request per measurement
     #[arg(long, default_value = "30m", value_parser = count)]
     total: u64,
-    /// Number of rounds; 0 measures only memory
-    #[arg(long, default_value_t = 5)]
-    rounds: usize,
     #[command(flatten)]
-    cores: Cores,
+    comparison: Comparison,
     #[command(flatten)]
     output: Output,
 }
@@ -69,32 +54,13 @@ impl Json {
         let mut cpu = Table::new(&format!("ns/op of JSON commands, pipeline {PIPELINE}"), columns);
         for size in &self.sizes {
             let documents: Vec<_> = (0..self.total / size).map(|id| document(id, *size)).collect();
-            let (servers, size) = (self.start()?, *size as usize);
+            let (servers, size) = (self.comparison.start()?, *size as usize);
             memory.row(memory_row(&servers, size, &documents)?);
-            if self.rounds > 0 {
-                self.add_cpu_rows(&servers, size, &documents, &mut cpu)?;
-            }
+            self.add_cpu_rows(&servers, size, &documents, &mut cpu)?;
             eprintln!("measured documents of {size} bytes");
         }
-        let tables = if self.rounds > 0 { vec![memory, cpu, self.turns()?] } else { vec![memory] };
+        let tables = vec![memory, cpu, self.turns()?];
         self.output.write(&Record { tables, ..Record::new() })
-    }
-
-    /// Velodrome, and Redis if there is a module.
-    fn start(&self) -> Result<Vec<Server>> {
-        let core = [self.cores.server_core];
-        let mut servers =
-            vec![Server::start("velodrome", Kind::Velodrome, &self.velodrome, &core, &[])?];
-        if let Some(module) = &self.module {
-            let module = module.canonicalize().context("cannot find --module")?;
-            let flags = ["--loadmodule".into(), module.display().to_string()];
-            let program = Path::new(Kind::Redis.program());
-            servers.push(Server::start("redis", Kind::Redis, program, &core, &flags)?);
-        }
-        let mut core = CpuSet::new();
-        core.set(self.cores.load_core);
-        sched_setaffinity(None, &core).context("cannot run on --load-core")?;
-        Ok(servers)
     }
 
     fn add_cpu_rows(
@@ -106,34 +72,22 @@ impl Json {
     ) -> Result<()> {
         let strings = STRING_COMMANDS.map(|command| (command, f64::NAN, 0));
         for (command, goal, size_max) in COMMANDS.into_iter().chain(strings) {
-            let (requests, mut costs) = (requests(command, documents), [Vec::new(), Vec::new()]);
-            for round in 0..self.rounds {
-                for at in (0..servers.len()).map(|step| (round + step) % servers.len()) {
-                    costs[at].push(cpu_ns_each(&servers[at], &requests)?);
-                }
-            }
-            let [own, other] = &costs;
-            let mut cells =
-                vec![(size as f64).into(), command.into(), median(own.iter().copied()).into()];
-            if !other.is_empty() {
-                cells.push(median(other.iter().copied()).into());
-                let ratios = own.iter().zip(other).map(|(own, other)| own / other);
-                cells.extend(ratio_cells(ratios, if size <= size_max { goal } else { f64::NAN }));
-            }
-            cells.resize(table.columns.len(), "".into());
-            table.row(cells);
+            let goal = if size <= size_max { goal } else { f64::NAN };
+            let cells =
+                self.comparison.cpu_cells(servers, goal, |_| requests(command, documents))?;
+            table.row([(size as f64).into(), command.into()].into_iter().chain(cells));
         }
         Ok(())
     }
 
     /// How long each command keeps the shard from its other clients, on one document of `--total`.
     fn turns(&self) -> Result<Table> {
-        let (servers, documents) = (self.start()?, [document(0, self.total)]);
+        let (servers, documents) = (self.comparison.start()?, [document(0, self.total)]);
         let title = format!("Longest turn in ms during a command on {} bytes", self.total);
         let mut table = Table::new(&title, ["command", "velodrome", "goal"]);
         for command in COMMANDS.map(|it| it.0).into_iter().chain(STRING_COMMANDS) {
             let (requests, mut turns_ms) = (requests(command, &documents), Vec::new());
-            for _ in 0..self.rounds {
+            for _ in 0..self.comparison.rounds {
                 query(servers[0].address(), &[b"CONFIG", b"RESETSTAT"])?;
                 cpu_ns_each(&servers[0], &requests)?;
                 turns_ms.push(longest_turn_ms(&servers[0])?);
@@ -155,13 +109,6 @@ fn memory_row(servers: &[Server], size: usize, documents: &[String]) -> Result<[
     let text_len = documents.iter().map(String::len).sum::<usize>() as f64 / count;
     let goal = if size <= 1000 { MEMORY_GOAL } else { f64::NAN };
     Ok([size as f64, text_len, bytes[0], bytes[1], bytes[0] / bytes[1], goal].map(Cell::from))
-}
-
-fn cpu_ns_each(server: &Server, requests: &[Vec<u8>]) -> Result<f64> {
-    signals::check()?;
-    let (mut client, before_ns) = (Client::connect(server, 4, 1)?, cpu_ns_when_idle(server)?);
-    client.exchange(requests, PIPELINE).with_context(|| server.name.clone())?;
-    Ok((cpu_ns_when_idle(server)? - before_ns) as f64 / requests.len() as f64)
 }
 
 /// The command for each document.

@@ -3,9 +3,11 @@
 //!
 //! Each measurement draws its keys at random from a million, so they miss the CPU caches.
 
+pub mod bloom;
 mod client;
 pub mod json;
 pub mod long;
+mod module;
 
 use std::path::{Path, PathBuf};
 
