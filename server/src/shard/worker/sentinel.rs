@@ -16,16 +16,23 @@ use crate::shard::worker::Worker;
 use crate::shard::worker::slow_clients::enforce_push_limit;
 
 impl Worker {
-    /// Acts on the topology, once a tick.
-    pub(crate) fn follow_master(&mut self, env: &Env, wire: &mut impl Wire) {
+    /// Publishes the changes since the last call. Queries get a new topology at once, so this must
+    /// follow each one, or `+switch-master` could skip the master that a client knows.
+    pub(crate) fn announce_topology(&mut self, env: &Env, wire: &mut impl Wire) {
         let Some(topology) = env.node_state.cluster_topology() else { return };
-        let me = env.node_state.node;
         let before = self.announced_topology.replace(topology.clone());
         if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, &topology)) {
-            for event in Event::between(&before, &topology, me) {
+            for event in Event::between(&before, &topology, env.node_state.node) {
                 self.publish_sentinel_event(env, &event, wire);
             }
         }
+    }
+
+    /// Once a tick, announces unreachable nodes, and closes the connections that belong to a new master.
+    pub(crate) fn follow_master(&mut self, env: &Env, wire: &mut impl Wire) {
+        self.announce_topology(env, wire);
+        let Some(topology) = &self.announced_topology else { return };
+        let me = env.node_state.node;
         let is_demoted = topology.sole_primary().is_some_and(|it| it.node() != me);
         for session in self.sessions.by_conn.iter_mut().flatten() {
             let was_referred = session.profile().sentinel_use == SentinelUse::Referred;
