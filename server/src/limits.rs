@@ -297,6 +297,9 @@ pub(crate) const REPLICA_HEADROOM_SHARE: u64 = 16;
 
 /// How far each shard of a replica may always go beyond its memory limit.
 pub(crate) const REPLICA_OVERDRAFT_BYTES_MIN: u64 = 4 << 20;
+/// How long writes wait for a replica that kept items have filled, while its other shards free memory.
+/// An idle one asks its primary to evict only with the next heartbeat.
+pub(crate) const REPLICA_MEMORY_WAIT_MS_MAX: u64 = 3_000;
 
 /// Steps of eviction that a primary takes for one report of a replica.
 pub(crate) const REPLICA_EVICTION_STEPS_MAX: usize = 64;

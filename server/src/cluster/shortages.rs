@@ -10,10 +10,18 @@ const REPORT_MS: u64 = 3 * QUIET_BEAT_MS;
 pub(crate) struct Shortages {
     /// The primaries to which this shard has reported its shortage.
     notified: Vec<u16>,
-    /// The replicas that have reported a shortage, and when each report expires.
-    reported: Vec<(u16, u64)>,
+    /// The replicas that have reported a shortage.
+    reported: Vec<Report>,
     /// The earliest time for the next warning about a declined replicated write.
     next_warning_ms: u64,
+}
+
+/// An uninterrupted shortage of the replica at `address`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Report {
+    pub(crate) address: u16,
+    pub(crate) since_ms: u64,
+    until_ms: u64,
 }
 
 impl Shortages {
@@ -38,16 +46,18 @@ impl Shortages {
     /// Records whether the replica at `address` is short of memory. The report expires after
     /// `REPORT_MS`.
     pub(crate) fn receive(&mut self, address: u16, is_short: bool, now_ms: u64) {
-        self.reported.retain(|(other, until_ms)| *other != address && now_ms < *until_ms);
+        let earlier = self.reports(now_ms).find(|it| it.address == address);
+        self.reported.retain(|it| it.address != address && now_ms < it.until_ms);
         if is_short {
-            self.reported.push((address, now_ms + REPORT_MS));
+            let since_ms = earlier.map_or(now_ms, |it| it.since_ms);
+            self.reported.push(Report { address, since_ms, until_ms: now_ms + REPORT_MS });
         }
     }
 
-    /// The addresses of the replicas that are short of memory.
+    /// The replicas that are short of memory.
     #[inline]
-    pub(crate) fn replicas(&self, now_ms: u64) -> impl Iterator<Item = u16> {
-        self.reported.iter().filter(move |(_, until_ms)| now_ms < *until_ms).map(|(it, _)| *it)
+    pub(crate) fn reports(&self, now_ms: u64) -> impl Iterator<Item = Report> {
+        self.reported.iter().copied().filter(move |it| now_ms < it.until_ms)
     }
 
     /// Rate-limits the warning about declined writes to one per minute.

@@ -37,6 +37,11 @@ pub(crate) fn is_enabled(engine: &Engine) -> bool {
     !engine.kept_databases().is_empty()
 }
 
+/// Whether there are kept databases, and any key of the others may be evicted for them.
+pub(crate) fn is_beside_cache(engine: &Engine) -> bool {
+    is_enabled(engine) && !engine.policy().can_reject_writes()
+}
+
 /// The kept databases if they have reached their limit, and otherwise none.
 #[inline]
 pub(crate) fn full_databases(engine: &Engine) -> DatabaseSet {

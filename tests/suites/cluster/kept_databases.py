@@ -1,6 +1,7 @@
 """Job queues in a kept database, while ten times the memory is written to the cache beside them."""
 
 import contextlib
+import itertools
 import os
 import pathlib
 import shutil
@@ -78,20 +79,21 @@ def through_a_failover(velodrome: str) -> None:
 
 def a_growing_queue_stops_at_the_limit(velodrome: str) -> None:
     """One shard of each node needs most of the kept memory, and two of them only have a replica."""
-    for primaries in "together", "spread":
+    for primaries, is_cache_busy in itertools.product(("together", "spread"), (True, False)):
         cluster = Cluster(velodrome, shards=4, flags=lambda _: FLAGS, primaries=primaries)
         with cluster, RawClient(cluster[0]) as cache, RawClient(primary_of(cluster, "jobs")) as kept:
             flood, jobs = Flood(cache), 0
             flood.write(MEMORY)
             equal(kept.call("SELECT", 1), OK)
             for _ in range(MEMORY // 100_000):
-                flood.write()
+                if is_cache_busy:
+                    flood.write()
                 replies = pipeline(kept, [("RPUSH", "jobs", b"j" * 4000)] * 25)
                 errors = {reply for reply in replies if reply.startswith(b"-")}
                 jobs += sum(reply not in errors for reply in replies)
                 if errors:
                     break
-            assert errors and all(b"'keep-memory-max'" in it for it in errors), (primaries, jobs, errors)
+            assert errors and all(b"'keep-memory-max'" in it for it in errors), (primaries, is_cache_busy, jobs, errors)
             eventually(lambda: abs(int(info(kept)["kept_memory"]) / (MEMORY / 2) - 1) < 0.02, 10, "it is within 2 %")
             flood.write(MEMORY // 2)
             equal(parsed(kept.call("LLEN", "jobs")), jobs)

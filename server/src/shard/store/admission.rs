@@ -2,7 +2,6 @@
 
 use smallvec::smallvec;
 use velodrome_config::Consistency;
-use velodrome_data as data;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
@@ -136,8 +135,8 @@ impl Store {
         level: Level,
     ) -> Result<(), Unavailable> {
         self.may_change_group(env, group, level)?;
-        match spec.flags.contains(flags::DENYOOM) && self.has_full_replica(env, group) {
-            true => Err(Unavailable::Error(data::OUT_OF_MEMORY)),
+        match spec.flags.contains(flags::DENYOOM) {
+            true => self.check_replica_memory(env, group),
             false => Ok(()),
         }
     }
@@ -151,7 +150,7 @@ impl Store {
                 Mode::Shared => self.is_leased(env, group),
                 Mode::Exclusive => {
                     self.may_start_changing(env, group, env.level_of(caller)).is_ok()
-                        && !self.has_full_replica(env, group)
+                        && self.check_replica_memory(env, group).is_ok()
                 }
             }
     }

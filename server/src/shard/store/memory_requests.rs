@@ -50,6 +50,8 @@ pub(crate) struct MemoryRequests {
     lacks_margin_since_ms: Option<u64>,
     /// Whether it is counted in `Pool::donors`.
     is_donor: bool,
+    /// Until this time, its replicas ask their primaries to evict for another shard's kept items.
+    donates_until_ms: Option<u64>,
 }
 
 impl MemoryRequests {
@@ -100,6 +102,7 @@ impl Store {
             return false;
         }
         let mut is_donating = false;
+        self.memory_requests.donates_until_ms.take_if(|until_ms| env.ctx.now_ms >= *until_ms);
         let requester = self.engine.effects().memory.pool.requester();
         if requester != Some(env.id) && self.memory_requests.request.take().is_some() {
             // Another shard has replaced this one's request, which had got nothing for a while.
@@ -304,6 +307,10 @@ impl Store {
             min_bytes = min_bytes.max(self.memory_requests.busy_limit_bytes);
         }
         let donatable_bytes = self.engine.limits().memory_bytes_max.saturating_sub(min_bytes);
+        if memory.pool.estimate() == BUSY && donatable_bytes > 0 && self.has_evictable_replicas() {
+            // This outlasts the requester's backoff.
+            self.memory_requests.donates_until_ms = Some(env.ctx.now_ms + 3 * TICK_MS);
+        }
         let promised = self.memory_requests.promised.take().filter(|(to, _)| *to == requester);
         let mut bytes = promised.map_or(0, |(_, bytes)| bytes);
         if bytes == 0 && donatable_bytes > 0 && self.yields(env, step_bytes) {
@@ -343,10 +350,17 @@ impl Store {
 
     /// Whether the primaries of its replicas would evict to make room for other shards' kept items.
     fn has_evictable_replicas(&self) -> bool {
-        kept::is_enabled(&self.engine)
+        kept::is_beside_cache(&self.engine)
             && self.is_replicated()
-            && !self.engine.policy().can_reject_writes()
             && self.engine.unkept_items() > 0
+    }
+
+    /// The memory that those primaries should free now.
+    pub(super) fn bytes_to_donate(&self) -> u64 {
+        match self.memory_requests.donates_until_ms {
+            Some(_) => PROMISED_STEPS_MAX * self.engine.effects().memory.step_bytes(),
+            None => 0,
+        }
     }
 
     /// The value of what this shard would evict next, recomputed at most ten times a second.

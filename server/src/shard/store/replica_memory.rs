@@ -7,17 +7,24 @@
 //!          primaries evict, or reject   writes already in        writes are declined, and the
 //!          writes with OOM              flight are stored        group resynchronises later
 //! ```
+//!
+//! Kept items can fill one shard while the others have a cache to evict. Those then report a shortage
+//! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
 
+use velodrome_data::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::replication::Message as ReplicationMessage;
 
+use crate::cluster::replication::Unavailable;
 use crate::limits::{
-    REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_OVERDRAFT_BYTES_MIN,
+    REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
+    REPLICA_OVERDRAFT_BYTES_MIN,
 };
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
 use crate::shard::env::Env;
+use crate::shard::kept;
 use crate::shard::store::Store;
 
 /// For each report, a primary evicts the replica's shortfall divided by this. More reports are in
@@ -93,10 +100,11 @@ impl Store {
         self.end_shortage(env);
     }
 
-    /// Notifies the primaries if a shortage is over.
+    /// Notifies the primaries once they need not stop writes. Directly after a report, this makes them
+    /// only evict.
     #[inline]
     pub(super) fn end_shortage(&mut self, env: &mut Env) {
-        if self.replication.shortages.has_notified() && self.lacking_bytes() == 0 {
+        if self.replication.shortages.has_notified() && self.can_take_writes() {
             for address in self.replication.shortages.end() {
                 if env.has_link(address) {
                     env.send(address, Message::MemoryShortage { bytes: 0 });
@@ -105,8 +113,17 @@ impl Store {
         }
     }
 
+    fn can_take_writes(&self) -> bool {
+        let engine = &self.engine;
+        match kept::is_beside_cache(engine) {
+            true => engine.replica_headroom() >= 0 && engine.replica_excess_bytes() == 0,
+            false => self.lacking_bytes() == 0,
+        }
+    }
+
     fn lacking_bytes(&self) -> u64 {
-        let target_headroom = self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
+        let target_headroom =
+            self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE + self.bytes_to_donate();
         let shortfall = target_headroom.saturating_add_signed(-self.engine.replica_headroom());
         shortfall.max(self.engine.replica_excess_bytes())
     }
@@ -126,21 +143,33 @@ impl Store {
         }
     }
 
-    /// Whether writes that need memory must be rejected, because a replica of their group is low on
-    /// memory and nothing can be evicted.
+    /// Stops writes that need memory, if a replica of their group is low on it and this shard can
+    /// evict nothing.
     #[inline]
-    pub(super) fn has_full_replica(&mut self, env: &Env, group: u16) -> bool {
-        if self.replication.shortages.replicas(env.ctx.now_ms).next().is_none() {
-            return false;
+    pub(super) fn check_replica_memory(
+        &mut self,
+        env: &Env,
+        group: u16,
+    ) -> Result<(), Unavailable> {
+        let now_ms = env.ctx.now_ms;
+        if self.replication.shortages.reports(now_ms).next().is_none() {
+            return Ok(());
         }
         // A transaction that has started writing runs to completion.
         let has_begun = self.participants().active().is_some_and(|journal| journal.has_written());
         let evicts = !self.can_reject_writes() || self.engine.evictable_items() > 0;
-        let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
+        let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts && !has_begun) else {
+            return Ok(());
+        };
         let members = &cluster.groups[usize::from(group)].configuration.copies;
         let is_replica = |address| {
             members.iter().any(|it| env.routes.replica_address(group, *it) == Some(address))
         };
-        !has_begun && self.replication.shortages.replicas(env.ctx.now_ms).any(is_replica)
+        let reports =
+            self.replication.shortages.reports(now_ms).filter(|it| is_replica(it.address));
+        let Some(since_ms) = reports.map(|it| it.since_ms).min() else { return Ok(()) };
+        let may_end =
+            kept::is_beside_cache(&self.engine) && now_ms < since_ms + REPLICA_MEMORY_WAIT_MS_MAX;
+        Err(if may_end { Unavailable::Retry } else { Unavailable::Error(OUT_OF_MEMORY) })
     }
 }

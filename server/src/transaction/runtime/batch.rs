@@ -33,7 +33,7 @@ impl Shard {
         let joins = self.env.commits_in_batches()
             && self.env.routes.is_sole_primary()
             // A full replica refuses only the first write of an attempt.
-            && self.store.replication().shortages.replicas(self.env.ctx.now_ms).next().is_none()
+            && self.store.replication().shortages.reports(self.env.ctx.now_ms).next().is_none()
             && self.worker.transaction(id).job.may_share_attempt();
         if joins {
             self.worker.transactions_mut().set_state(id, State::Batched);
