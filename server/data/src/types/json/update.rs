@@ -1,7 +1,5 @@
 //! The writes that change each match of one kind, and reply with a result for each.
 
-use std::cmp::Reverse;
-
 use velodrome_collections::steps::for_each;
 use velodrome_protocol::resp::Encoder;
 
@@ -49,9 +47,7 @@ pub(super) async fn run(
 
     // In RESP3, numbers are an array even for a legacy path.
     if Path::is_legacy(path) && !(kind == Kind::Number && out.is_resp3()) {
-        // It reports the last change, and the deepest matches are changed first.
-        let changed = matches.iter().zip(&reports).filter(|(node, _)| node.kind() == kind);
-        match changed.max_by_key(|(node, _)| Reverse(node.depth())).ok_or(no_match)?.1 {
+        match reports.iter().rfind(|it| !matches!(it, Report::Skipped)).ok_or(no_match)? {
             Report::Boolean(is_set) => out.bulk_str(if *is_set { "true" } else { "false" }),
             Report::Number(number) => {
                 let mut text = Vec::new();
