@@ -1,8 +1,9 @@
 //! What a packed type implements, and what its commands get and return.
 
+use std::future::poll_fn;
 use std::ops::RangeInclusive;
+use std::task::Poll;
 
-use velodrome_collections::steps::pause_if_long;
 use velodrome_engine::Splices;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -100,11 +101,29 @@ pub(crate) struct Pace {
 impl Pace {
     /// Counts bytes that were scanned or written, and pauses if they complete a step.
     #[inline]
-    pub(crate) async fn advance(&mut self, len: usize) {
+    pub(crate) fn advance(&mut self, len: usize) -> impl Future<Output = ()> + use<> {
+        self.advance_with(len, ())
+    }
+
+    /// The same, ending with `output`. Parsers call this for every token, where nested `async fn`s
+    /// are not inlined.
+    #[inline(always)]
+    pub(crate) fn advance_with<T: Copy>(
+        &mut self,
+        len: usize,
+        output: T,
+    ) -> impl Future<Output = T> + use<T> {
         self.step_bytes += len;
-        if self.step_bytes >= PACKED_STEP_BYTES {
+        let mut is_due = self.step_bytes >= PACKED_STEP_BYTES;
+        if is_due {
             self.step_bytes = 0;
-            pause_if_long(usize::MAX).await;
         }
+        poll_fn(move |context| {
+            if !std::mem::take(&mut is_due) {
+                return Poll::Ready(output);
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
     }
 }

@@ -29,17 +29,20 @@ impl Meter {
     }
 
     /// Counts bytes that were scanned.
-    #[inline]
-    pub(super) async fn advance(&mut self, len: usize) -> Result<(), TooMuchWork> {
-        self.work_left = self.work_left.checked_sub(len + VISIT_BYTES).ok_or(TooMuchWork)?;
-        self.pace.advance(len + VISIT_BYTES).await;
-        Ok(())
+    #[inline(always)]
+    pub(super) fn advance(
+        &mut self,
+        len: usize,
+    ) -> impl Future<Output = Result<(), TooMuchWork>> + use<> {
+        let work_left = self.work_left.checked_sub(len + VISIT_BYTES).ok_or(TooMuchWork);
+        let counted = work_left.map(|work_left| self.work_left = work_left);
+        self.pace.advance_with(len + VISIT_BYTES, counted)
     }
 
     /// Counts work on a value that scans none of it.
     #[inline]
-    pub(super) async fn visit(&mut self) -> Result<(), TooMuchWork> {
-        self.advance(0).await
+    pub(super) fn visit(&mut self) -> impl Future<Output = Result<(), TooMuchWork>> + use<> {
+        self.advance(0)
     }
 
     /// Appends `bytes` to `out` in steps.

@@ -231,11 +231,19 @@ impl Skip {
         }
         let step = &text[..text.len().min(at + PACKED_STEP_BYTES)];
         while at < step.len() {
-            at += if is_in_string { plain_len(&step[at..]) } else { flat_len(&step[at..]) };
+            if depth > 0 {
+                // Inside a container, strings matter only for the brackets that they hide.
+                let (len, has_odd_quotes) = flat_len(&step[at..]);
+                at += len;
+                is_in_string ^= has_odd_quotes;
+            } else if is_in_string {
+                at += plain_len(&step[at..]);
+            }
             match step.get(at) {
                 None => break,
                 Some(b'"') => is_in_string = !is_in_string,
                 Some(b'\\') => at += 1,
+                Some(_) if is_in_string => {}
                 Some(b'[' | b'{') => depth += 1,
                 Some(_) => depth -= 1,
             }

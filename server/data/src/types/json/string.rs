@@ -18,37 +18,49 @@ pub(super) const SHORT_ESCAPES: [(u8, u8); 7] = [
 
 const ONES: u64 = u64::MAX / 0xff;
 
-/// How many bytes precede the first `"`, `\` or control character.
+/// How many bytes precede the first `"`, `\` or control character. It searches eight bytes at a time,
+/// because runs are mostly too short to pay for a call to `memchr`.
 #[inline]
 pub(super) fn plain_len(bytes: &[u8]) -> usize {
-    len_before(bytes, |word| equal(word, b'"') | equal(word, b'\\') | below(word, b' '))
-}
-
-/// How many bytes precede the first `"`, bracket or brace.
-#[inline]
-pub(super) fn flat_len(bytes: &[u8]) -> usize {
-    len_before(bytes, |word| {
-        // A bracket differs from its brace in this bit.
-        let folded = word | (ONES * 0x20);
-        equal(word, b'"') | equal(folded, b'{') | equal(folded, b'}')
-    })
-}
-
-/// Searches eight bytes at a time, for runs that are mostly too short to pay for a call to `memchr`.
-/// The lowest bit that `marks` sets is in the first byte that ends the run.
-#[inline]
-fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
-        let marked = marks(u64::from_le_bytes(*word));
-        if marked != 0 {
-            return 8 * index + marked.trailing_zeros() as usize / 8;
+        let word = u64::from_le_bytes(*word);
+        let ends = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
+        if ends != 0 {
+            return 8 * index + ends.trailing_zeros() as usize / 8;
         }
     }
-    let is_plain = |byte: &&u8| marks(ONES * u64::from(**byte)) == 0;
-    8 * words.len() + rest.iter().take_while(is_plain).count()
+    8 * words.len() + rest.iter().take_while(|it| !matches!(it, b'"' | b'\\' | 0..b' ')).count()
 }
 
+/// How many bytes precede the first of `[\]{|}`, and whether they have an odd number of quotes.
+#[inline]
+pub(super) fn flat_len(bytes: &[u8]) -> (usize, bool) {
+    // The first three differ from the others in this bit.
+    const CASE: u8 = 0x20;
+    let ((words, rest), mut quotes) = (bytes.as_chunks::<8>(), 0_u64);
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let ends = within(word | (ONES * u64::from(CASE)), b'{', b'}');
+        if ends != 0 {
+            quotes ^= within(word, b'"', b'"') & (ends ^ (ends - 1));
+            return (8 * index + ends.trailing_zeros() as usize / 8, quotes.count_ones() % 2 == 1);
+        }
+        quotes ^= within(word, b'"', b'"');
+    }
+    let rest = rest.iter().take_while(|it| !matches!(*it | CASE, b'{'..=b'}'));
+    let of_words = (8 * words.len(), quotes.count_ones() % 2 == 1);
+    rest.fold(of_words, |(len, is_odd), byte| (len + 1, is_odd != (*byte == b'"')))
+}
+
+/// Sets the high bit of exactly the bytes in this range of ASCII.
+#[inline]
+fn within(word: u64, first: u8, last: u8) -> u64 {
+    let at_least = |byte: u8| (word & (ONES * 0x7f)) + ONES * u64::from(0x80 - byte);
+    at_least(first) & !at_least(last + 1) & !word & (ONES * 0x80)
+}
+
+/// Sets the high bit of the first byte below `byte`, and perhaps of later ones.
 #[inline]
 fn below(word: u64, byte: u8) -> u64 {
     word.wrapping_sub(ONES * u64::from(byte)) & !word & (ONES * 0x80)
@@ -125,7 +137,11 @@ mod tests {
                 text[at] = byte;
                 let len_if = |ends| if ends { at } else { text.len() };
                 assert_eq!(plain_len(&text), len_if(byte < b' ' || b"\"\\".contains(&byte)));
-                assert_eq!(flat_len(&text), len_if(b"\"[]{}".contains(&byte)));
+                for quote in (0..19).filter(|quote| *quote != at) {
+                    let (mut text, len) = (text, len_if(b"[\\]{|}".contains(&byte)));
+                    text[quote] = b'"';
+                    assert_eq!(flat_len(&text), (len, (quote < len) != (byte == b'"')));
+                }
             }
         }
     }
