@@ -37,13 +37,17 @@ struct Totals {
     end: usize,
     removed: usize,
     inserted: usize,
+    /// Some range changes its length, so the bytes behind it move.
+    shifts: bool,
 }
 
 impl Totals {
+    #[inline]
     fn add(&mut self, range: &Range<usize>, bytes: &[u8]) {
         self.end = range.end;
         self.removed += range.len();
         self.inserted += bytes.len();
+        self.shifts |= range.len() != bytes.len();
     }
 }
 
@@ -58,6 +62,7 @@ impl Splices {
     ///
     /// # Panics
     /// If the range begins before the end of the previous one.
+    #[inline]
     pub fn push(&mut self, range: Range<usize>, bytes: &[u8]) {
         assert!(self.totals.end <= range.start && range.start <= range.end, "ranges ascend");
         if self.ranges.is_empty() {
@@ -129,7 +134,7 @@ impl<'a> SpliceList<'a> {
     /// The length that a value of `len` bytes has afterwards; `None` if a range lies beyond it.
     #[must_use]
     pub fn len_after(&self, len: usize) -> Option<usize> {
-        let Totals { zeros, end, removed, inserted } = self.totals;
+        let Totals { zeros, end, removed, inserted, .. } = self.totals;
         (end <= len + zeros).then(|| len + zeros - removed + inserted)
     }
 
@@ -148,7 +153,18 @@ impl<'a> SpliceList<'a> {
     /// Applies them to the `old_len` bytes at the start of `buffer`. The rest of it is zero, and has
     /// room for the zeros and for the result. No byte moves more than once.
     pub(crate) fn write_to(&self, buffer: &mut [u8], old_len: usize) {
-        let end = old_len + self.zeros();
+        if self.totals.shifts {
+            self.shift_kept_bytes(buffer, old_len + self.zeros());
+        }
+        for (at, _, bytes) in self.placed() {
+            match *bytes {
+                [byte] => buffer[at] = byte,
+                _ => buffer[at..][..bytes.len()].copy_from_slice(bytes),
+            }
+        }
+    }
+
+    fn shift_kept_bytes(&self, buffer: &mut [u8], end: usize) {
         // Bytes that move to the right would overwrite their neighbours, so the last go first.
         let (mut to_right, mut from, mut to) = (Vec::new(), 0, 0);
         for (range, bytes) in self.iter().chain([(end..end, &[][..])]) {
@@ -161,9 +177,6 @@ impl<'a> SpliceList<'a> {
             from = range.end;
         }
         to_right.into_iter().rev().for_each(|(kept, to)| buffer.copy_within(kept, to));
-        for (at, _, bytes) in self.placed() {
-            buffer[at..][..bytes.len()].copy_from_slice(bytes);
-        }
     }
 
     /// The splices that turn the result back into `old`, followed by the appended zeros.

@@ -25,6 +25,6 @@ pub use limits::{
     REQUEST_LEN_HARD_MAX_BYTES, RequestLimits, VALUE_LEN_DEFAULT_MAX_BYTES,
 };
 pub(crate) use number::parse_f64_saturating;
-pub use number::{parse_f64, parse_i64};
+pub use number::{format_significant, parse_f64, parse_i64};
 pub use request::{Parsed, RequestParser};
 pub use shared_spans::SharedSpans;

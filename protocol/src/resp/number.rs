@@ -1,4 +1,4 @@
-//! Parses numbers as strictly as Redis does.
+//! Parses numbers as strictly as Redis does, and formats them as C does.
 
 /// Parses an integer. It may have a minus sign, but no plus sign, leading zeros or spaces, and it
 /// must fit into 64 bits.
@@ -80,6 +80,27 @@ fn hexadecimal(text: &str) -> Option<f64> {
     // The whole power of two may be out of range although the product is not.
     let exponent = exponent.clamp(-2000, 2000) as i32;
     Some(sign * mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2))
+}
+
+/// Formats a finite number with `digits` significant digits, like C's `%g`.
+#[must_use]
+pub fn format_significant(number: f64, digits: usize) -> String {
+    let whole = number as i64;
+    if whole != 0 && whole as f64 == number && whole.unsigned_abs() < 10_u64.pow(digits as u32) {
+        return whole.to_string();
+    }
+    let scientific = format!("{:.*e}", digits - 1, number);
+    let (mantissa, exponent) = scientific.split_once('e').expect("the `e` format has an exponent");
+    let exponent: i32 = exponent.parse().expect("an exponent is a number");
+    let trimmed = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => text.to_owned(),
+    };
+    if exponent < -4 || exponent >= digits as i32 {
+        let sign = if exponent < 0 { '-' } else { '+' };
+        return format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs());
+    }
+    trimmed(&format!("{:.*}", (digits as i32 - 1 - exponent) as usize, number))
 }
 
 #[cfg(test)]

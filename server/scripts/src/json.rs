@@ -1,5 +1,7 @@
 //! `cjson`: a JSON encoder and decoder compatible with lua-cjson.
 
+use velodrome_protocol::resp::format_significant;
+
 use crate::budget::Budget;
 use crate::lua::{Buffer, Error, Native, Result, Stack, Value};
 use crate::tables::list_extent;
@@ -214,26 +216,6 @@ fn write_string(lua: &Stack<'_>, text: &[u8], out: &mut Buffer<'_>) -> Result<()
         }
     }
     out.extend(lua, b"\"")
-}
-
-/// Formats a number with `digits` significant digits, like C's `%g`.
-fn format_significant(number: f64, digits: usize) -> String {
-    let whole = number as i64;
-    if whole != 0 && whole as f64 == number && whole.unsigned_abs() < 10_u64.pow(digits as u32) {
-        return whole.to_string();
-    }
-    let scientific = format!("{:.*e}", digits - 1, number);
-    let (mantissa, exponent) = scientific.split_once('e').expect("the `e` format has an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent is a number");
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
-    if exponent < -4 || exponent >= digits as i32 {
-        let sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs());
-    }
-    trimmed(&format!("{:.*}", (digits as i32 - 1 - exponent) as usize, number))
 }
 
 /// Parses JSON onto the Lua stack.

@@ -58,6 +58,10 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Returns the number of items that were added to a Bloom filter")
         .keys(READ)
         .args(&[KEY]),
+    packed!(TAG, "bf.debug", 2, READONLY.and(FAST))
+        .doc("8.0.0", "Describes each layer of a Bloom filter")
+        .keys(READ)
+        .args(&[KEY]),
     packed!(TAG, "bf.info", -2, READONLY.and(FAST))
         .doc("8.0.0", "Returns the capacity, size and other properties of a Bloom filter")
         .keys(READ)

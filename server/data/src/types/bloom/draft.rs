@@ -1,17 +1,17 @@
 //! A filter that a command is changing. Later elements of the command see its earlier ones,
 //! although the stored value changes only at the end.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::mem::take;
 
-use smallvec::SmallVec;
 use velodrome_engine::Splices;
 
-use super::filter::{Bit, Filter, Hashes, LAYERS_MAX, Layer};
+use super::filter::{Bit, Bits, Filter, Hashes, LAYERS_MAX, Layer};
 use crate::Failure;
 use crate::types::Pace;
 
-/// About the memory that a changed byte takes here and as a splice.
-const CHANGED_BYTE_COST: usize = 24;
+/// About the memory that a changed bit takes here and as a splice.
+const CHANGED_BIT_COST: usize = 24;
 
 #[derive(Debug)]
 pub(super) struct Draft<'a> {
@@ -19,29 +19,48 @@ pub(super) struct Draft<'a> {
     filter: Filter,
     /// The first layer whose header may differ from the stored one.
     first_open: usize,
-    /// The bytes that differ from the stored ones, or from the zeros after them.
-    changed: BTreeMap<usize, u8>,
+    /// The bits that the command has set. Those of its latest element are apart and sorted, so that
+    /// `BF.ADD` builds no tree.
+    earlier: BTreeSet<Bit>,
+    latest: Bits,
     value_len_max: usize,
 }
 
 impl<'a> Draft<'a> {
+    #[inline]
     pub(super) fn of(stored: &'a [u8], value_len_max: usize) -> Self {
         let filter = Filter::read(stored);
         let first_open = filter.layers.len() - 1;
-        Self { stored, filter, first_open, changed: BTreeMap::new(), value_len_max }
+        Self {
+            stored,
+            filter,
+            first_open,
+            earlier: BTreeSet::new(),
+            latest: Bits::new(),
+            value_len_max,
+        }
     }
 
     /// A new filter with these headers, and no bit set.
     pub(super) fn new(filter: Filter, value_len_max: usize) -> Result<Self, Failure> {
         check_len(filter.value_len(), value_len_max)?;
-        Ok(Self { stored: b"", filter, first_open: 0, changed: BTreeMap::new(), value_len_max })
+        Ok(Self {
+            stored: b"",
+            filter,
+            first_open: 0,
+            earlier: BTreeSet::new(),
+            latest: Bits::new(),
+            value_len_max,
+        })
     }
 
     /// Adds an element unless the filter seems to have it, and returns whether it did.
     pub(super) fn add(&mut self, hashes: Hashes) -> Result<bool, Failure> {
+        self.earlier.extend(self.latest.drain(..));
         let (newest, older) = self.filter.layers.split_last().expect("a filter has a layer");
         let mut missing = self.missing_bits(newest, hashes);
-        let has = |layer: &Layer| layer.bits_of(hashes, self.stored).all(|bit| self.is_set(bit));
+        let has =
+            |layer: &Layer| layer.bits_of(hashes, self.stored).iter().all(|bit| self.is_set(*bit));
         if missing.is_empty() || older.iter().any(has) {
             return Ok(false);
         }
@@ -50,10 +69,7 @@ impl<'a> Draft<'a> {
             missing = self.missing_bits(&next, hashes);
             self.filter.layers.push(next);
         }
-        for Bit { offset, mask } in missing {
-            let stored = self.stored_byte(offset);
-            *self.changed.entry(offset).or_insert(stored) |= mask;
-        }
+        self.latest = missing;
         self.filter.layers.last_mut().expect("a filter has a layer").elements += 1;
         self.filter.elements = self.filter.elements.saturating_add(1);
         Ok(true)
@@ -65,20 +81,29 @@ impl<'a> Draft<'a> {
 
     /// The memory that its changes take.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.changed.len() * CHANGED_BYTE_COST
+        self.earlier.len() * CHANGED_BIT_COST
     }
 
-    pub(super) async fn into_splices(self) -> Splices {
+    pub(super) async fn take_splices(&mut self) -> Splices {
+        if !self.earlier.is_empty() {
+            self.earlier.extend(self.latest.drain(..));
+        }
         let (mut splices, mut pace) = (Splices::default(), Pace::default());
         splices.append_zeros(self.filter.value_len() - self.stored.len());
         self.push_header(0, &self.filter.header(), &mut splices);
-        let mut changed = self.changed.iter().peekable();
+        let mut changed =
+            take(&mut self.earlier).into_iter().chain(take(&mut self.latest)).peekable();
         for layer in &self.filter.layers[self.first_open..] {
             self.push_header(layer.offset, &layer.header(), &mut splices);
             let end = layer.bytes().end;
-            while let Some((&offset, &byte)) = changed.next_if(|(offset, _)| **offset < end) {
+            while let Some(bit) = changed.next_if(|bit| bit.offset() < end) {
+                let offset = bit.offset();
+                let mut byte = self.stored_byte(offset) | bit.mask();
+                while let Some(neighbour) = changed.next_if(|bit| bit.offset() == offset) {
+                    byte |= neighbour.mask();
+                }
                 splices.push(offset..offset + 1, &[byte]);
-                pace.advance(CHANGED_BYTE_COST).await;
+                pace.advance(CHANGED_BIT_COST).await;
             }
         }
         splices
@@ -97,13 +122,17 @@ impl<'a> Draft<'a> {
         check_len(layer.bytes().end, self.value_len_max).map(|()| layer)
     }
 
-    fn missing_bits(&self, layer: &Layer, hashes: Hashes) -> SmallVec<[Bit; 16]> {
-        layer.bits_of(hashes, self.stored).filter(|bit| !self.is_set(*bit)).collect()
+    fn missing_bits(&self, layer: &Layer, hashes: Hashes) -> Bits {
+        let mut bits = layer.bits_of(hashes, self.stored);
+        // Sorting first overlaps with the cache misses.
+        bits.sort_unstable();
+        bits.retain(|bit| !self.is_set(*bit));
+        bits
     }
 
-    fn is_set(&self, Bit { offset, mask }: Bit) -> bool {
-        self.stored_byte(offset) & mask != 0
-            || self.changed.get(&offset).is_some_and(|byte| byte & mask != 0)
+    #[inline]
+    fn is_set(&self, bit: Bit) -> bool {
+        self.stored_byte(bit.offset()) & bit.mask() != 0 || self.earlier.contains(&bit)
     }
 
     fn stored_byte(&self, offset: usize) -> u8 {
@@ -115,10 +144,13 @@ impl<'a> Draft<'a> {
         let Some(stored) = self.stored.get(offset..offset + header.len()) else {
             return splices.push(offset..offset + header.len(), header);
         };
-        let differs = |(old, new): (&u8, &u8)| old != new;
-        if let Some(first) = stored.iter().zip(header).position(differs) {
-            let last = stored.iter().zip(header).rposition(differs).unwrap_or(first);
-            splices.push(offset + first..offset + last + 1, &header[first..=last]);
+        let words = stored.as_chunks().0.iter().zip(header.as_chunks().0);
+        for (index, (old, new)) in words.enumerate() {
+            let difference = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
+            if let Some(highest_bit) = difference.checked_ilog2() {
+                let (start, len) = (offset + 8 * index, highest_bit as usize / 8 + 1);
+                splices.push(start..start + len, &new[..len]);
+            }
         }
     }
 }

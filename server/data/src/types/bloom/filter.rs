@@ -31,8 +31,6 @@ pub(super) const HASHES_MAX: u32 = 1100;
 
 /// ln(2)² as Redis rounds it, which decides the size of some layers.
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
-/// Bits whose cache misses overlap.
-const PREFETCHED_BITS: usize = 8;
 
 /// The headers of a filter.
 #[derive(Clone, Debug)]
@@ -60,12 +58,12 @@ pub(super) struct Layer {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hashes(u64, u64);
 
-/// One bit of a filter.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bit {
-    pub(super) offset: usize,
-    pub(super) mask: u8,
-}
+/// One bit of a filter, counted from the start of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Bit(u64);
+
+/// The bits of one element in one layer.
+pub(super) type Bits = SmallVec<[Bit; 12]>;
 
 impl Filter {
     pub(super) fn read(value: &[u8]) -> Self {
@@ -94,8 +92,8 @@ impl Filter {
     }
 
     pub(super) fn contains(&self, value: &[u8], hashes: Hashes) -> bool {
-        let is_set = |bit: Bit| value[bit.offset] & bit.mask != 0;
-        self.layers.iter().rev().any(|layer| layer.bits_of(hashes, value).all(is_set))
+        let is_set = |bit: &Bit| value[bit.offset()] & bit.mask() != 0;
+        self.layers.iter().rev().any(|layer| layer.bits_of(hashes, value).iter().all(is_set))
     }
 }
 
@@ -134,18 +132,30 @@ impl Layer {
     }
 
     /// The bits of an element. They are prefetched from `value`, as far as that reaches.
-    pub(super) fn bits_of(&self, hashes: Hashes, value: &[u8]) -> impl Iterator<Item = Bit> {
-        let (Hashes(first, step), start, count) = (hashes, self.bytes().start, self.hashes);
-        let bit = move |index: u32| {
-            let number = first.wrapping_add(step.wrapping_mul(index.into())) % self.bits;
-            let offset = start + (number / 8) as usize;
-            value.get(offset).into_iter().for_each(prefetch);
-            Bit { offset, mask: 1 << (number % 8) }
-        };
-        (0..count).step_by(PREFETCHED_BITS).flat_map(move |from| {
-            let batch = (from..count).take(PREFETCHED_BITS);
-            batch.map(bit).collect::<SmallVec<[Bit; PREFETCHED_BITS]>>()
-        })
+    #[inline(always)]
+    pub(super) fn bits_of(&self, Hashes(first, step): Hashes, value: &[u8]) -> Bits {
+        let (start, reciprocal) = (8 * self.bytes().start as u64, u64::MAX / self.bits);
+        let (mut bits, mut hash) = (Bits::new(), first);
+        for _ in 0..self.hashes {
+            // `hash % self.bits` by Barrett reduction, whose quotient is at most one too low.
+            let quotient = ((u128::from(hash) * u128::from(reciprocal)) >> 64) as u64;
+            let rest = hash - quotient * self.bits;
+            let bit = Bit(start + rest.checked_sub(self.bits).unwrap_or(rest));
+            value.get(bit.offset()).into_iter().for_each(prefetch);
+            bits.push(bit);
+            hash = hash.wrapping_add(step);
+        }
+        bits
+    }
+}
+
+impl Bit {
+    pub(super) fn offset(self) -> usize {
+        (self.0 / 8) as usize
+    }
+
+    pub(super) fn mask(self) -> u8 {
+        1 << (self.0 % 8)
     }
 }
 
@@ -167,4 +177,21 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("a stored filter is valid"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bit_is_the_remainder_of_its_hash() {
+        for bits in [8, 64, 1152, 1 << 32, (1 << 40) + 64] {
+            let layer = Layer { bits, ..Layer::new(0, 1, 0.01) };
+            let highest_multiple = u64::MAX / bits * bits;
+            for hash in [0, bits - 1, bits, highest_multiple - 1, highest_multiple, u64::MAX] {
+                let expected = Bit(8 * LAYER_HEADER_LEN as u64 + hash % bits);
+                assert_eq!(layer.bits_of(Hashes(hash, 0), &[])[0], expected, "{hash} % {bits}");
+            }
+        }
+    }
 }

@@ -14,10 +14,10 @@ use std::ops::RangeInclusive;
 
 use velodrome_engine::Splices;
 use velodrome_protocol::command::CommandError;
-use velodrome_protocol::resp::{Args, Encoder, parse_i64};
+use velodrome_protocol::resp::{Args, Encoder, format_significant, parse_i64};
 
 use self::draft::Draft;
-use self::filter::{Filter, Hashes};
+use self::filter::{Filter, Hashes, Layer};
 pub use self::options::BloomDefaults;
 use self::options::Options;
 use super::{Outcome, Pace, PackedType, Request};
@@ -53,7 +53,7 @@ impl PackedType for Bloom {
             "bf.add" => {
                 let mut draft = open(&request, defaults)?;
                 out.boolean(draft.add(Hashes::of(args.get(0)))?);
-                return Ok(Outcome::Splice(draft.into_splices().await));
+                return Ok(Outcome::Splice(draft.take_splices().await));
             }
             "bf.madd" => return add_all(&request, defaults, args, out).await,
             "bf.insert" => {
@@ -68,6 +68,7 @@ impl PackedType for Bloom {
                 find_all(value, args, out).await;
             }
             "bf.card" => out.integer(value.map_or(0, |it| signed(Filter::read(it).elements))),
+            "bf.debug" => describe_layers(&Filter::read(value.ok_or(NOT_FOUND)?), out),
             "bf.info" => info(value, args, out)?,
             "bf.scandump" => scan_dump(value.ok_or(NOT_FOUND)?, args.get(0), out)?,
             _ => unreachable!("{name} has no code"),
@@ -115,7 +116,7 @@ async fn reserve(
         return Err("ERR item exists".into());
     }
     out.ok();
-    Ok(Outcome::Splice(open(request, options)?.into_splices().await))
+    Ok(Outcome::Splice(open(request, options)?.take_splices().await))
 }
 
 /// An item that cannot be added ends the reply with its error. The earlier ones stay.
@@ -144,7 +145,7 @@ async fn add_all(
     if let Some(failure) = failure {
         out.error(&failure);
     }
-    Ok(Outcome::Splice(draft.into_splices().await))
+    Ok(Outcome::Splice(draft.take_splices().await))
 }
 
 async fn find_all(value: Option<&[u8]>, items: Args<'_>, out: &mut Encoder<'_>) {
@@ -193,6 +194,18 @@ fn info(value: Option<&[u8]>, args: Args<'_>, out: &mut Encoder<'_>) -> Result<(
     Ok(())
 }
 
+fn describe_layers(filter: &Filter, out: &mut Encoder<'_>) {
+    out.array(1 + filter.layers.len());
+    out.bulk_str(&format!("size:{}", filter.elements));
+    for &Layer { capacity, error, bits, elements, hashes, .. } in &filter.layers {
+        let (bytes, error) = (bits / 8, format_significant(error, 6));
+        out.bulk_str(&format!(
+            "bytes:{bytes} bits:{bits} hashes:{hashes} hashwidth:64 capacity:{capacity} \
+             size:{elements} ratio:{error}"
+        ));
+    }
+}
+
 fn scan_dump(value: &[u8], iterator: &[u8], out: &mut Encoder<'_>) -> Result<(), Failure> {
     let iterator = parse_i64(iterator).ok_or("Second argument must be numeric")?;
     let filter = Filter::read(value);
@@ -223,7 +236,7 @@ async fn load_chunk(request: &Request<'_>, out: &mut Encoder<'_>) -> Result<Outc
             other => Failure::from(other),
         })?;
         return Ok(Outcome::Splice(
-            Draft::new(filter, request.value_len_max)?.into_splices().await,
+            Draft::new(filter, request.value_len_max)?.take_splices().await,
         ));
     };
     let end = usize::try_from(iterator).ok().filter(|end| *end >= chunk.len().max(1));

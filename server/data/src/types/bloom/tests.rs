@@ -45,7 +45,7 @@ fn a_filter_that_is_too_large_is_not_created() {
 fn bits_beyond_the_first_four_billion_are_used() {
     let layer = Layer::new(HEADER_LEN, 1 << 30, 0.01);
     let is_beyond = |item: &u32| {
-        layer.bits_of(Hashes::of(&item.to_le_bytes()), &[]).any(|bit| bit.offset > 1 << 30)
+        layer.bits_of(Hashes::of(&item.to_le_bytes()), &[]).iter().any(|bit| bit.offset() > 1 << 30)
     };
     assert!((0..100).filter(is_beyond).count() > 50);
 }
