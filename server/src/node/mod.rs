@@ -44,6 +44,7 @@ use velodrome_storage::writer::Writer;
 use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
+use crate::allocator::malloc;
 use crate::allocator::survey::ShardHeap;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
@@ -95,6 +96,7 @@ impl Node {
     /// # Errors
     /// Returns one line for the operator: what is wrong and what to do.
     pub fn start(loaded: Loaded) -> Result<Self, Failure> {
+        malloc::unmap_large_blocks();
         let may_change_port =
             |setting: &str| loaded.origin(setting) == Some(&ConfigOrigin::Default);
         let mut config = loaded.config.clone();
