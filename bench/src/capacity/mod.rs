@@ -14,8 +14,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
+use crate::commands::cpu_ns_when_idle;
 use crate::report::{Cell, Output, Record, Table};
-use crate::server::process::{cpu_ns, resident_bytes};
+use crate::server::process::resident_bytes;
 use crate::server::{Cores, Kind, Server};
 use crate::signals;
 use crate::units::count;
@@ -26,6 +27,8 @@ const OVERSUBSCRIPTION: u64 = 3;
 const ZIPF_EXPONENT: f64 = 0.99;
 /// Requests per round trip.
 const BATCH: u64 = 100;
+/// Reads that are measured with a round trip each.
+const SINGLE_READS: u64 = 20_000;
 /// The incompressible values: their number and length.
 const RANDOM_VALUES: (usize, usize) = (50_000, 200);
 /// Each server's name, kind, and `--compression`.
@@ -75,6 +78,7 @@ impl Capacity {
             "RSS, MiB",
             "hits, %",
             "CPU per read, µs",
+            "in batches of 100",
         ];
         let mut table = Table::new(&title, columns);
         for (label, values) in &kinds {
@@ -90,7 +94,7 @@ impl Capacity {
     }
 
     /// Returns the numbers of one row.
-    fn measure(&self, entrant: (&str, Kind, &str), values: &[Vec<u8>]) -> Result<[f64; 4]> {
+    fn measure(&self, entrant: (&str, Kind, &str), values: &[Vec<u8>]) -> Result<[f64; 5]> {
         let mean_len = (values.iter().map(Vec::len).sum::<usize>() / values.len()).max(1);
         let batches = (OVERSUBSCRIPTION * self.memory / mean_len as u64).div_ceil(BATCH);
         let filled = |limit| -> Result<(Server, Client<'_>)> {
@@ -99,6 +103,10 @@ impl Capacity {
             for batch in 0..batches {
                 signals::check()?;
                 client.write(&Vec::from_iter(batch * BATCH..(batch + 1) * BATCH))?;
+                // A dictionary is trained at low priority, on the CPU that this keeps busy.
+                if batch == batches / (OVERSUBSCRIPTION + 1) {
+                    cpu_ns_when_idle(&server)?;
+                }
             }
             Ok((server, client))
         };
@@ -112,25 +120,26 @@ impl Capacity {
         let (server, mut client) = filled((2 * self.memory).saturating_sub(first_bytes))?;
         let zipf = Zipf::new((batches * BATCH) as f64, ZIPF_EXPONENT)?;
         let mut rng = SmallRng::seed_from_u64(2);
-        let spent_ns = || cpu_ns(server.pid()).context("the server is gone");
-        let mut serve = || -> Result<(f64, f64)> {
-            let (mut misses, before_ns) = (0, spent_ns()?);
+        let mut serve = |batches: u64, batch_len: u64| -> Result<(f64, f64)> {
+            let (mut misses, before_ns) = (0, cpu_ns_when_idle(&server)?);
             for _ in 0..batches {
                 signals::check()?;
-                let keys: Vec<u64> = (0..BATCH).map(|_| zipf.sample(&mut rng) as u64 - 1).collect();
+                let keys: Vec<u64> =
+                    (0..batch_len).map(|_| zipf.sample(&mut rng) as u64 - 1).collect();
                 let missing = client.read(&keys)?;
                 client.write(&missing)?;
                 misses += missing.len();
             }
-            let took_ns = spent_ns()? - before_ns;
-            let reads = (batches * BATCH) as f64;
+            let (took_ns, reads) =
+                (cpu_ns_when_idle(&server)? - before_ns, (batches * batch_len) as f64);
             Ok((100.0 - 100.0 * misses as f64 / reads, took_ns as f64 / 1e3 / reads))
         };
         // Two rounds replace what the filling has left.
-        serve()?;
-        serve()?;
-        let (hits, cpu_us) = serve()?;
-        Ok([items_per_gib / 1e6, resident(&server)? as f64 / f64::from(1 << 20), hits, cpu_us])
+        serve(2 * batches, BATCH)?;
+        let (hits, batched_us) = serve(batches, BATCH)?;
+        let (_, single_us) = serve(SINGLE_READS, 1)?;
+        let resident_mib = resident(&server)? as f64 / f64::from(1 << 20);
+        Ok([items_per_gib / 1e6, resident_mib, hits, single_us, batched_us])
     }
 
     fn start(&self, (name, kind, compression): (&str, Kind, &str), limit: u64) -> Result<Server> {

@@ -208,7 +208,7 @@ fn transaction(number: u64) -> Vec<u8> {
 }
 
 /// The server's CPU time once it has finished background work, such as freeing memory.
-fn cpu_ns_when_idle(server: &Server) -> Result<u64> {
+pub(crate) fn cpu_ns_when_idle(server: &Server) -> Result<u64> {
     let spent_ns = || cpu_ns(server.pid()).context("the server exited");
     let mut last_ns = spent_ns()?;
     for _ in 0..POLLS_MAX {
