@@ -355,7 +355,7 @@ def restore_names_what_changes(velodrome: str) -> None:
         for change in "SETUSER shop resetpass >new", "DELUSER leaver", "SETUSER reader -@write", "SETUSER newcomer":
             client.execute_command("ACL", *change.split())
         client.function_load(LIBRARY % 2, replace=True)
-        tool.run("cluster", "restore", "monday", "--dry-run", node=cluster[2], says="would fail")
+        tool.run("cluster", "restore", "monday", "--dry-run", node=cluster[2], code=1, says="would fail")
         client.flushall()
 
         for flags, state in [

@@ -62,8 +62,10 @@ impl Restore {
         } else {
             text += &self.load_users_and_scripts(&contents, &mut target.connection, &node.user)?;
         }
+        if let Some(obstacle) = obstacle {
+            return Err(format!("{text}The restore would fail, because {obstacle}.").into());
+        }
         if self.dry_run {
-            text.extend(obstacle.map(|it| format!("The restore would fail, because {it}.\n")));
             text += "This was a dry run: nothing was written.\n";
         }
         Ok(text)
