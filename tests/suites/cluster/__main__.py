@@ -28,7 +28,8 @@ FAILOVER_ROUNDS = 6
 # Time from a node failure until a cluster client must be error-free. Some clients refresh their slot map only
 # every few seconds.
 RECOVERY_MAX_S = 30
-CORE_PORT = 21_000
+# Above the ports that `free_port` hands out.
+CORE_PORT = 31_000
 
 
 def any_node_serves_any_key(cluster):
