@@ -61,7 +61,8 @@ def demoted_node_sends_its_clients_on(velodrome: str) -> None:
         events = eventually(lambda: events_since(jedis), WAIT_MAX_S, "the event arrives")
         equal(events, [("+switch-master", f"other {HOST} {old.port} {HOST} {new}")])
         assert idle.is_closed()
-        cluster.wait_until_healthy()
+        # The node's state stays "handing over" for a minute, so the cluster does not count as healthy.
+        eventually(lambda: not cluster.status()["groups_misplaced"], WAIT_MAX_S, "all primaries have moved")
 
         equal(plain.call("RPUSH", "jobs", "job"), b":1\r\n")
         equal(blocked.reply(), b"*2\r\n$4\r\njobs\r\n$3\r\njob\r\n")
