@@ -1,7 +1,6 @@
-"""Real clients against a three-node cluster, including failover, rolling restart and rolling upgrade.
+"""Real clients against a three-node cluster, including failover and rolling restart.
 
-The checks share one cluster, and each must leave it healthy. Takes about five minutes, most of it in
-`failover.py` and `rolling_upgrade.py`.
+The checks share one cluster, and each must leave it healthy. Takes about ten minutes.
 """
 
 import argparse
@@ -18,7 +17,6 @@ from clients.checks import backends, celery_results, frameworks
 from cluster import backups, failover, kept_databases, one_primary, operating, sentinel, sentinel_comparison, settings
 from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
-from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
 from node import Cluster
 from raw_client import RawClient, encode, parsed
@@ -344,7 +342,6 @@ ISOLATED_CHECKS = {
     "backup: other tools": backups.is_loaded_or_recognised,
     "backup: S3": backups.goes_to_s3,
     **{f"settings: {name}": check for name, check in settings.CHECKS.items()},
-    "rolling upgrade": rolling_upgrade_causes_no_errors,
 }
 
 

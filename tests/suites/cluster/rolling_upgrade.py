@@ -34,7 +34,7 @@ from cluster.upgrade_workloads import (
     Unions,
     UntaggedKeys,
 )
-from harness import Skipped, equal, eventually
+from harness import Skipped, Tally, equal, eventually
 from node import Cluster, extract_previous_release
 from raw_client import RawClient
 
@@ -167,7 +167,9 @@ def retrying_writers(cluster):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
-    rolling_upgrade_causes_no_errors(parser.parse_args().velodrome)
+    tally = Tally()
+    tally.run("rolling upgrade", rolling_upgrade_causes_no_errors, parser.parse_args().velodrome)
+    tally.close()
 
 
 if __name__ == "__main__":
