@@ -268,13 +268,30 @@ impl<E: Effects> Engine<E> {
         self.versions.current(slot)
     }
 
-    /// Memory that counts against the limit: segments in use, index, large values and codecs.
+    /// Memory that counts against the limit: segments in use, index, large values, codecs and
+    /// [external memory](Engine::set_external_bytes).
     ///
     /// Only the filled part of an open segment counts. With 2 MiB per shard, 1.9 % of the limit
     /// stays unused instead of 8.3 %.
     #[inline]
     pub fn accounted_bytes(&self) -> u64 {
         self.segments.totals().charged_bytes() + self.index_bytes() + self.large.bytes()
+    }
+
+    /// Counts memory that the owner has allocated for the items, such as search indexes, against the
+    /// limit. Growth evicts; if nothing is evictable, usage exceeds the limit and the engine is full.
+    pub fn set_external_bytes(&mut self, bytes: u64, now_ms: u64) {
+        let growth = bytes.saturating_sub(self.large.external_bytes());
+        self.large.set_external_bytes(bytes);
+        if growth > 0 {
+            self.make_up_for(growth, now_ms);
+        }
+    }
+
+    /// What [`Engine::set_external_bytes`] has set.
+    #[inline]
+    pub fn external_bytes(&self) -> u64 {
+        self.large.external_bytes()
     }
 
     /// Memory of the index tables, the expiry structures and the S3-FIFO ghost queue.
@@ -330,7 +347,7 @@ impl<E: Effects> Engine<E> {
     /// Whether some values are large or compressed.
     #[inline]
     pub fn has_long_values(&self) -> bool {
-        self.large.bytes() > self.large.codec_bytes() || self.compression.totals.items > 0
+        self.large.value_bytes() > 0 || self.compression.totals.items > 0
     }
 
     /// Counters since the start or the last reset, with current totals.
@@ -352,7 +369,8 @@ impl<E: Effects> Engine<E> {
             live_bytes: totals.live_bytes,
             dead_bytes: totals.charged_bytes() - totals.live_bytes,
             index_bytes: self.index_bytes(),
-            large_bytes: self.large.bytes() - self.large.codec_bytes(),
+            large_bytes: self.large.value_bytes(),
+            external_bytes: self.large.external_bytes(),
             codec_bytes: self.large.codec_bytes(),
             wheel_entries: self.wheel.entries(),
             longest_step,

@@ -54,6 +54,8 @@ pub struct Stats {
     pub large_bytes: u64,
     /// Memory reserved for codecs.
     pub codec_bytes: u64,
+    /// See [`Engine::set_external_bytes`](crate::Engine::set_external_bytes).
+    pub external_bytes: u64,
     /// Bytes of records copied out of evacuated segments.
     pub copied_bytes: u64,
     /// Bytes of new records that were not written in place.

@@ -316,6 +316,8 @@ pub(crate) struct LargeValues {
     /// The part of `bytes` reserved for codecs. Including it there saves an addition on the write
     /// path.
     codec_bytes: u64,
+    /// The same for memory that the engine's owner has allocated.
+    external_bytes: u64,
     /// Memory that only clients still reference: values that were pinned when they were retired, or
     /// never stored.
     pinned_bytes: u64,
@@ -351,13 +353,28 @@ impl LargeValues {
         self.codec_bytes = bytes;
     }
 
+    pub(crate) fn external_bytes(&self) -> u64 {
+        self.external_bytes
+    }
+
+    pub(crate) fn set_external_bytes(&mut self, bytes: u64) {
+        self.bytes = self.bytes - self.external_bytes + bytes;
+        self.external_bytes = bytes;
+    }
+
+    /// Memory of values, stored or retired.
+    #[inline]
+    pub(crate) fn value_bytes(&self) -> u64 {
+        self.bytes - self.codec_bytes - self.external_bytes
+    }
+
     /// Memory of stored values only.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let retired = self.retired.iter().map(|value| value.mapped_len() as u64).sum::<u64>();
         let freeing = self.freeing.as_ref().filter(|(_, counts)| *counts);
         let freeing = freeing.map_or(0, |(value, _)| value.mapped_len() as u64);
         let retired_collections: u64 = self.retired_collections.iter().map(|it| it.memory()).sum();
-        self.bytes.saturating_sub(self.codec_bytes + retired + freeing + retired_collections)
+        self.value_bytes().saturating_sub(retired + freeing + retired_collections)
     }
 
     pub(crate) fn collection_bytes(&self) -> u64 {

@@ -217,6 +217,8 @@ metrics! {
     large_bytes,
     /// Bytes reserved for the working memory of codecs.
     codec_bytes,
+    /// Bytes of search indexes.
+    search_bytes,
     /// Bytes that compaction has copied.
     copied_bytes,
     /// Bytes that writes have appended.
@@ -418,6 +420,7 @@ impl Snapshot {
             index_bytes: stats.index_bytes,
             large_bytes: stats.large_bytes,
             codec_bytes: stats.codec_bytes,
+            search_bytes: stats.external_bytes,
             copied_bytes: stats.copied_bytes,
             written_bytes: stats.written_bytes,
             stalls: stats.stalls,
