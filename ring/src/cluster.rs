@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::circle::Circle;
+use crate::indexes::{IndexDefinitions, IndexEdit};
 use crate::limits::{
     COPIES_MAX, CORES_MAX, NODES_MAX, USERS_BYTES_MAX, VIRTUAL_NODES, VIRTUAL_NODES_MAX,
 };
@@ -140,6 +141,10 @@ pub struct Cluster {
     /// read. Serialised separately, like `programs`.
     #[serde(skip)]
     pub settings: Option<Settings>,
+    /// `None` until the first `Change::Indexes`, which releases without search cannot read. Serialised
+    /// separately, like `programs`.
+    #[serde(skip)]
+    pub indexes: Option<IndexDefinitions>,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -194,6 +199,8 @@ pub enum Change {
     Settings(SettingsEdit),
     /// Sets the replication factor. The groups then gain or lose replicas one at a time.
     Replicas(usize),
+    /// Changes the definitions of search indexes.
+    Indexes(IndexEdit),
 }
 
 impl Cluster {
@@ -212,6 +219,7 @@ impl Cluster {
             weights: Weights::new(),
             primaries: None,
             settings: None,
+            indexes: None,
         }
     }
 
@@ -322,6 +330,7 @@ impl Cluster {
                 self.update_placement()
             }
             Change::Replicas(_) => false,
+            Change::Indexes(edit) => self.indexes.get_or_insert_default().edit(edit).is_ok(),
             Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
             Change::Lead(assignments) => {
                 let lead = |(group, node)| self.placement.lead(group, node);

@@ -11,7 +11,7 @@
 //! implementations, and add no variant or public field. The constants in [`limits`] keep their names
 //! and types. `tests/api.rs` is a program that uses all of it.
 //!
-//! The modules `affinity`, `cluster`, `planner`, `programs`, `replication` and `settings`, and the function
+//! The modules `affinity`, `cluster`, `indexes`, `planner`, `programs`, `replication` and `settings`, and the function
 //! `even_out_cores`, are the server's internals. They are public only because the server is another
 //! crate. They are hidden from this documentation, and any version may change them.
 
@@ -33,6 +33,9 @@ pub mod cluster;
 // Cluster-wide function libraries and scripts.
 #[doc(hidden)]
 pub mod programs;
+// Cluster-wide definitions of search indexes.
+#[doc(hidden)]
+pub mod indexes;
 // Cluster-wide settings.
 #[doc(hidden)]
 pub mod settings;

@@ -22,6 +22,9 @@ pub const USERS_BYTES_MAX: usize = 1 << 20;
 /// libraries and loaded scripts.
 pub const PROGRAMS_BYTES_MAX: usize = 4 << 20;
 
+/// Maximum number of search indexes.
+pub const SEARCH_INDEXES_MAX: usize = 64;
+
 /// The highest epoch; versions have 20 bits for it.
 pub const EPOCH_MAX: u32 = (1 << 20) - 1;
 

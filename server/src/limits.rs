@@ -220,6 +220,9 @@ pub(crate) const MEMORY_WAIT_MS_MAX: u64 = 500;
 /// A memory request that receives nothing for this long yields to other shards' requests.
 pub(crate) const MEMORY_REQUEST_MS_MAX: u64 = 20;
 
+/// Rounds of `FT.DROPINDEX DD`, each of which deletes thousands of documents on every shard.
+pub(crate) const DROP_INDEX_ROUNDS_MAX: usize = 1 << 16;
+
 /// Steps of KEYS and KEYTREE in one turn.
 pub(crate) const SWEEP_STEPS_PER_TURN_MAX: usize = 8;
 

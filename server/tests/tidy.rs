@@ -33,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access collections config control data engine metrics monitoring process protocol ring storage tls",
     ),
     ("server/scripts", "protocol"),
+    ("server/search", "collections data engine protocol ring"),
     ("server/metrics", "access engine protocol"),
     ("server/monitoring", "config engine metrics process protocol ring"),
     ("server/process", "config engine tuning"),
@@ -45,13 +46,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// Crates without I/O, which get time, bytes and randomness as arguments.
-const SANS_IO: [&str; 7] = [
+const SANS_IO: [&str; 8] = [
     "engine",
     "engine/collections",
     "protocol",
     "ring",
     "server/data",
     "server/scripts",
+    "server/search",
     "server/transactions",
 ];
 

@@ -33,6 +33,7 @@ pub const CATEGORIES: &[&str] = &[
     "scripting",
     "bloom",
     "json",
+    "search",
     "memcached",
 ];
 

@@ -48,6 +48,7 @@ pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
 pub use table::packed::Packed;
 pub use table::pubsub::{PubSubCommand, Topic, channels_of};
 pub use table::scripts::{ScriptCommand, ScriptRef};
+pub use table::search::SearchCommand;
 pub use table::sentinel::SentinelCommand;
 pub use table::server::{ConfigCommand, FlushMode, LatencyCommand, MemoryCommand, Shutdown};
 pub use table::sets::{MemberScan, SetCommand};
@@ -321,6 +322,9 @@ pub enum Command<'a> {
     ReadWrite,
     /// `ASKING`
     Asking,
+
+    /// `FT.…`
+    Search(SearchCommand<'a>),
 
     /// A memcached request.
     Memcached(MemcachedCommand<'a>),

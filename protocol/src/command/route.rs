@@ -147,6 +147,7 @@ impl<'a> Command<'a> {
             | Self::Queues { .. }
             | Self::Export(_)
             | Self::KeyTree(_)
+            | Self::Search(_)
             | Self::Info { .. }
             | Self::Slowlog(..)
             | Self::Latency(_)

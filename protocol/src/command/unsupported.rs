@@ -26,7 +26,7 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
 
 /// Commands and ACL categories of the modules that come with Redis 8 and Valkey.
 const MODULES: &[&str] = &["ft", "ts", "cf", "cms", "topk", "tdigest", "search"];
-const MODULE_CATEGORIES: &[&str] = &["search", "timeseries", "cuckoo", "cms", "topk", "tdigest"];
+const MODULE_CATEGORIES: &[&str] = &["timeseries", "cuckoo", "cms", "topk", "tdigest"];
 
 /// Whether Redis or Valkey has a command with this lower-case full name, such as `script|debug`.
 #[must_use]
@@ -34,7 +34,7 @@ pub fn is_unsupported_command(full_name: &str) -> bool {
     let module = full_name.split_once('.').map(|(module, _)| module.trim_start_matches('_'));
     let (name, subcommand) = full_name.split_once('|').unwrap_or((full_name, ""));
     let has = |names: &str, name| names.split(' ').any(|known| known == name);
-    module.is_some_and(|module| MODULES.contains(&module))
+    module.is_some_and(|module| MODULES.contains(&module)) && super::find(name.as_bytes()).is_none()
         || subcommand.is_empty() && full_name == name && has(COMMANDS, name)
         || SUBCOMMANDS.iter().any(|(known, all)| *known == name && has(all, subcommand))
 }
@@ -56,14 +56,22 @@ mod tests {
 
     #[test]
     fn only_exact_names_match() {
-        for name in ["vadd", "debug", "client|import-source", "ts.get"] {
+        for name in ["vadd", "debug", "client|import-source", "ts.get", "ft.aggregate"] {
             assert!(is_unsupported_command(name), "{name}");
         }
-        for name in
-            ["", "vadded", "function|", "function|nope", "vadd|x", "load", "client", "nope.get"]
-        {
+        for name in [
+            "",
+            "vadded",
+            "function|",
+            "function|nope",
+            "vadd|x",
+            "load",
+            "client",
+            "nope.get",
+            "ft.info",
+        ] {
             assert!(!is_unsupported_command(name), "{name}");
         }
-        assert!(is_unsupported_category("search") && !is_unsupported_category("list"));
+        assert!(is_unsupported_category("cuckoo") && !is_unsupported_category("list"));
     }
 }

@@ -67,6 +67,25 @@ impl User {
         self.check(spec, args, db).map_err(|denied| self.denial(spec, denied, context))
     }
 
+    /// Checks whether the user may run a request on all keys of database 0 that begin with one of
+    /// these prefixes, reading or writing them.
+    ///
+    /// # Errors
+    /// The denial, which is not on record yet.
+    pub fn authorize_prefixes(
+        &self,
+        (spec, args): (&'static Spec, Args<'_>),
+        prefixes: &[Vec<u8>],
+        writes: bool,
+    ) -> Result<(), Box<Denial>> {
+        let checked = self.check_selectors(|selector| {
+            selector.check(spec, args, 0)?;
+            let denied = prefixes.iter().find(|prefix| !selector.allows_prefix(prefix, writes));
+            denied.map_or(Ok(()), |prefix| Err(Denied::Key(prefix)))
+        });
+        checked.map_err(|denied| self.denial(spec, denied, Context::TopLevel))
+    }
+
     #[cold]
     fn denial(&self, spec: &'static Spec, denied: Denied<'_>, context: Context) -> Box<Denial> {
         let (reason, object) = match denied {

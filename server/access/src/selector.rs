@@ -281,6 +281,19 @@ impl Selector {
         })
     }
 
+    /// Whether a user may read, or write, every key that begins with `prefix`. One pattern must
+    /// match the prefix and end with a wildcard.
+    pub(crate) fn allows_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        self.keys.iter().any(|KeyPattern { pattern, reads, writes: may_write }| {
+            // A star that is escaped, or within a class, is no wildcard.
+            let is_open =
+                pattern.ends_with('*') && !pattern.ends_with("\\*") && !pattern.contains('[');
+            is_open
+                && *if writes { may_write } else { reads }
+                && glob::matches(pattern.as_bytes(), prefix)
+        })
+    }
+
     /// Whether a user may subscribe or publish to this channel. A pattern must match an allowed
     /// pattern literally, unless all channels are allowed.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {

@@ -216,16 +216,25 @@ impl User {
     }
 
     /// Checks whether the user may run this request in database `db`. Its arity must already be
-    /// validated. The denial is that of a selector which allows the command, if there is one.
+    /// validated.
     pub(crate) fn check<'a>(
         &self,
         spec: &'static Spec,
         args: Args<'a>,
         db: u8,
     ) -> Result<(), Denied<'a>> {
+        self.check_selectors(|selector| selector.check(spec, args, db))
+    }
+
+    /// Succeeds if one selector passes. The denial is that of a selector which allows the command, if
+    /// there is one.
+    pub(crate) fn check_selectors<'a>(
+        &self,
+        check: impl Fn(&Selector) -> Result<(), Denied<'a>>,
+    ) -> Result<(), Denied<'a>> {
         let mut denied = Denied::Command;
         for selector in self.all_selectors() {
-            match selector.check(spec, args, db) {
+            match check(selector) {
                 Ok(()) => return Ok(()),
                 Err(Denied::Command) => {}
                 Err(other) => denied = other,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::replication::Member;
 use velodrome_ring::settings::SettingsEdit;
 
@@ -237,6 +238,10 @@ async fn create_cluster(
     context.write(local, users.into()).await.map_err(failed)?;
     for change in local.config.scripts.get().lessons() {
         context.write(local, Change::Teach(change).into()).await.map_err(failed)?;
+    }
+    for (name, definition) in local.config.indexes.get().iter() {
+        let create = IndexEdit::Create(name.to_vec(), definition.clone());
+        context.write(local, Change::Indexes(create).into()).await.map_err(failed)?;
     }
     tracing::info!("created a new cluster");
     Ok(context)

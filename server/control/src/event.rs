@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use velodrome_access::users::Edit;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Cluster, Primaries};
+use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::{Member, Proposal};
 use velodrome_ring::settings::Values;
@@ -120,4 +121,6 @@ pub enum Operation {
     Users(Edit),
     /// Changes functions or scripts, and returns the given reply on success.
     ChangeScripts(Lesson, SimpleReply),
+    /// Changes the definitions of search indexes.
+    ChangeIndexes(IndexEdit),
 }

@@ -48,8 +48,10 @@ impl Features {
     pub const REFERRALS: Features = Features(1 << 30);
     /// Packed values may be stored: effects of their kind, and `OpKind::Trial`.
     pub const PACKED: Features = Features(1 << 31);
+    /// The Raft log may contain `Change::Indexes`, and shards answer their parts of `FT.*`.
+    pub const SEARCH: Features = Features(1 << 32);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 32) - 1);
+    pub const SUPPORTED: Features = Features((1 << 33) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

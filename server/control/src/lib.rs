@@ -22,7 +22,7 @@
 //! | `settings` | changes cluster-wide settings, and compares those of the nodes |
 //! | `secrets` | signs with the cluster secret, and reloads it |
 //! | `local` | state shared by this thread's tasks |
-//! | `scripts` | stores function libraries and scripts |
+//! | `registry` | stores function libraries, scripts and the definitions of search indexes |
 //! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
 //!
 //! Invariants:
@@ -53,10 +53,10 @@ mod raft;
 mod raft_log;
 mod reach;
 mod recovery;
+pub mod registry;
 mod relay;
 #[cfg(test)]
 mod released;
-pub mod scripts;
 mod secrets;
 pub mod settings;
 mod state_machine;
@@ -96,7 +96,7 @@ use self::probes::Now;
 pub use self::probes::PathQuality;
 use self::raft_log::{Owner, RaftLog};
 use self::recovery::RecoveryAction;
-use self::scripts::ScriptStore;
+use self::registry::{IndexRegistry, ScriptStore};
 
 /// Capacity of the queue of requests from shards. Further ones are dropped.
 const REQUESTS_MAX: usize = 1024;
@@ -140,6 +140,8 @@ pub struct ControlConfig {
     /// This node's functions and scripts. Those of the node that creates a cluster become the
     /// cluster's.
     pub scripts: Arc<ScriptStore>,
+    /// The same for the definitions of search indexes.
+    pub indexes: Arc<IndexRegistry>,
     /// Used only by the node that creates the cluster.
     pub layout: Layout,
     /// Likewise.
@@ -467,7 +469,7 @@ async fn serve(
                 if !has_caught_up {
                     continue;
                 }
-                local.adopt_users_and_scripts(&cluster);
+                local.adopt_registries(&cluster);
                 for shard in 0..local.shards.count() {
                     local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
                 }

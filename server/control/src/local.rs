@@ -308,10 +308,11 @@ impl LocalNode {
         peers.map(|peer| peer.call_within(time_limit, request())).collect()
     }
 
-    /// Makes the cluster's ACL users, functions and scripts visible to this node's shards.
-    pub(crate) fn adopt_users_and_scripts(&self, cluster: &Cluster) {
+    /// Makes the cluster's ACL users, functions, scripts and search indexes visible to this node's shards.
+    pub(crate) fn adopt_registries(&self, cluster: &Cluster) {
         self.config.users.apply_cluster_list(&cluster.users);
         self.config.scripts.sync_from(&cluster.programs);
+        self.config.indexes.sync_from(cluster.indexes.as_ref().unwrap_or(&Default::default()));
     }
 
     /// Drops the state and connections of nodes that are no longer members.

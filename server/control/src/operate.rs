@@ -8,6 +8,7 @@ use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeState, Primaries};
+use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::Member;
 
@@ -30,7 +31,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
 
 /// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
-/// settings, ACL users or scripts. An error states the fix.
+/// settings, ACL users, scripts or search indexes. An error states the fix.
 pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,
@@ -116,6 +117,9 @@ pub(crate) async fn run(
         Operation::Users(edit) => return change_users(local, &context, edit).await,
         Operation::ChangeScripts(change, done) => {
             return change_scripts(local, &context, change).await.map(|()| done);
+        }
+        Operation::ChangeIndexes(edit) => {
+            return change_indexes(local, &context, edit).await.map(|()| SimpleReply::Ok);
         }
     };
     Ok(SimpleReply::Text(text))
@@ -252,6 +256,24 @@ async fn change_scripts(
     local.config.scripts.sync_from(&context.machine.cluster().programs);
     catch_up::wait_for_others(local, context).await;
     Ok(())
+}
+
+/// Changes the search indexes cluster-wide. Live nodes have applied the change when this returns.
+async fn change_indexes(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    edit: IndexEdit,
+) -> Result<(), String> {
+    let cluster = context.machine.cluster();
+    // After the first such change, no older node is admitted.
+    if cluster.indexes.is_none()
+        && let Some(obstacle) = settings::member_without(Features::SEARCH, local, &cluster).await
+    {
+        return Err(obstacle.to_string());
+    }
+    settings::commit(local, context, Change::Indexes(edit.clone())).await?;
+    // If another node's change came first, this one had no effect, and fails again here.
+    context.machine.cluster().indexes.clone().unwrap_or_default().edit(edit)
 }
 
 /// Whether another live replica could serve a group that this node is the primary of, or may have

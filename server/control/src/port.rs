@@ -139,6 +139,12 @@ async fn handle_request(
             let reason = "its release does not support cluster-wide settings: upgrade it";
             Response::Failed(reason.to_owned())
         }
+        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
+            if !features.contains(Features::SEARCH)
+                && local.context().is_some_and(|it| it.machine.cluster().indexes.is_some()) =>
+        {
+            Response::Failed("its release does not support search indexes: upgrade it".to_owned())
+        }
         Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
         Request::State { requester } => match local.context() {
             Some(context) => recovery::state(local, &context, requester),

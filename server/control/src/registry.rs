@@ -1,7 +1,7 @@
-//! A node's store of function libraries and scripts.
+//! A node's function libraries and scripts, and the definitions of its search indexes.
 //!
-//! A standalone node persists them in `functions.snapshot` in its data directory, so that backups
-//! of the snapshots include them. In a cluster they are replicated through Raft and persisted in
+//! A standalone node persists each [`Registry`] in a file of its data directory, so that backups of
+//! the snapshots include it. In a cluster they are replicated through Raft and persisted in
 //! `cluster.log`.
 
 use std::fs::File;
@@ -10,17 +10,59 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use velodrome_ring::indexes::{IndexDefinitions, IndexEdit};
 use velodrome_ring::programs::{Lesson, Programs};
 
 use super::journal;
 use super::local::lock;
 
-const FILE: &str = "functions.snapshot";
+/// The current function libraries and scripts.
+pub type ScriptStore = Registry<Programs>;
+/// The current definitions of search indexes.
+pub type IndexRegistry = Registry<IndexDefinitions>;
 
-/// The current function libraries and scripts, shared by all threads.
+/// What a [`Registry`] has.
+pub trait Contents: Clone + Default + PartialEq + Serialize + DeserializeOwned {
+    /// A change.
+    type Edit;
+    /// The file in the data directory.
+    const FILE: &str;
+    /// What to do after a damaged file was removed.
+    const CURE: &str;
+
+    /// Applies a change.
+    ///
+    /// # Errors
+    /// Returns the message for the client.
+    fn apply(&mut self, edit: Self::Edit) -> Result<(), String>;
+}
+
+impl Contents for Programs {
+    type Edit = Lesson;
+    const FILE: &str = "functions.snapshot";
+    const CURE: &str = "load the functions again";
+
+    fn apply(&mut self, edit: Lesson) -> Result<(), String> {
+        self.learn(edit)
+    }
+}
+
+impl Contents for IndexDefinitions {
+    type Edit = IndexEdit;
+    const FILE: &str = "indexes.snapshot";
+    const CURE: &str = "create the search indexes again";
+
+    fn apply(&mut self, edit: IndexEdit) -> Result<(), String> {
+        self.edit(edit)
+    }
+}
+
+/// Contents that seldom change, shared by all threads.
 #[derive(Debug, Default)]
-pub struct ScriptStore {
-    scripts: Mutex<Arc<Programs>>,
+pub struct Registry<T> {
+    contents: Mutex<Arc<T>>,
     /// Incremented by each change.
     version: AtomicU64,
     file: Option<PathBuf>,
@@ -28,26 +70,26 @@ pub struct ScriptStore {
     writer: Mutex<()>,
 }
 
-impl ScriptStore {
-    /// Loads the store at startup.
+impl<T: Contents> Registry<T> {
+    /// Loads the registry at startup.
     ///
     /// # Errors
     /// Returns a message if the file is unreadable or corrupt.
     pub fn load(directory: Option<&Path>) -> Result<Self, String> {
-        let Some(file) = directory.map(|directory| directory.join(FILE)) else {
+        let Some(file) = directory.map(|directory| directory.join(T::FILE)) else {
             return Ok(Self::default());
         };
         let shown = file.display();
-        let damaged = || format!("{shown} is damaged: remove it, and load the functions again");
-        let scripts = match std::fs::read(&file) {
+        let damaged = || format!("{shown} is damaged: remove it, and {}", T::CURE);
+        let contents = match std::fs::read(&file) {
             Ok(content) => {
                 journal::records(&content).and_then(|mut it| it.pop()).ok_or_else(damaged)?
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Programs::default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => T::default(),
             Err(error) => return Err(format!("{shown}: {error}")),
         };
-        let scripts = Mutex::new(scripts.into());
-        Ok(Self { scripts, version: AtomicU64::new(1), file: Some(file), ..Self::default() })
+        let contents = Mutex::new(contents.into());
+        Ok(Self { contents, version: AtomicU64::new(1), file: Some(file), ..Self::default() })
     }
 
     /// The current version, for cheap change detection.
@@ -57,42 +99,42 @@ impl ScriptStore {
     }
 
     /// A snapshot of the current contents.
-    pub fn get(&self) -> Arc<Programs> {
-        lock(&self.scripts).clone()
+    pub fn get(&self) -> Arc<T> {
+        lock(&self.contents).clone()
     }
 
     /// Applies a change on a standalone node, and persists it if there is a data directory.
     ///
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
-    pub fn apply(&self, change: Lesson) -> Result<(), String> {
+    pub fn apply(&self, edit: T::Edit) -> Result<(), String> {
         let _writer = lock(&self.writer);
-        let mut scripts = Programs::clone(&self.get());
-        scripts.learn(change)?;
+        let mut contents = T::clone(&self.get());
+        contents.apply(edit)?;
         if let Some(path) = &self.file {
-            save(path, &scripts).map_err(|error| format!("{}: {error}", path.display()))?;
+            save(path, &contents).map_err(|error| format!("{}: {error}", path.display()))?;
         }
-        self.put(scripts);
+        self.put(contents);
         Ok(())
     }
 
-    /// Adopts the cluster's functions and scripts.
-    pub fn sync_from(&self, scripts: &Programs) {
-        if *self.get() != *scripts {
-            self.put(scripts.clone());
+    /// Adopts the cluster's contents.
+    pub fn sync_from(&self, contents: &T) {
+        if *self.get() != *contents {
+            self.put(contents.clone());
         }
     }
 
-    fn put(&self, scripts: Programs) {
-        *lock(&self.scripts) = scripts.into();
+    fn put(&self, contents: T) {
+        *lock(&self.contents) = contents.into();
         self.version.fetch_add(1, Ordering::Release);
     }
 }
 
 /// Replaces the file atomically.
-fn save(path: &Path, scripts: &Programs) -> io::Result<()> {
+fn save(path: &Path, contents: &impl Serialize) -> io::Result<()> {
     let mut content = Vec::new();
-    journal::frame(&mut content, scripts);
+    journal::frame(&mut content, contents);
     let next = path.with_extension("new");
     let mut file = File::create(&next)?;
     file.write_all(&content)?;
@@ -120,7 +162,7 @@ mod tests {
         store.apply(Lesson::Keep { sha1: "5a".into(), text: b"return 1".to_vec() }).unwrap();
         let again = ScriptStore::load(Some(directory.path())).unwrap();
         assert!(!again.get().libraries.is_empty() && again.get() == store.get());
-        let path = directory.path().join(FILE);
+        let path = directory.path().join(Programs::FILE);
         let mut bytes = std::fs::read(&path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();

@@ -216,7 +216,7 @@ pub(crate) async fn offer(local: Arc<LocalNode>, context: RaftContext) {
 
 /// A member because of which no change can be committed.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+pub(crate) enum Obstacle {
     #[error("node {0} runs an older release: upgrade it")]
     Older(String),
     #[error("node {0} is down, and may run an older release: start it or forget it")]
@@ -224,15 +224,26 @@ enum Obstacle {
 }
 
 async fn find_obstacle(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<Obstacle> {
+    match cluster.settings {
+        Some(_) => None,
+        None => member_without(Features::SETTINGS, local, cluster).await,
+    }
+}
+
+/// A member that lacks a feature, or may lack it.
+pub(crate) async fn member_without(
+    feature: Features,
+    local: &Arc<LocalNode>,
+    cluster: &Cluster,
+) -> Option<Obstacle> {
     let mut obstacle = None;
-    for NodeState { info, .. } in cluster.peers(local.node()).filter(|_| cluster.settings.is_none())
-    {
+    for NodeState { info, .. } in cluster.peers(local.node()) {
         let node = info.member.node;
         if local.features_of(node).is_none() {
             recovery::greet(local, node, &info.peer_address).await;
         }
         match local.features_of(node) {
-            Some(features) if features.contains(Features::SETTINGS) => {}
+            Some(features) if features.contains(feature) => {}
             Some(_) => return Some(Obstacle::Older(info.name.clone())),
             None => obstacle = Some(Obstacle::Unknown(info.name.clone())),
         }
@@ -241,7 +252,7 @@ async fn find_obstacle(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<Obst
 }
 
 /// Commits a change that may be repeated, and waits until it is in effect on all nodes that are up.
-async fn commit(
+pub(crate) async fn commit(
     local: &Arc<LocalNode>,
     context: &RaftContext,
     change: Change,

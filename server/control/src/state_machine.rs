@@ -149,7 +149,9 @@ impl State {
         let (weights, rest) = read_optional(rest)?;
         (cluster.programs, cluster.weights) = (programs, weights);
         let (primaries, rest) = read_optional(rest)?;
-        (cluster.primaries, cluster.settings) = (primaries, read_optional(rest)?.0);
+        let (settings, rest) = read_optional(rest)?;
+        (cluster.primaries, cluster.settings) = (primaries, settings);
+        cluster.indexes = read_optional(rest)?.0;
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -265,6 +267,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             &cluster.weights,
             &cluster.primaries,
             &cluster.settings,
+            &cluster.indexes,
         ))
         .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {

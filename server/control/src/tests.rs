@@ -33,7 +33,7 @@ use super::{
     Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, raft,
     relay, start,
 };
-use crate::scripts::ScriptStore;
+use crate::registry::ScriptStore;
 
 /// The timeout for every wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -185,6 +185,7 @@ impl Node {
             data_dir: None,
             users: Arc::default(),
             scripts: Arc::default(),
+            indexes: Arc::default(),
             layout: Layout { copies: 3, virtual_nodes: 150 },
             primaries: Primaries::Spread,
             replace_after_ms: 30_000,

@@ -73,12 +73,13 @@ pub use multi_key::{
 };
 pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};
+pub use simd::vectorised;
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};
 pub use types::keys::PackedRun;
 pub use types::long::LongPacked;
 pub use types::run::{Earlier, Reversal};
-pub use types::{BloomDefaults, PackedSettings, is_packed_type, modules};
+pub use types::{BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, modules};
 
 use access::Access;
 use collections::{geo, hashes, integer_or_null, lists, sets, sorted, streams};

@@ -102,9 +102,13 @@ pub(crate) fn hello(
     write_modules(out.field("modules"));
 }
 
-/// Lists the packed types as the Redis modules that clients look for.
+/// The names and versions of the Redis modules that clients look for, whose commands are built in.
+pub(super) fn modules() -> Vec<(&'static str, i64)> {
+    velodrome_data::modules().chain([velodrome_search::MODULE]).collect()
+}
+
 pub(super) fn write_modules(out: &mut Encoder<'_>) {
-    let modules = velodrome_data::modules();
+    let modules = modules();
     out.array(modules.len());
     for (name, version) in modules {
         out.map(4);

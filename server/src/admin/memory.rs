@@ -62,7 +62,7 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
     let (limit, limit_clients) = limits(shard);
     let process = Process::read();
     let total = sum.accounted_bytes + sum.client_bytes;
-    let overhead = sum.index_bytes + sum.codec_bytes + sum.client_bytes;
+    let overhead = sum.index_bytes + sum.codec_bytes + sum.search_bytes + sum.client_bytes;
     let dataset = total.saturating_sub(overhead);
     let numbers = [
         ("peak.allocated", process.resident_bytes_peak.max(total)),

@@ -153,7 +153,7 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     // As in Redis, the limit applies to this value minus `mem_not_counted_for_evict`.
     let used = sum.accounted_bytes + sum.client_bytes;
     let limit = node_state.memory_bytes_max.load(Ordering::Relaxed);
-    let overhead = sum.index_bytes + sum.codec_bytes + sum.client_bytes;
+    let overhead = sum.index_bytes + sum.codec_bytes + sum.search_bytes + sum.client_bytes;
     bytes(text, "used_memory", used);
     bytes(text, "used_memory_rss", process.resident_bytes);
     bytes(text, "used_memory_peak", process.resident_bytes_peak.max(used));
@@ -191,6 +191,7 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "index_bytes", sum.index_bytes);
     field(text, "large_value_bytes", sum.large_bytes);
     field(text, "codec_bytes", sum.codec_bytes);
+    field(text, "search_index_bytes", sum.search_bytes);
 }
 
 pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
@@ -385,7 +386,7 @@ pub(crate) fn cpu(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn modules(text: &mut String, _: &InfoContext<'_>) {
-    for (name, version) in velodrome_data::modules() {
+    for (name, version) in crate::admin::hello::modules() {
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         field(text, "module", format_args!("name={name},ver={version},{rest}"));
     }

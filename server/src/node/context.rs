@@ -5,7 +5,7 @@ use std::sync::Arc;
 use velodrome_access::new_secret;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::{Config, rules};
-use velodrome_control::scripts::ScriptStore;
+use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_process::capacity;
@@ -86,7 +86,8 @@ impl NodeContext {
         node_state.startup_config.clone_from(&config);
         node_state.users =
             LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
-        node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
+        node_state.script_store = Registry::load(config.data_dir.as_deref())?.into();
+        node_state.indexes = Registry::load(config.data_dir.as_deref())?.into();
         node_state.last_backup = LastBackup::load(config.data_dir.as_deref()).into();
         let has_password = node_state.users.get().anonymous_user().is_none();
         if let Some(reason) =

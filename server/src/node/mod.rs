@@ -439,6 +439,7 @@ fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
         data_dir: config.data_dir.clone(),
         users: node_state.users.clone(),
         scripts: node_state.script_store.clone(),
+        indexes: node_state.indexes.clone(),
         replace_after_ms: REPLACE_AFTER_MS,
         probe_interval: Duration::from_millis(config.health_check_interval_ms),
     };

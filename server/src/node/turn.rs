@@ -361,7 +361,14 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Export { ticket, client, part } => {
                     self.shard.send_export(ticket, client, part, &mut self.wire)
                 }
-                ShardEvent::Reply { ticket, outcome } => self.shard.operated(ticket, &outcome),
+                ShardEvent::Reply { ticket, outcome } => {
+                    self.shard.operated(ticket, &outcome);
+                    // Idle shards must start to build a new search index, or free a dropped one.
+                    if self.shard.store.has_old_index_definitions(&self.shard.env) {
+                        let all = self.shard.env.routes.local_shards().iter().copied().collect();
+                        self.shard.nudge(all, &mut self.wire);
+                    }
+                }
             }
         }
     }
@@ -578,6 +585,9 @@ impl<W: Wire> Turn<W> {
             Operation::Users(edit) => on_done(node_state.users.edit(&edit)),
             Operation::ChangeScripts(change, done) => {
                 on_done(node_state.script_store.apply(change).map(|()| done))
+            }
+            Operation::ChangeIndexes(edit) => {
+                on_done(node_state.indexes.apply(edit).map(|()| SimpleReply::Ok))
             }
             Operation::Rewrite { .. } => {
                 on_done(node_state.rewrite_config(&|_| true).map(|()| SimpleReply::Ok))

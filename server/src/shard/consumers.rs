@@ -1,11 +1,12 @@
 //! The consumers of a shard's effects.
 //!
-//! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
-//! and replication. No command needs to know about them.
+//! They are WATCH, keyspace notifications, client tracking, blocked clients, search indexes, the
+//! append-only log and replication. No command needs to know about them.
 
 use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
+use velodrome_search::Indexes;
 use velodrome_transactions::Mode;
 
 use crate::cluster::ledger::Ledger;
@@ -36,9 +37,10 @@ pub(crate) struct Consumers {
     pub(crate) waiters: Waiters,
     pub(crate) queues: Queues,
     pub(crate) exports: Exports,
+    pub(crate) indexes: Indexes,
     /// Transactions keep their effects from all the others until they commit.
     pub(crate) transactions: Participants,
-    /// Whether `events`, `readers` or `waiters` has listeners; see
+    /// Whether `events`, `readers`, `waiters` or `indexes` has listeners; see
     /// [`Consumers::refresh_listeners`].
     has_listeners: bool,
     /// There has been an effect since the store last changed hands.
@@ -176,8 +178,10 @@ impl CommandEffects for Consumers {
 impl Consumers {
     /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
     pub(crate) fn refresh_listeners(&mut self) {
-        self.has_listeners =
-            self.events.classes.is_enabled() || !self.readers.is_idle() || !self.waiters.is_empty();
+        self.has_listeners = self.events.classes.is_enabled()
+            || !self.readers.is_idle()
+            || !self.waiters.is_empty()
+            || !self.indexes.is_empty();
     }
 
     /// Records that a client with CLIENT TRACKING has read a key.
@@ -207,6 +211,9 @@ impl Consumers {
         else {
             return false;
         };
+        if !self.indexes.is_empty() {
+            self.indexes.record(effect, true);
+        }
         // This write must invalidate what the transaction has read before it.
         if let Some((key, reads)) = effect.key().and_then(|key| journal.reads.remove_entry(key)) {
             reads.into_iter().for_each(|(reader, max)| self.readers.record_read(&key, reader, max));
@@ -261,6 +268,9 @@ impl Consumers {
 
     #[cold]
     fn notify_listeners(&mut self, effect: &Effect<'_>) {
+        if !self.indexes.is_empty() {
+            self.indexes.record(effect, false);
+        }
         if self.applying_group == Some(group_of(effect.slot)) {
             return self.readers.replica_changed(effect);
         }

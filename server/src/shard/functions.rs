@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
-use velodrome_control::scripts::ScriptStore;
+use velodrome_control::registry::ScriptStore;
 use velodrome_ring::programs::{Programs, Texts};
 use velodrome_scripts::{Library, LuaVm, Script};
 

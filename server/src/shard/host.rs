@@ -7,6 +7,7 @@ use std::time::Duration;
 use velodrome_process::clock::boot_ns;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::{Command, ScriptRef};
+use velodrome_ring::indexes::IndexDefinitions;
 use velodrome_scripts::{Library, LuaVm, Script, ScriptRun};
 
 use crate::shard::functions::Functions;
@@ -104,6 +105,10 @@ impl Host for ShardHost {
         };
         let script = self.script_of(command)?;
         self.machine()?.start(&script, (0..keys.len()).map(|at| keys.key(at)), args.iter())
+    }
+
+    fn indexes(&self) -> Arc<IndexDefinitions> {
+        self.node_state.indexes.get()
     }
 
     fn is_full(&self, shard: u16) -> bool {

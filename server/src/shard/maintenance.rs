@@ -10,13 +10,12 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 
 impl Shard {
-    /// Expires, evicts, compacts and frees within a turn's budget. Returns whether there is more to
+    /// Expires, evicts, compacts, indexes and frees within a turn's budget. Returns whether there is more to
     /// do now, and when work is next due.
     pub(crate) fn maintain(&mut self, wire: &impl Wire) -> (bool, Option<u64>) {
         if self.env.budget.should_defer_maintenance() {
             return (true, None);
         }
-        let now_ms = self.env.ctx.now_ms;
         if self.worker.is_pausing(&self.env) {
             // Nothing expires or is evicted during CLIENT PAUSE.
             return (false, Some(self.worker.clients().pause.until_ms));
@@ -25,7 +24,7 @@ impl Shard {
         if was_pending {
             self.env.budget.begin_maintenance(wire.now_ns());
         }
-        let mut progress = self.store.engine_mut().maintain(now_ms, 1);
+        let mut progress = self.store.maintain(&self.env);
         if progress.more && !was_pending {
             self.env.budget.begin_maintenance(wire.now_ns());
         }
@@ -33,7 +32,7 @@ impl Shard {
             if !progress.more || self.env.budget.slice_expired() {
                 break;
             }
-            progress = self.store.engine_mut().maintain(now_ms, 1);
+            progress = self.store.maintain(&self.env);
             self.env.budget.check_time(wire.now_ns());
         }
         self.env.budget.end_maintenance(progress.more);

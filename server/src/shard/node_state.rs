@@ -11,7 +11,7 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
-use velodrome_control::scripts::ScriptStore;
+use velodrome_control::registry::{IndexRegistry, ScriptStore};
 use velodrome_control::status;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_monitoring::health::Health;
@@ -93,6 +93,8 @@ pub(crate) struct NodeState {
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
     pub(crate) script_store: Arc<ScriptStore>,
+    /// The definitions of search indexes.
+    pub(crate) indexes: Arc<IndexRegistry>,
     /// The scripts that clients have sent.
     pub(crate) scripts: ScriptSources,
     pub(crate) busy_scripts: Arc<BusyScripts>,

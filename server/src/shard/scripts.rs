@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use velodrome_control::scripts::ScriptStore;
+use velodrome_control::registry::ScriptStore;
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 

@@ -1,7 +1,5 @@
 //! Commands that name no key: those on all shards, and those about the connection.
 
-use std::collections::BTreeMap;
-
 use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
@@ -11,14 +9,14 @@ use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
 };
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
 use crate::mail::batch::{Caller, NO_SLOT, Scope};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Task};
+use crate::mail::step::Abort;
 use crate::pubsub::Publication;
 use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::combine::{combine, needs_shard};
@@ -28,9 +26,9 @@ use crate::transaction::job::{
     needs_all_primaries, scope_of,
 };
 use crate::transaction::plan::Isolation;
-use crate::transaction::rounds::Origin;
 use crate::transaction::sweep::CURSOR_MASK;
 use crate::transaction::wait::Wait;
+use crate::transaction::{primaries, search};
 
 pub(super) const REPLICA_DOWN: &str =
     "NOQUORUM Consistency ALL needs every replica, and one is down; nothing was written";
@@ -92,6 +90,7 @@ pub(super) async fn run(
             let parts = attempt.collect_replies().await;
             compose(attempt, call, parts, reply).await;
         }
+        Command::Search(command) => Box::pin(search::run(attempt, call, *command, reply)).await?,
         Command::Scan(options) => scan(attempt, call, options, reply).await?,
         Command::Config(ConfigCommand::Set { pairs })
             if cluster_wide_count(
@@ -157,10 +156,7 @@ fn flushes_all_replicas(attempt: &Attempt, call: &Call<'_>) -> bool {
 }
 
 async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut Reply) {
-    let part = attempt.rounds.add_part();
-    attempt.exchange.push(Action::Local { part, command: Box::new(command) });
-    attempt.run_round().await;
-    reply.extend(&attempt.take_reply(0).0, None);
+    reply.extend(&attempt.run_locally(command).await, None);
 }
 
 /// Applies what a command has changed in the connection to the rest of its transaction. After a
@@ -229,11 +225,11 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     let (routes, isolation) = (attempt.rounds.view().routes.clone(), attempt.rounds.isolation());
     let is_checked = (call.source == Source::Client || matches!(isolation, Isolation::Cluster(_)))
         && needs_all_primaries(&call.command, scope, &routes);
-    if is_checked && !routes.primaries().all(|shard| shards.contains(&shard)) {
-        return attempt.exchange.abort(Abort::Unserved).await;
-    }
     let parts = if is_checked {
-        gather_from_primaries(attempt, &shards, call, caller).await?
+        // The node's level alone would let a quorum confirm a check, which changes nothing.
+        let level = flushes_all_replicas(attempt, call).then_some(Consistency::All);
+        let callers = (caller, level.or(caller.consistency));
+        primaries::gather(attempt, &shards, callers, call.args.iter()).await?
     } else {
         let wait = Wait::of(&call.command).filter(|_| call.source != Source::Client);
         match wait.map(Wait::words_in_transaction) {
@@ -244,50 +240,16 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
         }
         attempt.collect_replies().await
     };
+    if search::drops_indexes(attempt, &call.command)
+        && !parts.iter().any(|it| Encoded(it).is_error())
+    {
+        let dropped = search::edit(attempt, IndexEdit::DropAll).await;
+        dropped.map_err(|error| {
+            format!("{error}. The keys were flushed, but not the search indexes")
+        })?;
+    }
     compose(attempt, call, parts, reply).await;
     Ok(())
-}
-
-/// Runs a command that must cover every group exactly once. Before and after it, each shard checks
-/// that it is the primary of the groups that the coordinator expects. If a failover or a migration
-/// has come between, the command runs again.
-async fn gather_from_primaries(
-    attempt: &mut Attempt,
-    shards: &[u16],
-    call: &Call<'_>,
-    caller: Caller,
-) -> Result<Vec<Vec<u8>>, Failure> {
-    let primaries = expected_primaries(attempt.rounds.view());
-    // The node's level alone would let a quorum confirm a check, which changes nothing.
-    let consistency = flushes_all_replicas(attempt, call).then_some(Consistency::All);
-    let checker =
-        Caller { proto: Proto::Resp2, consistency: consistency.or(caller.consistency), ..caller };
-    let check = |attempt: &mut Attempt| {
-        let origin = Origin { caller: checker, ..attempt.origin };
-        for (shard, epochs) in &primaries {
-            attempt.rounds.add_task((*shard, NO_SLOT), origin, Task::CheckPrimary(epochs.clone()));
-        }
-    };
-    check(attempt);
-    attempt.add_to_shards(shards, caller, call.args.iter());
-    check(attempt);
-    let mut replies = attempt.collect_replies().await;
-    attempt.retry_if_unserved(&replies).await;
-    replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
-    Ok(replies.drain(primaries.len()..).take(shards.len()).collect())
-}
-
-/// For each shard, the groups that it is the primary of, with their epochs.
-fn expected_primaries(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
-    let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
-    let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
-    for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
-        let shard = view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
-        if let Some(epochs) = primaries.get_mut(&shard) {
-            epochs.push((group, state.configuration.epoch));
-        }
-    }
-    primaries
 }
 
 /// Adjacent slots of one shard.

@@ -13,6 +13,7 @@ use velodrome_data::{
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
+use velodrome_ring::indexes::IndexDefinitions;
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Transaction};
@@ -21,7 +22,7 @@ use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
-use crate::transaction::exchange::{Action, ExchangeHandle, LongScript};
+use crate::transaction::exchange::{Action, ExchangeHandle, LocalCommand, LongScript};
 use crate::transaction::job::{
     Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots, writes_to,
 };
@@ -35,6 +36,9 @@ use crate::transaction::{all_shards, bulk};
 pub(crate) trait Host {
     /// Prepares the script that an `EVAL` or `FCALL` names.
     fn start_script(&self, command: &Command<'_>) -> Result<ScriptRun, String>;
+
+    /// The definitions of the search indexes.
+    fn indexes(&self) -> Arc<IndexDefinitions>;
 
     /// Whether a shard of this node would reject a write for lack of memory.
     fn is_full(&self, shard: u16) -> bool;
@@ -574,6 +578,14 @@ impl Attempt {
             let origin = Origin { caller, ..self.origin };
             self.rounds.add_command((*shard, NO_SLOT), origin, words.clone());
         }
+    }
+
+    /// Has the coordinator's shard answer a command, in a round of its own.
+    pub(super) async fn run_locally(&mut self, command: LocalCommand) -> Vec<u8> {
+        let part = self.rounds.add_part();
+        self.exchange.push(Action::Local { part, command: Box::new(command) });
+        self.run_round().await;
+        self.take_reply(0).0
     }
 
     /// Runs the round, and returns the replies to its commands.

@@ -20,6 +20,7 @@ use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply, Source};
@@ -84,6 +85,8 @@ pub(crate) enum LocalCommand {
     ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
     /// The cluster-wide part of a CONFIG SET. The control thread answers; see `Operation::Configure`.
     ConfigureCluster { args: ArgumentBuffer, scope: Scope },
+    /// A change of the search indexes, which another thread makes and answers.
+    ChangeIndexes(IndexEdit),
     /// One whose reply is composed of all shards' parts.
     Compose { args: ArgumentBuffer, parts: Vec<Vec<u8>>, proto: Proto },
 }

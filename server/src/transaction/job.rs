@@ -9,7 +9,7 @@ use velodrome_data as data;
 use velodrome_engine::{DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, Keys, MemcachedCommand, Route,
-    ScriptCommand, Spec, flags,
+    ScriptCommand, SearchCommand, Spec, flags,
 };
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
@@ -387,6 +387,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::Queues { is_local: false }
             | Command::Export(_)
             | Command::KeyTree(_)
+            | Command::Search(_)
             | Command::Wait { .. }
             | Command::WaitAof { .. }
             | Command::Memcached(MemcachedCommand::Flush { .. })
@@ -399,6 +400,7 @@ pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -
     match command {
         Command::Cluster(_)
         | Command::Export(_)
+        | Command::Search(_)
         | Command::Script(ScriptCommand::Load { .. })
         | Command::SwapDb { .. } => Scope::Cluster,
         Command::Info { .. } if seen == Scope::Core => Scope::Node,
@@ -418,6 +420,11 @@ pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &
         Command::DbSize
             | Command::Keys { .. }
             | Command::KeyTree(_)
+            | Command::Search(
+                SearchCommand::Search { .. }
+                    | SearchCommand::Info { .. }
+                    | SearchCommand::Drop { deletes_documents: true, .. }
+            )
             | Command::Export(ExportCommand::Begin { .. } | ExportCommand::Changes { .. })
             | Command::RandomKey
             | Command::SwapDb { .. }

@@ -22,7 +22,8 @@
 //! | `plan` | coordinator | how an attempt is isolated, and what it locks first |
 //! | `attempt` | coordinator | what commands run against |
 //! | `bulk` | coordinator | `MGET`, `MSET` and `DEL`, in pieces |
-//! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
+//! | `all_shards`, `primaries`, `combine` | coordinator | commands on all shards, and merging their replies |
+//! | `search` | coordinator | `FT.*` |
 //! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
 //! | `spanning` | coordinator | names the transactions that span nodes, for `doctor` |
@@ -46,9 +47,11 @@ pub(crate) mod exchange;
 pub(crate) mod job;
 pub(crate) mod participant;
 pub(crate) mod plan;
+mod primaries;
 pub(crate) mod reply_size;
 mod rounds;
 pub(crate) mod runtime;
+mod search;
 pub(crate) mod side_effects;
 mod spanning;
 mod spelling;

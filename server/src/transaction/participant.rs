@@ -12,6 +12,7 @@ use velodrome_engine::{Change as EngineChange, Effect, Lookups};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::Weight;
+use velodrome_search::Scan;
 use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
 
 use crate::cluster::replication::{Groups, Unavailable};
@@ -67,6 +68,8 @@ pub(crate) enum LockWaiter {
     Step(TransactionId),
     /// The snapshot, whose next slot has uncommitted changes.
     Snapshot,
+    /// The same for the running step of this transaction, which is a search.
+    Search(TransactionId),
 }
 
 /// One transaction on one shard.
@@ -127,6 +130,8 @@ pub(crate) struct PendingStep {
     pub(crate) results: StepResults,
     /// The current operation, if it looks at every key.
     pub(crate) sweep: Option<Box<Sweep>>,
+    /// The current operation, if it scans a search index.
+    pub(crate) scan: Option<Box<Scan>>,
     /// The current operation, if it is `SWAPDB` in a cluster.
     pub(crate) swap: Option<Box<Swap>>,
     /// The current operation, if it is long and has paused.
@@ -167,6 +172,7 @@ impl PendingStep {
             step,
             next_op: 0,
             sweep: None,
+            scan: None,
             swap: None,
             long: None,
             reply_bytes: 0,

@@ -195,17 +195,22 @@ impl SideEffects {
     pub(crate) fn record_error(&mut self, error: CallError, reply: &[u8]) {
         match error {
             CallError::Rejected(spec) => self.count_error(Counted::Rejected(spec), reply),
-            CallError::Denied(spec, mut denial) => {
+            CallError::Denied(spec, denial) => {
                 // Redis counts only the error for a queued command.
                 let rejected = Some(spec).filter(|_| denial.context == Context::Script);
                 self.count_error(Counted::Rejected(rejected), reply);
-                denial.object = denial.object.iter().copied().take(OBJECT_BYTES_MAX).collect();
-                let denials = &mut self.rare.get_or_insert_default().denials;
-                denials.extend((denials.len() < DENIALS_PER_TRANSACTION_MAX).then_some(*denial));
+                self.record_denial(*denial);
             }
             CallError::Invalid(spec) => self.count(spec, reply),
             CallError::PassedOn => self.count_error(Counted::Twice, reply),
         }
+    }
+
+    /// Records a denial for the ACL log and the audit log.
+    pub(super) fn record_denial(&mut self, mut denial: Denial) {
+        denial.object = denial.object.iter().copied().take(OBJECT_BYTES_MAX).collect();
+        let denials = &mut self.rare.get_or_insert_default().denials;
+        denials.extend((denials.len() < DENIALS_PER_TRANSACTION_MAX).then_some(denial));
     }
 
     #[cold]

@@ -30,6 +30,7 @@ pub(super) mod merges;
 pub(super) mod packed;
 pub(super) mod pubsub;
 pub(super) mod scripts;
+pub(super) mod search;
 pub(super) mod sentinel;
 pub(super) mod server;
 pub(super) mod sets;
@@ -63,6 +64,7 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("geo", &["geo"], geo::SPECS),
     ("bf", &["bloom"], bloom::SPECS),
     ("json", &["json"], json::SPECS),
+    ("search", &["search"], search::SPECS),
     ("generic", &["keyspace"], keyspace::SPECS),
     ("generic", &["keyspace"], sort::SPECS),
     ("transactions", &["transaction"], keyspace::TRANSACTIONS),

@@ -111,6 +111,7 @@ impl Store {
         progress.more
             || progress.next_due_ms.is_some_and(|due_ms| due_ms < self.handover.alarms.due_ms)
             || self.engine.has_compression_jobs()
+            || self.indexes_need_owner(env)
             || self.has_memory_to_request(env)
     }
 

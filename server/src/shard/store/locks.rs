@@ -77,6 +77,18 @@ impl Store {
         participant.state() == State::Running
     }
 
+    /// Queues up for a slot with uncommitted changes, which a busy slot may always have when a turn ends.
+    /// Returns false if the waiter must look again in the next turn instead.
+    pub(crate) fn await_commit(&mut self, env: &mut Env, slot: u16, waiter: LockWaiter) -> bool {
+        if env.has_undelivered() {
+            return false;
+        }
+        let (position, wanted) = (env.mail.order.advance(), LockSet::one(slot, Mode::Shared));
+        env.mail.order.advance();
+        let granted = self.participants().locks.acquire(position, wanted, waiter);
+        granted.map(|_| self.participants().release(position)).is_none()
+    }
+
     /// Starts a participant's next step, which has its locks.
     pub(crate) fn locks_granted(&mut self, env: &Env, participant: &mut Participant) {
         participant.set_state(State::Running);

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 
 use velodrome_data::memcached_expiry_time;
+use velodrome_engine::Progress;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::memcached::Expiry;
 use velodrome_protocol::resp::Args;
@@ -22,6 +23,14 @@ pub(super) const WALL_STEP_MS_MIN: u64 = 10;
 const WALL_STEP_MS_SNAPSHOT: u64 = 1000;
 
 impl Store {
+    /// Does one step of the engine's background work, and one of indexing.
+    #[inline]
+    pub(crate) fn maintain(&mut self, env: &Env) -> Progress {
+        let is_indexing = self.maintain_indexes(env);
+        let progress = self.engine.maintain(env.ctx.now_ms, 1);
+        Progress { more: progress.more || is_indexing, ..progress }
+    }
+
     /// Frees received bytes. A large buffer is freed incrementally.
     pub(crate) fn release_input(&mut self, received: Received) {
         if let Some(large_request) = received.into_large_request() {

@@ -38,6 +38,8 @@ const TREE_TOO_LARGE: &str =
 /// Why an operation has no result now.
 pub(crate) enum Stop {
     Paused,
+    /// It goes on once this slot has no uncommitted changes.
+    Blocked(u16),
     /// Its reply follows under its ticket.
     Deferred,
     Unavailable(Unavailable),

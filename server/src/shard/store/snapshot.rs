@@ -34,16 +34,9 @@ impl Store {
         in_ms
     }
 
-    /// Queues up for a slot with uncommitted changes, which a busy slot may always have when a turn ends.
     fn await_slot(&mut self, env: &mut Env, slot: u16) {
-        if self.snapshot_cursor.awaits_lock || env.has_undelivered() {
-            return;
-        }
-        let (position, wanted) = (env.mail.order.advance(), LockSet::one(slot, Mode::Shared));
-        env.mail.order.advance();
-        match self.participants().locks.acquire(position, wanted, LockWaiter::Snapshot) {
-            Some(_) => self.participants().release(position),
-            None => self.snapshot_cursor.awaits_lock = true,
+        if !self.snapshot_cursor.awaits_lock {
+            self.snapshot_cursor.awaits_lock = self.await_commit(env, slot, LockWaiter::Snapshot);
         }
     }
 

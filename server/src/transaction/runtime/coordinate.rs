@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
+use velodrome_control::Operation;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
@@ -550,6 +551,13 @@ impl Shard {
                     }
                     Err(text) => reply.encoder(Proto::Resp2).error(&text),
                 }
+            }
+            LocalCommand::ChangeIndexes(edit) => {
+                let (ticket, operation) = (
+                    Ticket::TransactionPart { transaction: id, part },
+                    Operation::ChangeIndexes(edit),
+                );
+                return self.worker.operations_mut().push((Some(ticket), operation));
             }
             LocalCommand::Compose { args, parts, proto } => {
                 let command = Command::decode(args.all()).expect("the call was decoded");

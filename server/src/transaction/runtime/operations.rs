@@ -26,6 +26,8 @@ pub(super) enum Progress {
     Done,
     /// It goes on, or begins, in the next time slice.
     Paused,
+    /// It goes on once this slot has no uncommitted changes.
+    Blocked(u16),
     Aborted(Abort),
 }
 
@@ -53,6 +55,7 @@ impl Shard {
         let result = match outcome {
             Ok(result) => result,
             Err(Stop::Paused) => return Progress::Paused,
+            Err(Stop::Blocked(slot)) => return Progress::Blocked(slot),
             Err(Stop::Deferred) => return Progress::Done,
             Err(Stop::Evicted) => return Progress::Aborted(Abort::Evicted),
             Err(Stop::Unavailable(Unavailable::Retry)) if may_abort => {
@@ -163,6 +166,16 @@ impl Shard {
                 self.store.participants().deactivate(participant);
                 participant.journal_mut().changes +=
                     u64::from(self.env.id == 0 && participant.journal().has_written());
+                None
+            }
+            None if let Command::Search(search) = command => {
+                self.store.search(
+                    &mut self.env,
+                    (search, &caller),
+                    &mut step.scan,
+                    &mut out,
+                    wire,
+                )?;
                 None
             }
             None => {

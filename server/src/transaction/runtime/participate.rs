@@ -99,11 +99,7 @@ impl Shard {
         while !self.env.budget.is_exhausted()
             && let Some(id) = self.store.participants().next_running()
         {
-            // It may have ended meanwhile.
-            match self.store.participants().take(id) {
-                Some(it) if it.state() == State::Running => self.advance(id, it, wire),
-                other => other.into_iter().for_each(|it| self.store.participants().put(id, it)),
-            }
+            self.continue_step(id, wire);
         }
         while !self.env.budget.is_exhausted()
             && let Some((position, waiter)) = self.store.participants().next_granted()
@@ -117,6 +113,10 @@ impl Shard {
                 LockWaiter::Snapshot => {
                     self.store.participants().release(position);
                     self.store.resume_snapshot(&mut self.env, wire);
+                }
+                LockWaiter::Search(id) => {
+                    self.store.participants().release(position);
+                    self.continue_step(id, wire);
                 }
                 LockWaiter::Request { from, request, args } => {
                     self.store.participants().release(position);
@@ -140,6 +140,14 @@ impl Shard {
                     });
                 }
             }
+        }
+    }
+
+    /// Continues a step that has paused, unless its transaction has ended meanwhile.
+    fn continue_step(&mut self, id: TransactionId, wire: &mut impl Wire) {
+        match self.store.participants().take(id) {
+            Some(it) if it.state() == State::Running => self.advance(id, it, wire),
+            other => other.into_iter().for_each(|it| self.store.participants().put(id, it)),
         }
     }
 
@@ -174,7 +182,11 @@ impl Shard {
                 return Next::Waits;
             }
             let mut step = participant.steps.pop_front().expect("there is one");
-            let is_over = step.results.end.is_some() || self.run_ops(participant, &mut step, wire);
+            let unfinished = match step.results.end {
+                Some(_) => None,
+                None => self.run_ops(participant, &mut step, wire),
+            };
+            let is_over = unfinished.is_none();
             if participant.enlisted_ms.is_some() {
                 if is_over && self.end_remote_step(id, participant, &mut step) {
                     return Next::Ended;
@@ -190,46 +202,51 @@ impl Shard {
             } else {
                 self.report(participant, &mut step, is_over);
             }
-            if !is_over {
+            if let Some(next) = unfinished {
                 participant.steps.push_front(step);
-                return Next::Pauses;
+                return next;
             }
             participant.set_state(State::Idle);
         }
         Next::Waits
     }
 
-    /// Runs a step's operations for one time slice. Returns whether the step is over.
+    /// Runs a step's operations for one time slice. Returns how it goes on, unless it is over.
     fn run_ops(
         &mut self,
         participant: &mut Participant,
         step: &mut PendingStep,
         wire: &impl Wire,
-    ) -> bool {
+    ) -> Option<Next> {
         let first = step.next_op;
         if first == 0
             && let Some(text) = self.refusal_of_step(participant, step)
         {
             step.results.end = Some(Err(Abort::Refused(text)));
-            return true;
+            return None;
         }
         while step.next_op < step.step.ops.len() {
             let has_had_slice =
                 self.env.budget.is_exhausted() || participant.slice_ops >= OPS_PER_SLICE_MAX;
             if step.next_op > first && has_had_slice {
-                return false;
+                return Some(Next::Pauses);
             }
             participant.slice_ops += step.step.weight_of(step.next_op);
             match self.run_op(participant, step, wire) {
                 Progress::Done => step.next_op += 1,
-                Progress::Paused => return false,
+                Progress::Paused => return Some(Next::Pauses),
+                Progress::Blocked(slot) => {
+                    let waiter = LockWaiter::Search(step.step.transaction);
+                    let is_queued = self.store.await_commit(&mut self.env, slot, waiter);
+                    return Some(if is_queued { Next::Waits } else { Next::Pauses });
+                }
                 Progress::Aborted(abort) => {
                     step.results.end = Some(Err(abort));
                     break;
                 }
             }
         }
-        true
+        None
     }
 
     /// Sends a coordinator on this node what its step has produced.

@@ -25,6 +25,7 @@ mod path;
 mod precision;
 mod query;
 mod rdb;
+pub(super) mod reader;
 mod set;
 mod string;
 #[cfg(test)]

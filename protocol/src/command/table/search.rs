@@ -1,0 +1,97 @@
+//! Search indexes: `FT.*`. The options of `FT.CREATE` and `FT.SEARCH` depend on the index, so the
+//! search crate parses them.
+
+use crate::command::flags::{DENYOOM, Flags, NO_MULTI, NOSCRIPT, READONLY, WRITE};
+use crate::command::spec::{Arg, Spec};
+use crate::command::tokens::is;
+use crate::command::{Command, CommandError, Decoded};
+use crate::resp::Args;
+
+/// `FT.…`
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
+pub enum SearchCommand<'a> {
+    /// `FT._LIST`
+    List,
+    /// `FT.CREATE index definition…`
+    Create { index: &'a [u8], definition: Args<'a> },
+    /// `FT.SEARCH index query option…`; `query` includes the options.
+    Search { index: &'a [u8], query: Args<'a> },
+    /// `FT.INFO index`
+    Info { index: &'a [u8] },
+    /// `FT.DROPINDEX index [DD]`
+    Drop { index: &'a [u8], deletes_documents: bool },
+}
+
+/// A search is no point in time, and a definition cannot be rolled back.
+const FLAGS: Flags = NOSCRIPT.and(NO_MULTI);
+
+const INDEX: Arg = Arg::string("index");
+const DIRECTION: Arg =
+    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional();
+
+pub(super) const SPECS: &[Spec] = &[
+    Spec::new("ft.create", -2, FLAGS.and(WRITE).and(DENYOOM), |args| {
+        Ok(Command::Search(SearchCommand::Create { index: args.get(1), definition: args.slice(2) }))
+    })
+    .doc("8.0.0", "Creates a search index over hashes or JSON documents")
+    .complexity("O(1); the existing keys are indexed in the background")
+    .args(&[
+        INDEX,
+        Arg::one_of("type", &[Arg::pure_token("HASH"), Arg::pure_token("JSON")])
+            .after("ON")
+            .optional(),
+        Arg::block("prefixes", &[Arg::integer("count"), Arg::string("prefix").multiple()])
+            .after("PREFIX")
+            .optional(),
+        Arg::double("score").after("SCORE").optional(),
+        Arg::block("stopwords", &[Arg::integer("count"), Arg::string("word").multiple()])
+            .after("STOPWORDS")
+            .optional(),
+        Arg::string("field").after("SCHEMA").multiple(),
+    ]),
+    Spec::new("ft.search", -3, FLAGS.and(READONLY), |args| {
+        Ok(Command::Search(SearchCommand::Search { index: args.get(1), query: args.slice(2) }))
+    })
+    .doc("8.0.0", "Returns the documents that pass a filter, or the nearest neighbours of a vector")
+    .complexity("O(N) with N the number of documents, or of those that have the required tags")
+    .args(&[
+        INDEX,
+        Arg::string("query"),
+        Arg::pure_token("NOCONTENT").optional(),
+        Arg::block("fields", &[Arg::integer("count"), Arg::string("field").multiple()])
+            .after("RETURN")
+            .optional(),
+        Arg::block("sortby", &[Arg::string("field"), DIRECTION]).after("SORTBY").optional(),
+        Arg::block("limit", &[Arg::integer("offset"), Arg::integer("num")])
+            .after("LIMIT")
+            .optional(),
+        Arg::integer("milliseconds").after("TIMEOUT").optional(),
+        Arg::block("params", &[Arg::integer("count"), Arg::string("name-value").multiple()])
+            .after("PARAMS")
+            .optional(),
+        Arg::integer("dialect").after("DIALECT").optional(),
+    ]),
+    Spec::new("ft.info", 2, FLAGS.and(READONLY), |args| {
+        Ok(Command::Search(SearchCommand::Info { index: args.get(1) }))
+    })
+    .doc("8.0.0", "Returns the definition and the size of a search index")
+    .complexity("O(N) with N the number of documents")
+    .args(&[INDEX]),
+    Spec::new("ft.dropindex", -2, FLAGS.and(WRITE), drop_index)
+        .doc("8.0.0", "Deletes a search index, and with DD its documents")
+        .complexity("O(1), or O(N) with N the number of deleted documents")
+        .categories(&["search", "dangerous"])
+        .args(&[INDEX, Arg::pure_token("DD").optional()]),
+    Spec::new("ft._list", 1, FLAGS.and(READONLY), |_| Ok(Command::Search(SearchCommand::List)))
+        .doc("8.0.0", "Returns the names of all search indexes"),
+];
+
+fn drop_index(args: Args<'_>) -> Decoded<'_> {
+    let deletes_documents = match args.len() {
+        2 => false,
+        3 if is(args.get(2), "DD") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok(Command::Search(SearchCommand::Drop { index: args.get(1), deletes_documents }))
+}

@@ -1,0 +1,86 @@
+//! Stored documents for code outside this type, which reads them without pauses.
+
+use std::borrow::Cow;
+
+use velodrome_collections::steps::complete;
+
+use super::Json;
+use super::meter::Meter;
+use super::node::Node;
+use super::path::Path;
+use super::string::unquote;
+use crate::types::PackedType;
+use crate::{Failure, ResultLimit};
+
+/// A parsed JSONPath.
+#[derive(Debug)]
+pub struct JsonPath(Path);
+
+/// A value in a stored document, as its canonical text.
+#[derive(Clone, Copy, Debug)]
+pub struct JsonValue<'a>(&'a [u8]);
+
+impl JsonPath {
+    /// Parses a path, which may be a legacy one.
+    ///
+    /// # Errors
+    /// The error to send to the client.
+    pub fn parse(text: &[u8]) -> Result<Self, Failure> {
+        Path::parse(text).map(Self)
+    }
+
+    /// The matches in a document.
+    ///
+    /// # Errors
+    /// If the path visits the document too many times.
+    pub fn select<'a>(&self, document: JsonValue<'a>) -> Result<Vec<JsonValue<'a>>, Failure> {
+        complete(async {
+            let (meter, mut values) = (&mut document.meter(), Vec::new());
+            for node in self.0.select(document.0, meter).await? {
+                values.push(JsonValue(node.bytes(meter).await?));
+            }
+            Ok(values)
+        })
+    }
+}
+
+impl<'a> JsonValue<'a> {
+    /// The type tag of documents.
+    pub const TAG: u8 = Json::TAG;
+
+    /// The root of a document. The text must be the value of an item with [`JsonValue::TAG`].
+    #[must_use]
+    pub fn root(text: &'a [u8]) -> Self {
+        Self(text)
+    }
+
+    /// Its text, as `JSON.GET` returns it.
+    #[must_use]
+    pub fn text(self) -> &'a [u8] {
+        self.0
+    }
+
+    /// Its characters, if it is a string.
+    #[must_use]
+    pub fn string(self) -> Option<Cow<'a, [u8]>> {
+        self.0.starts_with(b"\"").then(|| complete(unquote(self.0, &mut self.meter())).ok())?
+    }
+
+    /// Its elements, if it is an array.
+    #[must_use]
+    pub fn elements(self) -> Option<Vec<Self>> {
+        self.0.starts_with(b"[").then_some(())?;
+        complete(async {
+            let (mut children, meter) = (Node::root(self.0).children(), &mut self.meter());
+            let mut elements = Vec::new();
+            while let Some(child) = children.next(meter).await.ok()? {
+                elements.push(Self(child.bytes(meter).await.ok()?));
+            }
+            Some(elements)
+        })
+    }
+
+    fn meter(self) -> Meter {
+        Meter::new(self.0.len(), ResultLimit::default().budget())
+    }
+}

@@ -1,0 +1,37 @@
+//! The bounds of search, with the unit in each name.
+
+pub use velodrome_ring::limits::SEARCH_INDEXES_MAX;
+
+/// The length of all arguments of `FT.CREATE`.
+pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
+/// Fields of an index.
+pub const FIELDS_MAX: usize = 128;
+/// Components of a vector.
+pub const DIMENSIONS_MAX: usize = 32_768;
+
+/// The length of a query string.
+pub const QUERY_BYTES_MAX: usize = 64 << 10;
+/// Nested parentheses, negations and field names in a query.
+pub const QUERY_DEPTH_MAX: usize = 64;
+/// Words, wildcards, ranges and lists of tags in a query.
+pub const QUERY_CLAUSES_MAX: usize = 1024;
+/// `KNN` and `VECTOR_RANGE` clauses in a query.
+pub const VECTOR_CLAUSES_MAX: usize = 8;
+/// Arguments of `RETURN`, and of `PARAMS`.
+pub const OPTION_ARGS_MAX: usize = 2048;
+/// The offset plus the number of results, and the `k` of `KNN`.
+pub const RESULTS_MAX: usize = 10_000;
+
+/// A clause with more tags scans all documents, which costs less than to merge their postings.
+pub(crate) const SOUGHT_TAGS_MAX: usize = 16;
+/// The length of the keys that a shard lists for one round of `FT.DROPINDEX DD`, with their overhead.
+pub(crate) const DELETED_BYTES_PER_ROUND_MAX: usize = 256 << 10;
+
+/// The estimated time of one step. A step ends only between two documents.
+pub(crate) const STEP_NS: usize = 20_000;
+/// The estimated time to test one clause on one document, or to skip a document.
+pub(crate) const CLAUSE_NS: usize = 20;
+/// The estimated time to find a key, or to update an ordered set.
+pub(crate) const LOOKUP_NS: usize = 200;
+/// Components of stored vectors that are scanned in a nanosecond.
+pub(crate) const COMPONENTS_PER_NS: usize = 8;

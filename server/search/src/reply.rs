@@ -1,0 +1,77 @@
+//! The reply to `FT.SEARCH`, merged from the shards' parts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+
+use velodrome_collections::steps;
+use velodrome_protocol::resp::{Elements, Encoded, Encoder};
+
+use crate::query::{Content, Query};
+
+/// A hit as `Hits::write` has written it. Hits compare as their results are ordered.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Hit<'a> {
+    rank: &'a [u8],
+    key: &'a [u8],
+    order: &'a [u8],
+    fields: &'a [u8],
+}
+
+/// Writes the reply to a query. It pauses if that has thousands of results.
+pub async fn write_results(query: &Query, parts: &[Vec<u8>], out: &mut Encoder<'_>) {
+    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part).elements()).collect();
+    let matches: i64 = parts.iter_mut().filter_map(Iterator::next).map(Encoded::integer).sum();
+    let mut hits = best_of(parts, query.kept()).await;
+    let total = if query.nearest.is_some() { hits.len() as i64 } else { matches };
+    if query.nearest.is_some() && query.order.is_some() {
+        steps::sort_by(&mut hits, |one, other| (one.order, one).cmp(&(other.order, other))).await;
+    }
+    let page = &hits[query.offset.min(hits.len())..(query.offset + query.limit).min(hits.len())];
+    let has_fields = !matches!(query.content, Content::Nothing);
+    if !out.is_resp3() {
+        out.array(1 + page.len() * (1 + usize::from(has_fields)));
+        out.integer(total);
+        let write = |hit: &Hit<'_>| {
+            out.bulk(hit.key);
+            out.encoded(hit.fields);
+        };
+        return steps::for_each(page.len(), page.iter(), write).await;
+    }
+    out.map(5);
+    out.field("attributes").array(0);
+    out.field("format").simple("STRING");
+    out.field("results").array(page.len());
+    let write = |hit: &Hit<'_>| {
+        out.map(2 + usize::from(has_fields));
+        out.field("id").bulk(hit.key);
+        if has_fields {
+            out.field("extra_attributes").encoded(hit.fields);
+        }
+        out.field("values").array(0);
+    };
+    steps::for_each(page.len(), page.iter(), write).await;
+    out.field("total_results").integer(total);
+    out.field("warning").array(0);
+}
+
+/// The best `count` hits of parts that are each in order.
+async fn best_of(mut parts: Vec<Elements<'_>>, count: usize) -> Vec<Hit<'_>> {
+    let len = count.min(parts.iter().map(|part| part.count / 4).sum());
+    let heads = (0..parts.len()).filter_map(|at| Some(Reverse((next_hit(&mut parts[at])?, at))));
+    let mut heads: BinaryHeap<_> = heads.collect();
+    let merged = std::iter::from_fn(|| {
+        let Reverse((hit, at)) = heads.pop()?;
+        heads.extend(next_hit(&mut parts[at]).map(|next| Reverse((next, at))));
+        Some(hit)
+    });
+    // A key that was deleted and written again during the scan can be there twice.
+    let (mut keys, mut hits) = (BTreeSet::new(), Vec::with_capacity(len));
+    let distinct = merged.filter(|hit| keys.insert(hit.key));
+    steps::for_each(len, distinct.take(len), |hit| hits.push(hit)).await;
+    hits
+}
+
+fn next_hit<'a>(part: &mut Elements<'a>) -> Option<Hit<'a>> {
+    let mut next = || part.next().map(Encoded::bulk);
+    Some(Hit { rank: next()?, key: next()?, order: next()?, fields: next()? })
+}

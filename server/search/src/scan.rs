@@ -1,0 +1,211 @@
+//! One shard's part of a command: a walk over the numbers of an index, in steps.
+//!
+//! Other commands run between two steps, and no lock is taken. Each document is seen as it was at
+//! some moment of the scan, and never with an uncommitted change.
+
+use velodrome_data::Failure;
+use velodrome_protocol::command::SearchCommand;
+use velodrome_protocol::resp::{Encoded, Encoder, Proto};
+
+use crate::hits::Hits;
+use crate::index::{Index, Indexes, Number, State, Work};
+use crate::info::Census;
+use crate::limits::{CLAUSE_NS, DELETED_BYTES_PER_ROUND_MAX};
+use crate::query::Query;
+use crate::source::{Obstacle, Source};
+
+/// The coordinator tries again, with the definition that its node then has.
+const INDEX_CHANGED: &str = "TRYAGAIN The search index is being created or dropped; try again";
+const NO_MEMORY: &str = "OOM there is no memory to build the search index: raise 'maxmemory', \
+                         delete keys, or choose a policy that evicts";
+const TIMED_OUT: &str = "ERR Timeout limit was reached: raise TIMEOUT, or filter by a tag";
+/// The memory of a listed key besides its bytes.
+const KEY_BYTES: usize = 32;
+
+/// A command in progress on one shard.
+#[derive(Debug)]
+pub struct Scan {
+    fingerprint: Vec<u8>,
+    goal: Goal,
+    began_ms: u64,
+    next: Number,
+    /// Documents from this number on were added later. `None` until the index has caught up.
+    end: Option<Number>,
+}
+
+#[derive(Debug)]
+enum Goal {
+    Search(Box<Hits>),
+    Info(Census),
+    /// The first keys, with their memory.
+    Keys(Vec<Box<[u8]>>, usize),
+}
+
+/// How a step has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The scan can write its part.
+    Done,
+    /// It needs another step.
+    Paused,
+    /// It needs another step once this slot has no uncommitted changes.
+    Blocked(u16),
+}
+
+impl Scan {
+    /// Begins a command that has an index's [`fingerprint`](crate::fingerprint) in place of its name,
+    /// so that all shards use the definition that the coordinator has checked.
+    ///
+    /// # Errors
+    /// The shard's part of the reply.
+    pub fn new(
+        command: &SearchCommand<'_>,
+        indexes: &mut Indexes,
+        now_ms: u64,
+    ) -> Result<Self, Failure> {
+        let (fingerprint, goal) = match *command {
+            SearchCommand::Search { index, query } => {
+                let schema = indexes.get(index).ok_or(INDEX_CHANGED)?.schema().clone();
+                (index, Goal::Search(Hits::new(Query::parse(schema, query.iter())?).into()))
+            }
+            SearchCommand::Info { index } => (index, Goal::Info(Census::default())),
+            SearchCommand::Drop { index, .. } => (index, Goal::Keys(Vec::new(), 0)),
+            SearchCommand::Create { .. } | SearchCommand::List => {
+                return Err("ERR this command does not run on shards".into());
+            }
+        };
+        Ok(Self { fingerprint: fingerprint.into(), goal, began_ms: now_ms, next: 0, end: None })
+    }
+
+    /// Does a bounded amount of work. Fields are encoded in the client's protocol.
+    ///
+    /// # Errors
+    /// The shard's part of the reply.
+    pub fn step(
+        &mut self,
+        indexes: &mut Indexes,
+        source: &Source<'_>,
+        proto: Proto,
+    ) -> Result<Progress, Failure> {
+        let index = indexes.get(&self.fingerprint).ok_or(INDEX_CHANGED)?;
+        let walked = self.walk(index, source, &mut Work::default());
+        match (&mut self.goal, walked) {
+            (Goal::Search(hits), _) => {
+                hits.end_step(source, proto)?;
+                let took_ms = source.ctx.now_ms.saturating_sub(self.began_ms);
+                if hits.query().timeout_ms.is_some_and(|timeout_ms| took_ms > timeout_ms) {
+                    return Err(TIMED_OUT.into());
+                }
+            }
+            (Goal::Info(census), Ok(true) | Err(Obstacle::NoMemory)) => {
+                census.finish(index, walked.is_ok());
+                return Ok(Progress::Done);
+            }
+            _ => {}
+        }
+        match walked {
+            Ok(true) => Ok(Progress::Done),
+            Ok(false) => Ok(Progress::Paused),
+            Err(Obstacle::Uncommitted(slot)) => Ok(Progress::Blocked(slot)),
+            Err(Obstacle::NoMemory) => Err(NO_MEMORY.into()),
+        }
+    }
+
+    /// The keys that count as used, with their slots.
+    pub fn results(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        let hits = if let Goal::Search(hits) = &self.goal { Some(hits) } else { None };
+        hits.filter(|it| it.query().limit > 0).into_iter().flat_map(|it| it.keys())
+    }
+
+    /// Writes the shard's part, once the scan is done.
+    pub fn write(&self, out: &mut Encoder<'_>) {
+        match &self.goal {
+            Goal::Search(hits) => hits.write(out),
+            Goal::Info(census) => census.write(out),
+            Goal::Keys(keys, bytes) => {
+                out.array(2);
+                out.integer((*bytes >= DELETED_BYTES_PER_ROUND_MAX).into());
+                out.bulks(keys.iter());
+            }
+        }
+    }
+
+    /// Visits documents until the step is over. Returns whether there are no more.
+    fn walk(
+        &mut self,
+        index: &mut Index,
+        source: &Source<'_>,
+        work: &mut Work,
+    ) -> Result<bool, Obstacle> {
+        if !index.catch_up(source, work)? {
+            return Ok(false);
+        }
+        let (end, wall_ms) = (*self.end.get_or_insert(index.len()), source.ctx.wall_ms());
+        while !work.is_used_up() {
+            self.next = self.seek(index);
+            if self.next >= end.min(index.len()) {
+                return Ok(true);
+            }
+            work.add(CLAUSE_NS);
+            if !source.is_replica(index.entry(self.next).slot) {
+                let is_stale = index.is_stale(self.next, wall_ms);
+                if is_stale {
+                    index.refresh(self.next, source, work)?;
+                }
+                let visited = self.visit(index, source, work);
+                // A full node reads such a document for each query, rather than fail it.
+                if is_stale && !source.may_grow && index.entry(self.next).state != State::Free {
+                    index.mark_dirty(self.next);
+                }
+                visited?;
+            } else if let Goal::Search(hits) = &self.goal {
+                work.add(hits.query().filter_ns);
+            }
+            self.next += 1;
+        }
+        Ok(false)
+    }
+
+    /// The next document that can matter.
+    #[inline]
+    fn seek(&self, index: &Index) -> Number {
+        match &self.goal {
+            Goal::Search(hits) => match hits.query().filter.seek(index, self.next) {
+                next if next == self.next => next,
+                next => index.first_dirty(self.next).map_or(next, |dirty| dirty.min(next)),
+            },
+            Goal::Keys(_, DELETED_BYTES_PER_ROUND_MAX..) => Number::MAX,
+            Goal::Keys(..) | Goal::Info(_) => self.next,
+        }
+    }
+
+    #[inline]
+    fn visit(
+        &mut self,
+        index: &Index,
+        source: &Source<'_>,
+        work: &mut Work,
+    ) -> Result<(), Obstacle> {
+        let entry = index.entry(self.next);
+        match (&mut self.goal, entry.state) {
+            (Goal::Search(hits), State::Indexed) => {
+                hits.consider((index, self.next), source, work)?;
+            }
+            (Goal::Search(hits), _) => work.add(hits.query().filter_ns),
+            (Goal::Info(census), state) => census.count(&entry.key, state),
+            (Goal::Keys(keys, bytes), State::Indexed) => {
+                keys.push(entry.key.clone());
+                *bytes += KEY_BYTES + entry.key.len();
+            }
+            (Goal::Keys(..), _) => {}
+        }
+        Ok(())
+    }
+}
+
+/// Reads a shard's part of `FT.DROPINDEX DD`: whether it has further documents, and the keys of some.
+pub fn keys_to_delete(part: &[u8]) -> (bool, impl Iterator<Item = &[u8]>) {
+    let mut part = Encoded(part).elements();
+    let has_more = part.next().is_some_and(|it| it.integer() == 1);
+    (has_more, part.flat_map(Encoded::elements).map(Encoded::bulk))
+}

@@ -1,0 +1,103 @@
+//! A shard's keys, as its indexes read them.
+
+use velodrome_data::ExecContext;
+use velodrome_engine::{Effects, Engine, Item};
+
+use crate::document::Document;
+use crate::schema::Schema;
+
+/// A shard's keys during one step. They cannot change meanwhile.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    items: &'a dyn Items,
+    pub(crate) ctx: &'a ExecContext,
+    is_uncommitted: &'a dyn Fn(u16) -> bool,
+    /// There is memory for the indexes to grow, or it can be freed.
+    pub(crate) may_grow: bool,
+}
+
+/// Why a step cannot go on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Obstacle {
+    /// A transaction may have changed this slot, and has not ended.
+    Uncommitted(u16),
+    NoMemory,
+}
+
+/// An engine without the type of its consumers, so that this crate is compiled once.
+trait Items {
+    fn item(&self, slot: u16, key: &[u8], now_ms: u64) -> Option<Item<'_>>;
+    fn list(&self, slot: u16, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64>;
+    fn is_replica(&self, slot: u16) -> bool;
+    fn seed(&self) -> u64;
+}
+
+impl<'a> Source<'a> {
+    /// The keys of database 0. `is_uncommitted` says which slots must not be read yet.
+    pub fn new(
+        engine: &'a Engine<impl Effects>,
+        ctx: &'a ExecContext,
+        is_uncommitted: &'a dyn Fn(u16) -> bool,
+    ) -> Self {
+        // During CLIENT PAUSE nothing may be evicted.
+        let may_grow = !engine.is_full() && !engine.is_expiry_paused();
+        Self { items: engine, ctx, is_uncommitted, may_grow }
+    }
+
+    pub(crate) fn check_committed(&self, slot: u16) -> Result<(), Obstacle> {
+        if (self.is_uncommitted)(slot) { Err(Obstacle::Uncommitted(slot)) } else { Ok(()) }
+    }
+
+    /// A key's document, unless that has expired.
+    pub(crate) fn live(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Document<'a>> {
+        self.document(schema, self.items.item(slot, key, self.ctx.now_ms)?)
+    }
+
+    /// A key's document, expired or not. A primary with an earlier clock may still extend its TTL,
+    /// which indexes do not follow.
+    pub(crate) fn stored(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Document<'a>> {
+        self.document(schema, self.items.item(slot, key, 0)?)
+    }
+
+    /// Visits some keys of a slot with their type tags, from position `from` on, where 0 is the
+    /// start. Returns where to continue.
+    pub(crate) fn list(
+        &self,
+        (slot, from): (u16, u64),
+        visit: &mut dyn FnMut(&[u8], u8),
+    ) -> Option<u64> {
+        self.items.list(slot, from, visit)
+    }
+
+    /// Whether another shard answers for a slot.
+    pub(crate) fn is_replica(&self, slot: u16) -> bool {
+        self.items.is_replica(slot)
+    }
+
+    fn document(&self, schema: &Schema, item: Item<'a>) -> Option<Document<'a>> {
+        let (seed, wall_ms) = (self.items.seed(), self.ctx.wall_ms());
+        (item.tag == schema.tag()).then(|| Document::of(item, seed, wall_ms))
+    }
+}
+
+impl<E: Effects> Items for Engine<E> {
+    fn item(&self, slot: u16, key: &[u8], now_ms: u64) -> Option<Item<'_>> {
+        self.peek(&self.hasher().key(0, slot, key), now_ms)
+    }
+
+    fn list(&self, slot: u16, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64> {
+        self.export_range(slot..slot + 1, from, usize::MAX, 0, &mut |key, item| {
+            if key.db == 0 {
+                visit(key.bytes, item.tag);
+            }
+        })
+    }
+
+    fn is_replica(&self, slot: u16) -> bool {
+        Engine::is_replica(self, slot)
+    }
+
+    fn seed(&self) -> u64 {
+        self.collection_seed()
+    }
+}

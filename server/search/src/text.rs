@@ -1,0 +1,131 @@
+//! Words and tags: how they are split, compared and matched.
+
+use memchr::memmem;
+
+/// Redis's default stop words, in ascending order.
+const ENGLISH: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
+    "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
+    "they", "this", "to", "was", "will", "with",
+];
+
+/// Words that neither documents nor queries count.
+#[derive(Debug, Default)]
+pub(crate) enum StopWords {
+    #[default]
+    English,
+    /// In lower case and in ascending order.
+    Custom(Vec<Vec<u8>>),
+}
+
+impl StopWords {
+    pub(crate) fn custom(words: &[&[u8]]) -> Self {
+        let mut words: Vec<_> = words.iter().map(|word| lower_case(word)).collect();
+        words.sort_unstable();
+        words.dedup();
+        Self::Custom(words)
+    }
+
+    pub(crate) fn contains(&self, word: &[u8]) -> bool {
+        match self {
+            Self::English => ENGLISH.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok(),
+            Self::Custom(words) => words.binary_search_by(|it| it[..].cmp(word)).is_ok(),
+        }
+    }
+}
+
+/// A word or a tag in a query, with `*` before or after it.
+#[derive(Debug)]
+pub(crate) struct Pattern {
+    pub(crate) text: Vec<u8>,
+    pub(crate) is_open_before: bool,
+    pub(crate) is_open_after: bool,
+}
+
+impl Pattern {
+    pub(crate) fn exact(text: Vec<u8>) -> Self {
+        Self { text, is_open_before: false, is_open_after: false }
+    }
+
+    pub(crate) fn is_exact(&self) -> bool {
+        !self.is_open_before && !self.is_open_after
+    }
+
+    pub(crate) fn matches(&self, word: &[u8]) -> bool {
+        match (self.is_open_before, self.is_open_after) {
+            (false, false) => word == self.text,
+            (false, true) => word.starts_with(&self.text),
+            (true, false) => word.ends_with(&self.text),
+            (true, true) => memmem::find(word, &self.text).is_some(),
+        }
+    }
+}
+
+/// Lower case by Unicode's rules, or by ASCII's if the text is not UTF-8.
+pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
+    match str::from_utf8(text) {
+        // `str::to_lowercase` has a final sigma, so a prefix would differ from its word.
+        Ok(text) if !text.is_ascii() => {
+            text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
+        }
+        _ => text.to_ascii_lowercase(),
+    }
+}
+
+/// Whether a byte belongs to a word without being escaped.
+pub(crate) fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Removes the first character of a text, and returns it if it is escaped or `is_plain`. A
+/// backslash before a letter is an ordinary character.
+pub(crate) fn take_character(text: &mut &[u8], is_plain: impl Fn(u8) -> bool) -> Option<u8> {
+    let (byte, rest) = match **text {
+        [b'\\', byte, ref rest @ ..] if !byte.is_ascii_alphanumeric() => (byte, rest),
+        [byte, ref rest @ ..] if byte == b'\\' || is_plain(byte) => (byte, rest),
+        _ => return None,
+    };
+    *text = rest;
+    Some(byte)
+}
+
+/// The words of a text in lower case, without stop words.
+pub(crate) fn words(mut text: &[u8], stop_words: &StopWords) -> Vec<Vec<u8>> {
+    let mut words = Vec::new();
+    while !text.is_empty() {
+        let word: Vec<u8> = std::iter::from_fn(|| take_character(&mut text, is_in_word)).collect();
+        let word = lower_case(&word);
+        if !word.is_empty() && !stop_words.contains(&word) {
+            words.push(word);
+        }
+        text = text.get(1..).unwrap_or_default();
+    }
+    words
+}
+
+/// The tags in a value. Without a separator the value is one tag, and is not trimmed.
+pub(crate) fn tags(value: &[u8], separator: Option<u8>) -> impl Iterator<Item = &[u8]> {
+    let parts = value.split(move |byte| Some(*byte) == separator);
+    let tags = parts.map(move |tag| if separator.is_some() { tag.trim_ascii() } else { tag });
+    tags.filter(|tag| !tag.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_splits_words_unless_it_is_escaped() {
+        assert!(ENGLISH.is_sorted());
+        let found = words("The ÜBER-cache_1 of a\\.b,\nC:\\dir\\".as_bytes(), &StopWords::English);
+        let expected = ["über", "cache_1", "a.b", "c", "\\dir\\"];
+        assert_eq!(found, expected.map(str::as_bytes));
+        assert_eq!(words(b"the Cat", &StopWords::custom(&[b"CAT"])), [b"the"]);
+    }
+
+    #[test]
+    fn tags_are_trimmed_only_between_separators() {
+        assert!(tags(b" a b ,, c,", Some(b',')).eq([&b"a b"[..], b"c"]));
+        assert!(tags(b" a, b", None).eq([b" a, b"]));
+    }
+}

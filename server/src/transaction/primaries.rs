@@ -1,0 +1,59 @@
+//! Commands that must cover every replication group exactly once.
+
+use std::collections::BTreeMap;
+
+use velodrome_config::Consistency;
+use velodrome_data::Failure;
+use velodrome_protocol::resp::Proto;
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
+
+use crate::mail::batch::{Caller, NO_SLOT};
+use crate::mail::step::{Abort, Task};
+use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::exchange::View;
+use crate::transaction::rounds::Origin;
+
+/// Runs a command on these shards, and returns their parts unless one is an error.
+///
+/// Before and after it, each shard of a cluster checks that it is the primary of the groups that the
+/// coordinator expects, and has its replicas confirm that at `consistency`. If a failover or a
+/// migration has come between, the job runs again.
+pub(super) async fn gather<'a>(
+    attempt: &mut Attempt,
+    shards: &[u16],
+    (caller, consistency): (Caller, Option<Consistency>),
+    words: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let view = attempt.rounds.view();
+    if !view.routes.primaries().all(|shard| shards.contains(&shard)) {
+        return attempt.exchange.abort(Abort::Unserved).await;
+    }
+    let primaries = if view.routes.is_clustered() { expected(view) } else { BTreeMap::new() };
+    let checker = Caller { proto: Proto::Resp2, consistency, ..caller };
+    let check = |attempt: &mut Attempt| {
+        let origin = Origin { caller: checker, ..attempt.origin };
+        for (shard, epochs) in &primaries {
+            attempt.rounds.add_task((*shard, NO_SLOT), origin, Task::CheckPrimary(epochs.clone()));
+        }
+    };
+    check(attempt);
+    attempt.add_to_shards(shards, caller, words);
+    check(attempt);
+    let mut replies = attempt.collect_replies().await;
+    attempt.retry_if_unserved(&replies).await;
+    replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
+    Ok(replies.drain(primaries.len()..).take(shards.len()).collect())
+}
+
+/// For each shard, the groups that it is the primary of, with their epochs.
+fn expected(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
+    let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
+    let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
+    for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
+        let shard = view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+        if let Some(epochs) = primaries.get_mut(&shard) {
+            epochs.push((group, state.configuration.epoch));
+        }
+    }
+    primaries
+}

@@ -1,0 +1,143 @@
+//! The coordinator of `FT.*`. The crate `velodrome_search` parses the commands and merges their parts.
+
+use std::iter;
+
+use velodrome_data::Failure;
+use velodrome_protocol::command::{Command, SearchCommand, find};
+use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
+use velodrome_ring::slot;
+use velodrome_search::{Query, Schema, fingerprint, keys_to_delete, write_info, write_results};
+use velodrome_transactions::{Call, Reply, Transaction};
+
+use crate::limits::DROP_INDEX_ROUNDS_MAX;
+use crate::mail::batch::Caller;
+use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::exchange::LocalCommand;
+use crate::transaction::primaries;
+use crate::transaction::rounds::Origin;
+
+/// Runs a command, and appends its reply.
+pub(super) async fn run(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    command: SearchCommand<'_>,
+    reply: &mut Reply,
+) -> Result<(), Failure> {
+    let (definitions, out) = (attempt.host.indexes(), &mut reply.encoder(attempt.proto()));
+    let name = match command {
+        SearchCommand::List => {
+            out.set(definitions.iter().len());
+            definitions.iter().for_each(|(name, _)| out.bulk(name));
+            return Ok(());
+        }
+        SearchCommand::Create { .. } if attempt.origin.caller.db != 0 => {
+            return Err("ERR Cannot create index on db != 0".into());
+        }
+        SearchCommand::Create { index, .. } if definitions.get(index).is_some() => {
+            return Err(INDEX_EXISTS.into());
+        }
+        SearchCommand::Create { index, definition } => {
+            authorize(attempt, call, &Schema::parse(index, definition.iter())?, false)?;
+            let words = definition.iter().map(<[u8]>::to_vec).collect();
+            return edit(attempt, IndexEdit::Create(index.into(), words)).await.map(|()| out.ok());
+        }
+        SearchCommand::Search { index, .. }
+        | SearchCommand::Info { index }
+        | SearchCommand::Drop { index, .. } => index,
+    };
+    let definition = definitions.get(name).ok_or_else(|| unknown_index(name))?;
+    let (id, schema) = (fingerprint(name, definition), Schema::of(name, definition)?);
+    authorize(attempt, call, &schema, false)?;
+    let words = [call.args.get(0), &id].into_iter().chain(call.args.slice(2).iter());
+    match command {
+        SearchCommand::Search { query, .. } => {
+            let query = Query::parse(schema.into(), query.iter())?;
+            write_results(&query, &gather(attempt, words).await?, out).await;
+        }
+        SearchCommand::Drop { deletes_documents, .. } => {
+            if deletes_documents {
+                authorize(attempt, call, &schema, true)?;
+                delete_documents(attempt, words).await?;
+            }
+            edit(attempt, IndexEdit::Drop(name.into())).await?;
+            out.ok();
+        }
+        _ => write_info(name, &schema, &gather(attempt, words).await?, out),
+    }
+    Ok(())
+}
+
+/// Whether a command that has succeeded takes all indexes with it, as a flush does in Redis.
+pub(super) fn drops_indexes(attempt: &Attempt, command: &Command<'_>) -> bool {
+    let flushes = match command {
+        Command::FlushAll { .. } => true,
+        Command::FlushDb { .. } => attempt.origin.caller.db == 0,
+        _ => false,
+    };
+    flushes && !attempt.host.indexes().is_empty()
+}
+
+/// Changes the definitions on all nodes.
+pub(super) async fn edit(attempt: &mut Attempt, edit: IndexEdit) -> Result<(), Failure> {
+    let reply = attempt.run_locally(LocalCommand::ChangeIndexes(edit)).await;
+    match failure_of(&reply) {
+        Some(text) if text.ends_with(INDEX_EXISTS) => Err(INDEX_EXISTS.into()),
+        failure => failure.map_or(Ok(()), Err),
+    }
+}
+
+/// Libraries look for either half of this text.
+fn unknown_index(name: &[u8]) -> String {
+    format!("ERR Unknown index name '{:.128}': no such index", String::from_utf8_lossy(name))
+}
+
+/// Checks that the user may read, or write, all keys that an index covers.
+fn authorize(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    schema: &Schema,
+    writes: bool,
+) -> Result<(), Failure> {
+    let Some(user) = attempt.user() else { return Ok(()) };
+    user.authorize_prefixes((call.spec, call.args), schema.prefixes(), writes).map_err(|denial| {
+        let text = denial.error();
+        attempt.side_effects.record_denial(*denial);
+        text.into()
+    })
+}
+
+/// Each primary's part of a command, on any port.
+async fn gather<'a>(
+    attempt: &mut Attempt,
+    words: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let caller = attempt.origin.caller;
+    let shards = attempt.rounds.view().routes.all_shards().to_vec();
+    primaries::gather(attempt, &shards, (caller, caller.consistency), words).await
+}
+
+/// Deletes the documents of an index with `DEL`, a page from each shard at a time.
+async fn delete_documents<'a>(
+    attempt: &mut Attempt,
+    words: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<(), Failure> {
+    for _ in 0..DROP_INDEX_ROUNDS_MAX {
+        let caller = Caller { db: 0, ..attempt.origin.caller };
+        let (origin, mut is_last) = (Origin { spec: find(b"del"), caller, ..attempt.origin }, true);
+        for part in &gather(attempt, words.clone()).await? {
+            let (has_more, keys) = keys_to_delete(part);
+            is_last &= !has_more;
+            for key in keys {
+                let place = (attempt.rounds.view().routes.shard_of(slot(key)), slot(key));
+                attempt.rounds.add_command(place, origin, iter::once(&b"DEL"[..]).chain([key]));
+            }
+        }
+        let replies = attempt.collect_replies().await;
+        attempt.retry_if_unserved(&replies).await;
+        replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
+        if is_last {
+            return Ok(());
+        }
+    }
+    Err("ERR documents are written faster than they are deleted: stop their writers".into())
+}
