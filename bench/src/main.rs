@@ -11,6 +11,7 @@ use velodrome_bench::commands::Commands;
 use velodrome_bench::commands::bloom::Bloom;
 use velodrome_bench::commands::json::Json;
 use velodrome_bench::commands::long::LongCommands;
+use velodrome_bench::commands::search::Search;
 use velodrome_bench::compare::Compare;
 use velodrome_bench::density::{Density, DensityCase};
 use velodrome_bench::durability::Durability;
@@ -53,6 +54,8 @@ enum Command {
     Json(Json),
     /// Measure the CPU time of a Bloom filter, against Redis
     Bloom(Bloom),
+    /// Measure the CPU time of vector search against NumPy, and its impact on other clients
+    Search(Search),
     /// Measure the overhead of a three-node cluster relative to a standalone node
     Cluster(Cluster),
     /// Benchmark the append-only log (AOF), restarts and snapshots against Redis
@@ -87,6 +90,7 @@ fn main() -> ExitCode {
         Command::Collections(it) => it.run(),
         Command::Json(it) => it.run(),
         Command::Bloom(it) => it.run(),
+        Command::Search(it) => it.run(),
         Command::Cluster(it) => it.run(),
         Command::Durability(it) => it.run(),
         Command::Suite(it) => it.run(),

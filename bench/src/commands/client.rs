@@ -46,7 +46,13 @@ impl Client {
         Ok(())
     }
 
-    fn receive(&mut self, at: usize, requests: usize) -> Result<()> {
+    /// Sends one request on the first connection, and returns its encoded reply.
+    pub(super) fn call(&mut self, request: &[u8]) -> Result<Vec<u8>> {
+        self.connections[0].write_all(request)?;
+        self.receive(0, 1)
+    }
+
+    fn receive(&mut self, at: usize, requests: usize) -> Result<Vec<u8>> {
         let mut pending_replies = requests * self.replies_per_request;
         let (mut parser, mut bytes, mut start) = (ReplyParser::new(), Vec::new(), 0);
         while pending_replies > 0 {
@@ -61,7 +67,7 @@ impl Client {
             ensure!(!reply.starts_with(b"-"), "the server replied {}", reply.escape_ascii());
             (start, pending_replies) = (start + reply.len(), pending_replies - 1);
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Whether the first connection is readable.

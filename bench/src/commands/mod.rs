@@ -8,6 +8,8 @@ mod client;
 pub mod json;
 pub mod long;
 mod module;
+mod numpy;
+pub mod search;
 
 use std::path::{Path, PathBuf};
 
