@@ -14,7 +14,17 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import backups, failover, kept_databases, one_primary, operating, sentinel, sentinel_comparison, settings
+from cluster import (
+    backups,
+    failover,
+    kept_databases,
+    one_primary,
+    operating,
+    semantic_caches,
+    sentinel,
+    sentinel_comparison,
+    settings,
+)
 from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
 from harness import Skipped, Tally, equal, eventually
@@ -326,6 +336,9 @@ ISOLATED_CHECKS = {
     "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
     "port per core": port_per_core,
     "JSON documents": documents_in_a_cluster,
+    "semantic caches: a restart of one shard": functools.partial(semantic_caches.survive_a_restart, 1),
+    "semantic caches: a restart of four shards": functools.partial(semantic_caches.survive_a_restart, 4),
+    "semantic caches: a failover": semantic_caches.survive_a_failover,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
