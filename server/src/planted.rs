@@ -41,6 +41,8 @@ pub(crate) enum Bug {
     LentWithRetries,
     /// A batch serves blocked clients only after its last member.
     ServingAfterBatch,
+    /// A search reads slots that have uncommitted changes.
+    UncommittedSearch,
 }
 
 #[cfg(test)]

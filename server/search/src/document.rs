@@ -5,10 +5,11 @@ use std::cell::OnceCell;
 
 use smallvec::SmallVec;
 use velodrome_collections::{Kind, View};
-use velodrome_data::JsonValue;
+use velodrome_data::{ExecContext, Failure, JsonValue};
 use velodrome_engine::{Item, ValueRef};
 use velodrome_protocol::resp::parse_f64;
 
+use crate::limits::{MATCHES_FACTOR_MAX, VALUES_PER_FIELD_MAX};
 use crate::schema::{Field, FieldKind, Location};
 use crate::vector;
 
@@ -18,10 +19,11 @@ pub(crate) struct Document<'a> {
     /// The value, which is decompressed only if a field is read.
     bytes: OnceCell<Cow<'a, [u8]>>,
     seed: u64,
-    wall_ms: u64,
+    ctx: &'a ExecContext,
 }
 
-/// A value does not have its field's type, which keeps the whole document out of the index.
+/// A value does not have its field's type, or there are too many. That keeps the whole document out
+/// of the index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mismatch;
 
@@ -30,8 +32,8 @@ pub(crate) type Values<T> = Result<SmallVec<[T; 1]>, Mismatch>;
 
 impl<'a> Document<'a> {
     /// The item must be a hash or a JSON document.
-    pub(crate) fn of(item: Item<'a>, seed: u64, wall_ms: u64) -> Self {
-        Self { item, bytes: OnceCell::new(), seed, wall_ms }
+    pub(crate) fn of(item: Item<'a>, seed: u64, ctx: &'a ExecContext) -> Self {
+        Self { item, bytes: OnceCell::new(), seed, ctx }
     }
 
     /// The length of all its fields.
@@ -46,7 +48,7 @@ impl<'a> Document<'a> {
             ValueRef::Collection(collection) => collection.view(),
             _ => View::flat(Kind::Hash, self.seed, self.bytes()),
         };
-        Some(view.at(self.wall_ms))
+        Some(view.at(self.ctx.wall_ms()))
     }
 
     /// Whether it is a hash all of whose fields have expired, which counts as a missing key.
@@ -91,13 +93,24 @@ impl<'a> Document<'a> {
                 let row = hash.get(&field.location.identifier);
                 all(row.into_iter(), |row| vector::decode(row.value, dimensions))
             }
-            None => all(self.matches(&field.location)?.into_iter().filter(is_present), of_json),
+            None => all(
+                self.matches(&field.location).or(Err(Mismatch))?.into_iter().filter(is_present),
+                of_json,
+            ),
         }
     }
 
     /// What a path selects in a JSON document.
-    pub(crate) fn matches(&self, location: &Location) -> Result<Vec<JsonValue<'_>>, Mismatch> {
-        location.path.as_ref().and_then(|path| path.select(self.json()).ok()).ok_or(Mismatch)
+    pub(crate) fn matches(&self, location: &Location) -> Result<Vec<JsonValue<'_>>, Failure> {
+        let path = location.path.as_ref().expect("an index of JSON documents has paths");
+        let matches = path.select(self.json(), self.ctx.result_limit.budget())?;
+        match matches.iter().map(|it| it.text().len()).sum::<usize>() / MATCHES_FACTOR_MAX {
+            len if len <= self.len() => Ok(matches),
+            _ => {
+                Err("ERR a path repeats its document too many times: use fewer unions or '..'"
+                    .into())
+            }
+        }
     }
 
     /// The values at a location. A JSON array stands for its elements.
@@ -110,7 +123,7 @@ impl<'a> Document<'a> {
         if let Some(hash) = self.hash() {
             return all(hash.get(&location.identifier).into_iter(), |row| of_hash(row.value));
         }
-        let matches = self.matches(location)?.into_iter();
+        let matches = self.matches(location).or(Err(Mismatch))?.into_iter();
         let values = matches.flat_map(|value| value.elements().unwrap_or_else(|| vec![value]));
         all(values.filter(is_present), of_json)
     }
@@ -124,6 +137,11 @@ fn is_present(value: &JsonValue<'_>) -> bool {
     value.text() != b"null"
 }
 
-fn all<V, T>(values: impl Iterator<Item = V>, parse: impl Fn(V) -> Option<T>) -> Values<T> {
-    values.map(|value| parse(value).ok_or(Mismatch)).collect()
+/// Parses the values of a field.
+pub(crate) fn all<V, T>(
+    values: impl Iterator<Item = V>,
+    parse: impl Fn(V) -> Option<T>,
+) -> Values<T> {
+    let parse = |(at, value)| parse(value).filter(|_| at < VALUES_PER_FIELD_MAX).ok_or(Mismatch);
+    values.enumerate().map(parse).collect()
 }

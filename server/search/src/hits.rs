@@ -13,7 +13,7 @@ use crate::document::Document;
 use crate::index::{Index, Number, Work};
 use crate::limits::{CLAUSE_NS, COMPONENTS_PER_NS, LOOKUP_NS};
 use crate::query::{Candidate, Content, Order, Probe, Property, Query, Returned};
-use crate::schema::{FieldKind, Location};
+use crate::schema::FieldKind;
 use crate::source::{Obstacle, Source};
 use crate::text::lower_case;
 
@@ -97,7 +97,7 @@ impl Hits {
             return Ok(());
         };
         if !is_match {
-            work.add(document.len() * (query.filter_ns / CLAUSE_NS).min(4));
+            work.add(document.len() * query.filter_ns / CLAUSE_NS);
             let candidate = Candidate::new((index, number), &query.probes, Some(&document));
             if query.filter.test(&candidate) != Some(true) {
                 return Ok(());
@@ -158,7 +158,7 @@ impl Hits {
                 let document = document.expect("nothing changes during a step");
                 let mut fields = Fields { query, document: &document, count: 0, bytes: Vec::new() };
                 for (name, returned) in named {
-                    fields.add(name, returned, proto);
+                    fields.add(name, returned, proto)?;
                     budget.check(self.bytes + fields.bytes.len())?;
                 }
                 if *is_whole {
@@ -172,6 +172,11 @@ impl Hits {
             budget.check(self.bytes)?;
         }
         Ok(())
+    }
+
+    /// Their memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The keys of the hits, with their slots.
@@ -239,9 +244,9 @@ struct Fields<'a> {
 
 impl Fields<'_> {
     /// Adds a value, if the document has it.
-    fn add(&mut self, name: &[u8], returned: &Returned, proto: Proto) {
+    fn add(&mut self, name: &[u8], returned: &Returned, proto: Proto) -> Result<(), Failure> {
         let (schema, document) = (&self.query.schema, self.document);
-        let location: &Location = match returned {
+        let location = match returned {
             Returned::Property(Property::Distance(at)) => {
                 if let Some(distance) = self.query.probes[*at].distance(schema, document) {
                     let text = match distance.is_finite() {
@@ -250,7 +255,7 @@ impl Fields<'_> {
                     };
                     self.begin(name, proto).bulk_str(&text);
                 }
-                return;
+                return Ok(());
             }
             Returned::Property(Property::Field(at)) => &schema.fields[*at].location,
             Returned::Other(location) => location,
@@ -260,8 +265,9 @@ impl Fields<'_> {
                 let row = hash.get(&location.identifier);
                 row.into_iter().for_each(|row| self.begin(name, proto).bulk(row.value));
             }
-            None => self.add_json(name, &document.matches(location).unwrap_or_default(), proto),
+            None => self.add_json(name, &document.matches(location)?, proto),
         }
+        Ok(())
     }
 
     /// Adds the whole document, apart from fields with names that were added before.

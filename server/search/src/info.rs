@@ -142,5 +142,5 @@ fn mismatch(field: &Field) -> String {
             format!("a vector of {dimensions} finite FLOAT32 components")
         }
     };
-    format!("Field '{}' is not {expected}", quoted(&field.name))
+    format!("Field '{}' is not {expected}, or has too many values", quoted(&field.name))
 }

@@ -8,6 +8,11 @@ pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
 pub const FIELDS_MAX: usize = 128;
 /// Components of a vector.
 pub const DIMENSIONS_MAX: usize = 32_768;
+/// Tags, numbers, strings or vectors in one field of a document.
+pub const VALUES_PER_FIELD_MAX: usize = 65_536;
+/// The matches of a path, which may repeat and contain each other, may be this many times as long as
+/// their document.
+pub const MATCHES_FACTOR_MAX: usize = 8;
 
 /// The length of a query string.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;

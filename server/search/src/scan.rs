@@ -3,6 +3,8 @@
 //! Other commands run between two steps, and no lock is taken. Each document is seen as it was at
 //! some moment of the scan, and never with an uncommitted change.
 
+use std::sync::Arc;
+
 use velodrome_data::Failure;
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
@@ -12,6 +14,7 @@ use crate::index::{Index, Indexes, Number, State, Work};
 use crate::info::Census;
 use crate::limits::{CLAUSE_NS, DELETED_BYTES_PER_ROUND_MAX};
 use crate::query::Query;
+use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
 
 /// The coordinator tries again, with the definition that its node then has.
@@ -25,7 +28,8 @@ const KEY_BYTES: usize = 32;
 /// A command in progress on one shard.
 #[derive(Debug)]
 pub struct Scan {
-    fingerprint: Vec<u8>,
+    /// Identifies its index, even after that was dropped and created again.
+    schema: Arc<Schema>,
     goal: Goal,
     began_ms: u64,
     next: Number,
@@ -60,21 +64,22 @@ impl Scan {
     /// The shard's part of the reply.
     pub fn new(
         command: &SearchCommand<'_>,
-        indexes: &mut Indexes,
+        indexes: &Indexes,
         now_ms: u64,
     ) -> Result<Self, Failure> {
-        let (fingerprint, goal) = match *command {
+        let schema_of = |fingerprint| indexes.schema(fingerprint).cloned().ok_or(INDEX_CHANGED);
+        let (schema, goal) = match *command {
             SearchCommand::Search { index, query } => {
-                let schema = indexes.get(index).ok_or(INDEX_CHANGED)?.schema().clone();
-                (index, Goal::Search(Hits::new(Query::parse(schema, query.iter())?).into()))
+                let query = Query::parse(schema_of(index)?, query.iter())?;
+                (query.schema.clone(), Goal::Search(Hits::new(query).into()))
             }
-            SearchCommand::Info { index } => (index, Goal::Info(Census::default())),
-            SearchCommand::Drop { index, .. } => (index, Goal::Keys(Vec::new(), 0)),
+            SearchCommand::Info { index } => (schema_of(index)?, Goal::Info(Census::default())),
+            SearchCommand::Drop { index, .. } => (schema_of(index)?, Goal::Keys(Vec::new(), 0)),
             SearchCommand::Create { .. } | SearchCommand::List => {
                 return Err("ERR this command does not run on shards".into());
             }
         };
-        Ok(Self { fingerprint: fingerprint.into(), goal, began_ms: now_ms, next: 0, end: None })
+        Ok(Self { schema, goal, began_ms: now_ms, next: 0, end: None })
     }
 
     /// Does a bounded amount of work. Fields are encoded in the client's protocol.
@@ -87,7 +92,7 @@ impl Scan {
         source: &Source<'_>,
         proto: Proto,
     ) -> Result<Progress, Failure> {
-        let index = indexes.get(&self.fingerprint).ok_or(INDEX_CHANGED)?;
+        let index = indexes.get(&self.schema).ok_or(INDEX_CHANGED)?;
         let walked = self.walk(index, source, &mut Work::default());
         match (&mut self.goal, walked) {
             (Goal::Search(hits), _) => {
@@ -108,6 +113,16 @@ impl Scan {
             Ok(false) => Ok(Progress::Paused),
             Err(Obstacle::Uncommitted(slot)) => Ok(Progress::Blocked(slot)),
             Err(Obstacle::NoMemory) => Err(NO_MEMORY.into()),
+        }
+    }
+
+    /// The memory of what it has found.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match &self.goal {
+            Goal::Search(hits) => hits.bytes(),
+            Goal::Info(_) => 0,
+            Goal::Keys(_, bytes) => *bytes,
         }
     }
 

@@ -75,8 +75,7 @@ impl<'a> Source<'a> {
     }
 
     fn document(&self, schema: &Schema, item: Item<'a>) -> Option<Document<'a>> {
-        let (seed, wall_ms) = (self.items.seed(), self.ctx.wall_ms());
-        (item.tag == schema.tag()).then(|| Document::of(item, seed, wall_ms))
+        (item.tag == schema.tag()).then(|| Document::of(item, self.items.seed(), self.ctx))
     }
 }
 

@@ -89,18 +89,41 @@ pub(crate) fn take_character(text: &mut &[u8], is_plain: impl Fn(u8) -> bool) ->
     Some(byte)
 }
 
-/// The words of a text in lower case, without stop words.
-pub(crate) fn words(mut text: &[u8], stop_words: &StopWords) -> Vec<Vec<u8>> {
-    let mut words = Vec::new();
-    while !text.is_empty() {
-        let word: Vec<u8> = std::iter::from_fn(|| take_character(&mut text, is_in_word)).collect();
-        let word = lower_case(&word);
-        if !word.is_empty() && !stop_words.contains(&word) {
-            words.push(word);
+/// The words of a text in lower case, without stop words. A zero byte follows each.
+#[derive(Debug)]
+pub(crate) struct Words(Vec<u8>);
+
+impl Words {
+    pub(crate) fn of(text: &[u8], stop_words: &StopWords) -> Self {
+        let (text, mut words) = (lower_case(text), Vec::with_capacity(text.len() + 1));
+        let mut rest = &text[..];
+        while !rest.is_empty() {
+            let start = words.len();
+            words.extend(std::iter::from_fn(|| take_character(&mut rest, is_in_word)));
+            match words.len() == start || stop_words.contains(&words[start..]) {
+                true => words.truncate(start),
+                false => words.push(0),
+            }
+            rest = rest.get(1..).unwrap_or_default();
         }
-        text = text.get(1..).unwrap_or_default();
+        Self(words)
     }
-    words
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.0.split(|byte| *byte == 0).filter(|word| !word.is_empty())
+    }
+
+    /// Whether it has words in a row that match these patterns, of which there is at least one.
+    pub(crate) fn has_phrase(&self, phrase: &[Pattern]) -> bool {
+        let mut words = self.iter();
+        while let Some(first) = words.next() {
+            let mut row = [first].into_iter().chain(words.clone());
+            if phrase.iter().all(|pattern| row.next().is_some_and(|word| pattern.matches(word))) {
+                return true;
+            }
+        }
+        false
+    }
 }
 
 /// The tags in a value. Without a separator the value is one tag, and is not trimmed.
@@ -117,10 +140,10 @@ mod tests {
     #[test]
     fn punctuation_splits_words_unless_it_is_escaped() {
         assert!(ENGLISH.is_sorted());
-        let found = words("The ÜBER-cache_1 of a\\.b,\nC:\\dir\\".as_bytes(), &StopWords::English);
-        let expected = ["über", "cache_1", "a.b", "c", "\\dir\\"];
-        assert_eq!(found, expected.map(str::as_bytes));
-        assert_eq!(words(b"the Cat", &StopWords::custom(&[b"CAT"])), [b"the"]);
+        let text = "The ÜBER-cache_1 of a\\.b,\nC:\\dir\\";
+        let expected = ["über", "cache_1", "a.b", "c", "\\dir\\"].map(str::as_bytes);
+        assert!(Words::of(text.as_bytes(), &StopWords::English).iter().eq(expected));
+        assert!(Words::of(b"the Cat", &StopWords::custom(&[b"CAT"])).iter().eq([b"the"]));
     }
 
     #[test]

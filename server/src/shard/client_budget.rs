@@ -34,7 +34,7 @@ pub(crate) struct ClientUsage {
     bytes: CachePadded<AtomicUsize>,
     /// The memory of the clients in each size class.
     by_class: [AtomicUsize; SIZE_CLASSES],
-    /// What the running `KEYS` and `KEYTREE` commands have found.
+    /// What the running `KEYS`, `KEYTREE` and `FT.SEARCH` commands have found.
     pub(crate) swept_bytes: Arc<AtomicUsize>,
     /// Connections closed because of `client-output-buffer-limit`.
     pub(crate) output_limit_disconnections: AtomicU64,
@@ -149,7 +149,7 @@ impl ClientBudget {
         (self.bytes_max / CLIENT_SHARES / self.shards).min(OUTPUT_BYTES_PER_TURN_MAX)
     }
 
-    /// Whether a shard's part of `KEYS` or `KEYTREE` may have found this much. All running ones
+    /// Whether a shard's part of `KEYS` or of a search may have found this much. All running ones
     /// share half of the limit, and each may have an even part of that.
     pub(crate) fn allows_sweep(&self, found_bytes: usize) -> bool {
         found_bytes <= self.bytes_max / 2 / self.shards

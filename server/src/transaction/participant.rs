@@ -22,7 +22,7 @@ use crate::mail::replication::Change;
 use crate::mail::step::{DbKey, OpResult, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
 use crate::tracking::{Reader, ReaderLimits};
-use crate::transaction::sweep::{Swap, Sweep};
+use crate::transaction::sweep::{Swap, Sweep, SweptBytes};
 
 /// The reply to a transaction whose locks another node has refused.
 pub(crate) const CROWDED: &str =
@@ -131,7 +131,7 @@ pub(crate) struct PendingStep {
     /// The current operation, if it looks at every key.
     pub(crate) sweep: Option<Box<Sweep>>,
     /// The current operation, if it scans a search index.
-    pub(crate) scan: Option<Box<Scan>>,
+    pub(crate) scan: Option<Box<(Scan, SweptBytes)>>,
     /// The current operation, if it is `SWAPDB` in a cluster.
     pub(crate) swap: Option<Box<Swap>>,
     /// The current operation, if it is long and has paused.

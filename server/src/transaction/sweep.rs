@@ -18,9 +18,14 @@ pub(crate) const CURSOR_MASK: u64 = (1 << 44) - 1;
 pub(crate) struct Sweep {
     pub(crate) cursor: Cursor,
     pub(crate) found: Found,
-    /// What all sweeps of the node have found, and this one's part of it.
-    node_bytes: Arc<AtomicUsize>,
-    counted_bytes: usize,
+    pub(crate) bytes: SweptBytes,
+}
+
+/// What all sweeps and searches of the node have found, and one's part of it.
+#[derive(Debug)]
+pub(crate) struct SweptBytes {
+    node: Arc<AtomicUsize>,
+    own: usize,
 }
 
 /// `SWAPDB` in a cluster, which exchanges keys slot by slot.
@@ -50,20 +55,26 @@ impl Sweep {
             Command::KeyTree(tree) => Found::Tree(TreeLevel::new(tree).into()),
             _ => unreachable!("{command:?} needs no sweep"),
         };
-        Self { cursor: Cursor(0), found, node_bytes, counted_bytes: 0 }
-    }
-
-    /// Updates the node's total, and returns this sweep's part.
-    pub(crate) fn recount(&mut self) -> usize {
-        let before = std::mem::replace(&mut self.counted_bytes, self.found.held_bytes());
-        self.node_bytes.fetch_add(self.counted_bytes.wrapping_sub(before), Ordering::Relaxed);
-        self.counted_bytes
+        Self { cursor: Cursor(0), found, bytes: SweptBytes::new(node_bytes) }
     }
 }
 
-impl Drop for Sweep {
+impl SweptBytes {
+    pub(crate) fn new(node: Arc<AtomicUsize>) -> Self {
+        Self { node, own: 0 }
+    }
+
+    /// Updates its part of the node's total, and returns that part.
+    pub(crate) fn set(&mut self, bytes: usize) -> usize {
+        let before = std::mem::replace(&mut self.own, bytes);
+        self.node.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        bytes
+    }
+}
+
+impl Drop for SweptBytes {
     fn drop(&mut self) {
-        self.node_bytes.fetch_sub(self.counted_bytes, Ordering::Relaxed);
+        self.set(0);
     }
 }
 
@@ -80,7 +91,7 @@ impl Found {
         }
     }
 
-    fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Keys { elements, .. } => elements.len(),
             Self::Tree(level) => level.memory_bytes(),

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::pages::Pages;
 use super::postings::Postings;
 use super::{Number, allocated};
-use crate::document::{Document, Mismatch};
+use crate::document::{self, Document, Mismatch};
 use crate::schema::{Field, FieldKind};
 use crate::text::{self, lower_case};
 use crate::vector::Quantised;
@@ -71,11 +71,10 @@ impl Column {
         match (&mut self.cells, field.kind) {
             (Cells::Tags(cells, postings), FieldKind::Tag { separator, is_case_sensitive }) => {
                 let strings = document.strings(field)?;
-                for tag in strings.iter().flat_map(|string| text::tags(string, separator)) {
-                    let tag = if is_case_sensitive { tag.to_vec() } else { lower_case(tag) };
-                    postings.insert(&tag, number);
-                    cells[number].push(tag.into());
-                }
+                let tags = strings.iter().flat_map(|string| text::tags(string, separator));
+                let normalise = if is_case_sensitive { <[u8]>::to_vec } else { lower_case };
+                cells[number] = document::all(tags, |tag| Some(normalise(tag).into()))?;
+                cells[number].iter().for_each(|tag| postings.insert(tag, number));
             }
             (Cells::Numbers(cells), _) => cells[number] = document.numbers(field)?,
             (Cells::Vectors(cells), FieldKind::Vector { dimensions, .. }) => {

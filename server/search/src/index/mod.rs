@@ -18,6 +18,8 @@ mod pages;
 mod postings;
 mod table;
 
+use std::sync::Arc;
+
 use velodrome_engine::{Change, Effect};
 use velodrome_ring::indexes::IndexDefinitions;
 
@@ -130,8 +132,14 @@ impl Indexes {
         all.map(|index| index.bytes() as u64).sum()
     }
 
-    pub(crate) fn get(&mut self, fingerprint: &[u8]) -> Option<&mut Index> {
-        self.live.iter_mut().find(|(id, _)| id == fingerprint).map(|(_, index)| index)
+    /// The schema of the index with this fingerprint.
+    pub(crate) fn schema(&self, fingerprint: &[u8]) -> Option<&Arc<Schema>> {
+        self.live.iter().find(|(id, _)| id == fingerprint).map(|(_, index)| index.schema())
+    }
+
+    /// The index that owns this schema, unless it was dropped.
+    pub(crate) fn get(&mut self, schema: &Arc<Schema>) -> Option<&mut Index> {
+        self.live.iter_mut().map(|(_, index)| index).find(|it| Arc::ptr_eq(it.schema(), schema))
     }
 }
 

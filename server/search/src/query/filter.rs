@@ -8,7 +8,7 @@ use super::Probe;
 use crate::document::Document;
 use crate::index::{Index, Number};
 use crate::limits::{CLAUSE_NS, COMPONENTS_PER_NS, LOOKUP_NS, SOUGHT_TAGS_MAX};
-use crate::text::{self, Pattern};
+use crate::text::{Pattern, Words};
 
 #[derive(Debug)]
 pub(crate) enum Filter {
@@ -44,7 +44,7 @@ pub(crate) struct Candidate<'a> {
     /// `None` while only its indexed values are used.
     document: Option<&'a Document<'a>>,
     /// By field: the words of each value, once a clause has needed them.
-    words: RefCell<BTreeMap<usize, Vec<Vec<Vec<u8>>>>>,
+    words: RefCell<BTreeMap<usize, Vec<Words>>>,
 }
 
 impl Filter {
@@ -138,9 +138,8 @@ impl<'a> Candidate<'a> {
         let (schema, mut words) = (self.index.schema(), self.words.borrow_mut());
         let values = words.entry(field).or_insert_with(|| {
             let strings = document.strings(&schema.fields[field]).into_iter().flatten();
-            strings.map(|string| text::words(&string, &schema.stop_words)).collect()
+            strings.map(|string| Words::of(&string, &schema.stop_words)).collect()
         });
-        let mut windows = values.iter().flat_map(|words| words.windows(phrase.len()));
-        windows.any(|words| phrase.iter().zip(words).all(|(pattern, word)| pattern.matches(word)))
+        values.iter().any(|words| words.has_phrase(phrase))
     }
 }

@@ -20,7 +20,7 @@ use super::{Filter, Probe, SEARCH};
 use crate::arguments::{self, quoted, unsupported};
 use crate::limits::{QUERY_BYTES_MAX, QUERY_CLAUSES_MAX, QUERY_DEPTH_MAX, VECTOR_CLAUSES_MAX};
 use crate::schema::{FieldKind, Schema};
-use crate::text::{self, Pattern, is_in_word, lower_case, take_character};
+use crate::text::{Pattern, Words, is_in_word, lower_case, take_character};
 use crate::vector::{self, Target};
 
 const AMBIGUOUS: &str = "ERR dialects 1 and 2 read this query differently: add parentheses around \
@@ -242,9 +242,9 @@ impl<'a> Parser<'a> {
     }
 
     fn phrase(&mut self, scope: Option<&[usize]>) -> Clause {
-        let words = text::words(self.in_quotes()?, &self.schema.stop_words);
-        self.count_clauses(words.len())?;
-        let phrase: Vec<_> = words.into_iter().map(Pattern::exact).collect();
+        let words = Words::of(self.in_quotes()?, &self.schema.stop_words);
+        self.count_clauses(words.iter().count())?;
+        let phrase: Vec<_> = words.iter().map(|word| Pattern::exact(word.into())).collect();
         Ok((!phrase.is_empty()).then(|| self.words_in(scope, phrase)))
     }
 

@@ -202,7 +202,8 @@ impl Store {
             let mut visit =
                 |key: &[u8], item: &Item<'_>, bytes| sweep.found.visit(key, item, bytes);
             let next = self.engine.scan(db, sweep.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
-            let is_too_much = !env.client_budget.allows_sweep(sweep.recount());
+            let is_too_much =
+                !env.client_budget.allows_sweep(sweep.bytes.set(sweep.found.held_bytes()));
             match (&sweep.found, next) {
                 (Found::Tree(_), _) if is_too_much => out.error(TREE_TOO_LARGE),
                 _ if is_too_much => out.error(TOO_MANY_KEYS),

@@ -5,10 +5,15 @@ use velodrome_protocol::resp::Encoder;
 use velodrome_search::{Indexes, Progress, Scan, Source};
 
 use crate::mail::batch::Caller;
+use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::shard::store::operations::Stop;
+use crate::transaction::sweep::SweptBytes;
+
+const TOO_MANY_RESULTS: &str =
+    "ERR searches have found more than client-memory-max allows: use a lower LIMIT, or RETURN";
 
 impl Store {
     /// Does one step of background indexing. Returns whether there is more to do now.
@@ -38,21 +43,22 @@ impl Store {
         &mut self,
         env: &mut Env,
         (command, caller): (&SearchCommand<'_>, &Caller),
-        scan: &mut Option<Box<Scan>>,
+        paused: &mut Option<Box<(Scan, SweptBytes)>>,
         out: &mut Encoder<'_>,
         wire: &impl Wire,
     ) -> Result<(), Stop> {
         let now_ms = env.ctx.now_ms;
-        let mut current = match scan.take() {
+        let mut current = match paused.take() {
             Some(current) => current,
             None => {
-                let begun = self.with_indexes(env, |it, _| Scan::new(command, it, now_ms));
-                Box::new(begun.map_err(Stop::Failed)?)
+                let scan = self.with_indexes(env, |it, _| Scan::new(command, it, now_ms));
+                let bytes = SweptBytes::new(env.node_state.client_usage.swept_bytes.clone());
+                Box::new((scan.map_err(Stop::Failed)?, bytes))
             }
         };
+        let (scan, bytes) = &mut *current;
         let stop = loop {
-            let progress =
-                self.with_indexes(env, |it, source| current.step(it, source, caller.proto));
+            let progress = self.with_indexes(env, |it, source| scan.step(it, source, caller.proto));
             env.budget.check_time(wire.now_ns());
             match progress.map_err(Stop::Failed)? {
                 Progress::Done => break None,
@@ -62,13 +68,16 @@ impl Store {
             }
         };
         if let Some(stop) = stop {
-            *scan = Some(current);
+            if !env.client_budget.allows_sweep(bytes.set(scan.bytes())) {
+                return Err(Stop::Failed(TOO_MANY_RESULTS.into()));
+            }
+            *paused = Some(current);
             return Err(stop);
         }
-        for (slot, key) in current.results().filter(|_| !caller.no_touch) {
+        for (slot, key) in scan.results().filter(|_| !caller.no_touch) {
             self.engine.touch(&self.engine.hasher().key(0, slot, key), now_ms);
         }
-        current.write(out);
+        scan.write(out);
         Ok(())
     }
 
@@ -88,7 +97,9 @@ impl Store {
         }
         let transactions = &self.consumers().transactions;
         let is_uncommitted = |slot| {
-            transactions.has_locks() && transactions.first_uncommitted_slot(slot) == Some(slot)
+            transactions.has_locks()
+                && transactions.first_uncommitted_slot(slot) == Some(slot)
+                && !Bug::UncommittedSearch.is_planted()
         };
         let result = run(&mut indexes, &Source::new(&self.engine, &env.ctx, &is_uncommitted));
         let bytes = indexes.bytes();

@@ -10,7 +10,7 @@ use super::node::Node;
 use super::path::Path;
 use super::string::unquote;
 use crate::types::PackedType;
-use crate::{Failure, ResultLimit};
+use crate::{Budget, Failure, ResultLimit};
 
 /// A parsed JSONPath.
 #[derive(Debug)]
@@ -32,10 +32,14 @@ impl JsonPath {
     /// The matches in a document.
     ///
     /// # Errors
-    /// If the path visits the document too many times.
-    pub fn select<'a>(&self, document: JsonValue<'a>) -> Result<Vec<JsonValue<'a>>, Failure> {
+    /// If the path visits the document too many times, or has too many matches.
+    pub fn select<'a>(
+        &self,
+        document: JsonValue<'a>,
+        budget: Budget,
+    ) -> Result<Vec<JsonValue<'a>>, Failure> {
         complete(async {
-            let (meter, mut values) = (&mut document.meter(), Vec::new());
+            let (meter, mut values) = (&mut Meter::new(document.0.len(), budget), Vec::new());
             for node in self.0.select(document.0, meter).await? {
                 values.push(JsonValue(node.bytes(meter).await?));
             }
