@@ -29,6 +29,7 @@ mod reply_queue;
 mod route_swaps;
 mod scans;
 mod scripted;
+mod search;
 mod seeds;
 mod serial_order;
 mod slot_atomicity;

@@ -17,6 +17,7 @@ mod large_values;
 mod order;
 mod patches;
 mod plain_clients;
+mod search;
 mod size;
 mod tracking;
 mod transactions;
@@ -605,6 +606,8 @@ impl<A: Actor> SimCluster<A> {
         }
         while node.cluster_updates.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
             let (_, cluster) = node.cluster_updates.pop_front().expect("it exists");
+            let indexes = &node.shards.turns[0].shard.env.node_state.indexes;
+            cluster.indexes.iter().for_each(|definitions| indexes.sync_from(definitions));
             for shard in 0..self.shard_count as u16 {
                 let event =
                     control::ControlEvent::Cluster { cluster: cluster.clone(), me: node.member };
