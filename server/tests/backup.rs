@@ -10,7 +10,8 @@ use velodrome_launcher::{LocalCluster, Node, Topology, binary, send_command};
 const KEYS: usize = 5_000;
 /// The SHA-1 of `return(7)`.
 const SCRIPT_SHA1: &str = "bc70ae583496ef68242126e5f723b4224435af02";
-const WRITES: [&str; 10] = [
+const WRITES: [&str; 11] = [
+    "FT.CREATE index PREFIX 1 hash SCHEMA long TAG",
     "SET brief v EX 100000",
     "SET flagged v FLAGS 77",
     "HSETEX hash PXAT 33177117420000 FIELDS 1 brief v",
@@ -22,7 +23,8 @@ const WRITES: [&str; 10] = [
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group ann STREAMS stream >",
 ];
-const READS: [&str; 10] = [
+const READS: [&str; 11] = [
+    "FT.SEARCH index @long:{v} NOCONTENT",
     "EXPIRETIME flagged",
     "HGETALL hash",
     "HPEXPIRETIME hash FIELDS 2 brief long",

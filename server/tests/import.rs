@@ -53,6 +53,55 @@ fn import_keeps_values_and_ttls() {
 }
 
 #[test]
+fn import_rebuilds_search_indexes() {
+    let (from, to) = (Node::start(Topology::DEFAULT, &[]), Node::start(Topology::DEFAULT, &[]));
+    let (mut source, mut target) = (from.connect(), to.connect());
+    for create in [
+        "hashes PREFIX 2 a: b: SCORE 0.5 STOPWORDS 1 the SCHEMA t AS tag TAG SEPARATOR ; \
+         CASESENSITIVE n NUMERIC SORTABLE w TEXT WEIGHT 2 NOSTEM \
+         v VECTOR HNSW 8 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 M 8",
+        "json ON JSON STOPWORDS 0 SCHEMA $.t[*] AS t TAG \
+         $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE",
+        "taken SCHEMA theirs TAG",
+        "forbidden PREFIX 1 secret: SCHEMA t TAG",
+    ] {
+        assert!(!send_command(&mut source, &format!("FT.CREATE {create}")).starts_with('-'));
+    }
+    send_command(&mut source, "HSET a:1 t x;y");
+    send_command(&mut target, "FT.CREATE taken SCHEMA mine TAG");
+    let url = format!("redis://{}", from.address());
+    let output = |done: Output| {
+        let text = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+        (done.status.code(), text)
+    };
+
+    let (code, text) = output(import(&url, &to, &["--verify"]));
+    assert!(code == Some(1) && text.contains("3 missing among the search indexes"), "{text}");
+
+    // The node refuses the indexes whose keys this user may not read.
+    send_command(&mut target, "ACL SETUSER default resetkeys ~a:* ~b:*");
+    let (code, text) = output(import(&url, &to, &[]));
+    assert!(code == Some(1) && text.contains("1 key copied"), "{text}");
+    for line in ["'forbidden' not created: NOPERM", "'hashes' created", "'taken' already exists"] {
+        assert!(text.contains(line), "{line} is not in {text}");
+    }
+
+    send_command(&mut target, "ACL SETUSER default ~*");
+    let (code, text) = output(import(&url, &to, &[]));
+    assert_eq!(code, Some(0), "{text}");
+    for name in ["hashes", "json"] {
+        let [theirs, ours] = [&mut source, &mut target].map(|node| {
+            let info = send_command(node, &format!("FT.INFO {name}"));
+            let (definition, rest) = info.split_once("vector_index_sz_mb").expect("statistics");
+            format!("{definition}{}", rest.split_once("stopwords_list").expect("stop words").1)
+        });
+        assert_eq!(ours, theirs);
+    }
+    assert!(send_command(&mut target, "FT.SEARCH hashes @tag:{y}").contains("a:1"));
+    assert!(send_command(&mut target, "FT.INFO taken").contains("mine"));
+}
+
+#[test]
 fn import_from_memcached_with_a_wrong_clock_keeps_ttls() {
     let memcached = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("memcached://{}", memcached.local_addr().expect("an address"));

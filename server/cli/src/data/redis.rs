@@ -8,6 +8,7 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
+use super::indexes::Index;
 use super::keyspace::{libraries, scan};
 use super::sink::Sink;
 use crate::connection::{Connection, RequestError, TlsOptions, text_of};
@@ -32,6 +33,8 @@ pub(super) struct Redis {
     selected: Option<u64>,
     /// Whether the source supports hash field expiry.
     has_field_expiry: bool,
+    /// Whether the import covers database 0, the only one with search indexes.
+    copies_indexes: bool,
 }
 
 /// A key's name, type and TTL.
@@ -82,7 +85,16 @@ impl Redis {
             // Old and third-party servers may lack COMMAND INFO.
             known => known.unwrap_or(false),
         };
-        Ok(Self { connection, pattern, position, keys, selected: None, has_field_expiry })
+        let copies_indexes = url.database.is_none_or(|database| database == 0);
+        Ok(Self {
+            connection,
+            pattern,
+            position,
+            keys,
+            selected: None,
+            has_field_expiry,
+            copies_indexes,
+        })
     }
 
     fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
@@ -176,6 +188,9 @@ impl Source for Redis {
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         if self.selected.is_none() {
             self.copy_functions(target)?;
+            if self.copies_indexes {
+                copy_indexes(&mut self.connection, target)?;
+            }
         }
         let Some(&database) = self.position.databases.front() else { return Ok(false) };
         if self.selected != Some(database) {
@@ -209,6 +224,10 @@ pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure
         connection.call(&args).map_err(source_error)?;
     }
     Ok(connection)
+}
+
+pub(super) fn copy_indexes(source: &mut Connection, target: &mut dyn Sink) -> Result<(), Failure> {
+    Index::read_all(source).map_err(source_error)?.iter().try_for_each(|index| target.index(index))
 }
 
 /// Returns the non-empty databases with their key counts.

@@ -3,6 +3,7 @@
 use velodrome_data::file::{CLIENT_FLAGS_FIELD, RdbRecord, string_value};
 use velodrome_process::clock::wall_ms;
 
+use super::indexes::Index;
 use crate::Failure;
 use crate::connection::lossy_string;
 
@@ -28,6 +29,9 @@ pub(super) trait Sink {
 
     /// A function library.
     fn library(&mut self, text: &[u8]) -> Result<(), Failure>;
+
+    /// A search index. It comes before the first `select`.
+    fn index(&mut self, index: &Index) -> Result<(), Failure>;
 
     /// Counts a key that cannot be handled.
     fn skip(&mut self, reason: String);

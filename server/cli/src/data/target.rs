@@ -10,6 +10,7 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::is_transient;
+use super::indexes::{Index, IndexTally};
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, text_of};
@@ -43,6 +44,7 @@ pub(super) struct Tally {
     copied: u64,
     /// Function libraries loaded.
     libraries: u64,
+    pub(super) indexes: IndexTally,
     /// Keys that already existed and were not overwritten.
     kept: u64,
     /// Keys of a file whose expiry time has passed.
@@ -217,6 +219,12 @@ impl Sink for Target {
         Ok(())
     }
 
+    fn index(&mut self, index: &Index) -> Result<(), Failure> {
+        self.flush()?;
+        let created = index.create(&mut self.connection, &mut self.tally.indexes);
+        created.map_err(|error| self.failure(error))
+    }
+
     fn skip(&mut self, reason: String) {
         *self.tally.skipped.entry(reason).or_default() += 1;
     }
@@ -288,7 +296,7 @@ impl Tally {
         self.rejected += 1;
     }
 
-    /// Returns the summary, as an error if any key was rejected or skipped.
+    /// Returns the summary, as an error if any key or search index was rejected or skipped.
     fn report(&self, elapsed: Duration) -> Result<String, Failure> {
         let seconds = elapsed.as_secs_f64();
         let keys = if self.copied == 1 { "key" } else { "keys" };
@@ -307,11 +315,12 @@ impl Tally {
         for (reason, count) in &self.skipped {
             text += &format!("{} skipped: {reason}.\n", number(*count));
         }
+        text += &self.indexes.to_string();
         if self.rejected > 0 {
             let (rejected, reason) = (number(self.rejected), &self.first_rejection);
             text += &format!("{rejected} rejected by the node. The first error was: {reason}");
         }
-        match self.rejected == 0 && self.skipped.is_empty() {
+        match self.rejected == 0 && self.skipped.is_empty() && !self.indexes.has_failure() {
             true => Ok(text),
             false => Err(text.trim_end().into()),
         }

@@ -7,6 +7,7 @@ use velodrome_data::file::{digest, split_payload, string_digest};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
+use super::indexes::{Index, index_names};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::sink::Sink;
 use crate::Failure;
@@ -170,6 +171,14 @@ impl Sink for Verifier {
         if !libraries(&mut self.connection)?.iter().any(|library| library == text) {
             let first_line = text.split(|byte| *byte == b'\n').next();
             self.record("missing among the function libraries", first_line);
+        }
+        Ok(())
+    }
+
+    fn index(&mut self, index: &Index) -> Result<(), Failure> {
+        self.flush()?;
+        if !index_names(&mut self.connection)?.contains(&index.name) {
+            self.record("missing among the search indexes", Some(&index.name));
         }
         Ok(())
     }

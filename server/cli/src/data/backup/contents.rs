@@ -3,11 +3,14 @@
 use std::fmt;
 
 use velodrome_data::file::RdbRecord;
+use velodrome_protocol::resp::ReplyParser;
 
 use super::location::Stored;
 use crate::Failure;
+use crate::connection::strings_of;
 use crate::data::export::POINT_IN_TIME_FIELD;
 use crate::data::import::Source;
+use crate::data::indexes::Index;
 use crate::data::progress::Progress;
 use crate::table::number;
 
@@ -15,6 +18,8 @@ use crate::table::number;
 pub(super) const USER_FIELD: &[u8] = b"velodrome-user";
 /// The source of a script.
 pub(super) const SCRIPT_FIELD: &[u8] = b"velodrome-script";
+/// The arguments of FT.CREATE, as a RESP array.
+pub(super) const INDEX_FIELD: &[u8] = b"velodrome-index";
 
 /// All of a backup except its keys, which are only counted.
 #[derive(Default)]
@@ -23,6 +28,7 @@ pub(in crate::data) struct Contents {
     pub(super) libraries: Vec<Vec<u8>>,
     pub(super) users: Vec<Vec<u8>>,
     pub(super) scripts: Vec<Vec<u8>>,
+    pub(super) indexes: Vec<Index>,
     is_point_in_time: bool,
 }
 
@@ -31,27 +37,28 @@ impl Contents {
     pub(in crate::data) fn verify(backup: &Stored) -> Result<Self, Failure> {
         let (mut rdb, mut contents) = (backup.open()?, Self::default());
         let mut progress = Progress::new(rdb.count());
-        while rdb.read_page(|record| {
-            contents.add(record);
-            Ok(())
-        })? {
+        while rdb.read_page(|record| contents.add(record))? {
             progress.report_if_due(contents.keys);
         }
         Ok(contents)
     }
 
-    fn add(&mut self, record: &RdbRecord<'_>) {
+    fn add(&mut self, record: &RdbRecord<'_>) -> Result<(), Failure> {
         match record {
             RdbRecord::Key { .. } => self.keys += 1,
             RdbRecord::Function(source) => self.libraries.push(source.clone()),
             RdbRecord::Field { name, value } => match name.as_slice() {
                 USER_FIELD => self.users.push(value.clone()),
                 SCRIPT_FIELD => self.scripts.push(value.clone()),
+                INDEX_FIELD => self
+                    .indexes
+                    .push(parse_index(value).ok_or("the backup has an invalid search index")?),
                 POINT_IN_TIME_FIELD => self.is_point_in_time = true,
                 _ => {}
             },
             _ => {}
         }
+        Ok(())
     }
 }
 
@@ -62,7 +69,17 @@ impl fmt::Display for Contents {
         let kind = if self.is_point_in_time { "point in time" } else { "fuzzy" };
         write!(
             out,
-            "keys {keys}, users {users}, function libraries {libraries}, scripts {scripts} ({kind})"
-        )
+            "keys {keys}, users {users}, function libraries {libraries}, scripts {scripts}"
+        )?;
+        if !self.indexes.is_empty() {
+            write!(out, ", search indexes {}", self.indexes.len())?;
+        }
+        write!(out, " ({kind})")
     }
+}
+
+fn parse_index(field: &[u8]) -> Option<Index> {
+    let words = strings_of(&ReplyParser::new().next(field).ok()??.1)?;
+    let (name, definition) = words.split_first()?;
+    Some(Index { name: name.clone(), definition: Ok(definition.to_vec()) })
 }

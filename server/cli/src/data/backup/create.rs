@@ -12,15 +12,17 @@ use jiff::Timestamp;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use velodrome_config::size::parse_ms;
 use velodrome_data::file::{Dialect, RdbWriter};
+use velodrome_protocol::resp::encode_command;
 
 use super::BACKUP_FILE;
 use super::aws::S3Options;
-use super::contents::{SCRIPT_FIELD, USER_FIELD};
+use super::contents::{INDEX_FIELD, SCRIPT_FIELD, USER_FIELD};
 use super::location::{Folder, Location};
-use crate::connection::{Connection, NodeOptions, strings_of};
+use crate::connection::{Connection, NodeOptions, lossy_string, strings_of};
 use crate::data::destination::{Destination, standard_output};
 use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
 use crate::data::failover::retrying;
+use crate::data::indexes::Index;
 use crate::table::duration;
 use crate::{EXIT_USAGE, Failure, unusable, usage_error};
 
@@ -230,6 +232,18 @@ impl Job<'_> {
         {
             let values = retrying(|| connection.call_with(&request, strings_of))?;
             values.iter().for_each(|value| rdb.field(field, value));
+        }
+        for Index { name, definition } in retrying(|| Index::read_all(connection))? {
+            match definition {
+                Ok(words) => {
+                    let (words, mut value) = ([&name].into_iter().chain(&words), Vec::new());
+                    encode_command(&mut value, &words.map(Vec::as_slice).collect::<Vec<_>>());
+                    rdb.field(INDEX_FIELD, &value);
+                }
+                Err(reason) => {
+                    eprintln!("Search index '{}' is left out: {reason}.", lossy_string(&name));
+                }
+            }
         }
         let destination: Box<dyn Destination> = match folder {
             Some(folder) => folder.create().map_err(unusable(name))?,

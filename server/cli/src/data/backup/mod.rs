@@ -1,8 +1,8 @@
 //! `cluster backup` and `cluster restore`.
 //!
-//! A backup is a directory, or a prefix in a bucket, with one RDB file. Users and scripts are auxiliary fields in it,
-//! so its checksum covers everything, and Redis's tools can read it. A *series* has one backup in each subdirectory
-//! that is named after a time.
+//! A backup is a directory, or a prefix in a bucket, with one RDB file. Users, scripts and the definitions of search
+//! indexes are auxiliary fields in it, so its checksum covers everything, and Redis's tools can read it.
+//! A *series* has one backup in each subdirectory that is named after a time.
 //!
 //! | file | job |
 //! |---|---|

@@ -55,6 +55,8 @@ impl Restore {
             text += &replaced_libraries(&mut target.connection, &contents)?;
         }
         if !self.dry_run {
+            // Also with --keys-only: the flush that a restore undoes has dropped them.
+            contents.indexes.iter().try_for_each(|index| target.index(index))?;
             text += &self.load_keys(&backup, contents.keys, &mut target)?;
         }
         if self.keys_only {

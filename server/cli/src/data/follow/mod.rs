@@ -32,6 +32,7 @@ use super::import::{Source as _, Url};
 use super::keyspace::scan;
 use super::progress::Progress;
 use super::rdb::Rdb;
+use super::redis::copy_indexes;
 use super::replication::{is_repeated_message, without_trim_limit};
 use super::sink::{self, RecordLoader, Sink};
 use super::target::Target;
@@ -103,7 +104,10 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
         changes: 0,
         is_stopped: Arc::default(),
     };
-    let mut link = Link::open(follower.source.connect()?, None)?;
+    let mut source = follower.source.connect()?;
+    copy_indexes(&mut source, &mut follower.target)?;
+    eprint!("{}", std::mem::take(&mut follower.target.tally.indexes));
+    let mut link = Link::open(source, None)?;
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         // The second signal ends the process at once.
         let registered =
