@@ -282,7 +282,9 @@ def commands_page(commands: dict[str, Command], notes: Notes) -> str:
         peer = peers.get(command.name)
         lacking = missing_options(command, peer, accepted.get(command.name, set())) if peer else []
         remarks += lacking
-        if peer and (added := sorted(command.options.difference(*peer.options_by_server.values()))):
+        # The peers do not list the options of their modules' commands.
+        is_core = command.group not in ("json", "bf", "search")
+        if peer and is_core and (added := sorted(command.options.difference(*peer.options_by_server.values()))):
             remarks.append(f"Adds {code_list(added)}.")
         reasons = [reason for names, _, reason in differences if command.name in names]
         remarks += [f"[Unlike Redis 7.0]({anchor(differences_heading)}): {reason}." for reason in reasons]
