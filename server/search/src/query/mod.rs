@@ -16,6 +16,8 @@ use crate::schema::{FieldKind, Location, Schema};
 use crate::vector::Target;
 
 const SEARCH: &str = "FT.SEARCH";
+/// How many documents ahead a scan prefetches vectors.
+const PREFETCH_DISTANCE: Number = 2;
 
 /// A parsed `FT.SEARCH`.
 #[derive(Debug)]
@@ -200,8 +202,10 @@ impl Probe {
     /// At most the distance to an indexed document; `None` if that has none.
     #[inline]
     pub(crate) fn lower_bound(&self, index: &Index, number: Number) -> Option<f32> {
-        let vectors = index.column(self.field).vectors(number).iter();
-        vectors.filter_map(|vector| self.target.lower_bound(vector)).reduce(f32::min)
+        let column = index.column(self.field);
+        let upcoming = column.vectors((number + PREFETCH_DISTANCE).min(index.len() - 1)).first();
+        let vectors = column.vectors(number).iter();
+        vectors.filter_map(|vector| self.target.lower_bound(vector, upcoming)).reduce(f32::min)
     }
 
     /// The distance to a document's nearest vector, if that is within the radius.
