@@ -37,10 +37,10 @@ use crate::node::pacing::{CpuSharing, Spin};
 use crate::node::replay::Replay;
 use crate::session::Profile;
 use crate::session::wire::Wire;
-use crate::shard::Shard;
 use crate::shard::input::Input;
 use crate::shard::store::handover::Alarms;
 use crate::shard::worker::clients;
+use crate::shard::{Shard, search};
 
 /// How often a shard reads the wall clock, and how long a valid reading may take.
 const WALL_CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -364,7 +364,7 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Reply { ticket, outcome } => {
                     self.shard.operated(ticket, &outcome);
                     // Idle shards must start to build a new search index, or free a dropped one.
-                    if self.shard.store.has_old_index_definitions(&self.shard.env) {
+                    if search::has_old_definitions(self.shard.store.engine(), &self.shard.env) {
                         let all = self.shard.env.routes.local_shards().iter().copied().collect();
                         self.shard.nudge(all, &mut self.wire);
                     }

@@ -36,6 +36,7 @@ pub(crate) mod parsed;
 mod phases;
 mod queues;
 pub(crate) mod scripts;
+pub(crate) mod search;
 pub(crate) mod store;
 pub(crate) mod worker;
 

@@ -207,7 +207,7 @@ pub(crate) struct Exchange {
     /// The shard's clocks as of the current poll.
     pub(crate) now_ms: u64,
     pub(crate) now_ns: u64,
-    /// When the current attempt got its first locks.
+    /// When the current attempt got its first locks, or began a search.
     pub(crate) began_ns: Option<u64>,
     pub(crate) actions: VecDeque<Action>,
     pub(crate) script: Option<LongScript>,

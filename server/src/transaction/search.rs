@@ -23,6 +23,9 @@ pub(super) async fn run(
     command: SearchCommand<'_>,
     reply: &mut Reply,
 ) -> Result<(), Failure> {
+    // It has no locks, from which its duration would count.
+    let now_ns = attempt.exchange.get().now_ns;
+    attempt.exchange.get().began_ns = Some(now_ns);
     let (definitions, out) = (attempt.host.indexes(), &mut reply.encoder(attempt.proto()));
     let name = match command {
         SearchCommand::List => {

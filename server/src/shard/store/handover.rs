@@ -5,6 +5,7 @@ use velodrome_transactions::Position;
 
 use crate::limits::MAINTENANCE_STEPS_PER_LOAN_MAX;
 use crate::shard::env::Env;
+use crate::shard::search;
 use crate::shard::store::Store;
 use crate::shard::store::maintenance::WALL_STEP_MS_MIN;
 
@@ -111,7 +112,7 @@ impl Store {
         progress.more
             || progress.next_due_ms.is_some_and(|due_ms| due_ms < self.handover.alarms.due_ms)
             || self.engine.has_compression_jobs()
-            || self.indexes_need_owner(env)
+            || search::needs_maintenance(&self.engine, env)
             || self.has_memory_to_request(env)
     }
 

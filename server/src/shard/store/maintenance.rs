@@ -12,6 +12,7 @@ use velodrome_protocol::resp::Args;
 use crate::limits::{RECLAIM_STEPS_PER_TURN_MAX, RECLAIM_TURNS_MAX};
 use crate::session::received::Received;
 use crate::shard::env::Env;
+use crate::shard::search;
 use crate::shard::store::Store;
 
 /// Smaller differences between wall time and node time are noise: the clocks run at the same rate
@@ -26,7 +27,7 @@ impl Store {
     /// Does one step of the engine's background work, and one of indexing.
     #[inline]
     pub(crate) fn maintain(&mut self, env: &Env) -> Progress {
-        let is_indexing = self.maintain_indexes(env);
+        let is_indexing = search::maintain(&mut self.engine, env);
         let progress = self.engine.maintain(env.ctx.now_ms, 1);
         Progress { more: progress.more || is_indexing, ..progress }
     }

@@ -10,7 +10,6 @@
 //! | `atomic_commit` | its part in atomic commits across groups |
 //! | `packed` | the settings of packed types |
 //! | `queues` | reports lists and streams |
-//! | `search` | its search indexes |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
@@ -30,7 +29,6 @@ mod quota;
 mod replica_memory;
 mod replication;
 pub(crate) mod replies;
-mod search;
 mod snapshot;
 
 use std::sync::Arc;

@@ -4,6 +4,7 @@ use velodrome_data::{self as data, ExecContext, Failure};
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::group_of;
+use velodrome_search::Progress as ScanProgress;
 use velodrome_transactions::Reply;
 
 use crate::admin;
@@ -12,9 +13,9 @@ use crate::mail::batch::Request;
 use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
 use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
-use crate::shard::Shard;
 use crate::shard::exports::save_written_keys;
 use crate::shard::store::operations::Stop;
+use crate::shard::{Shard, search};
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::runtime::watch::WATCHED_MUCH;
@@ -168,15 +169,14 @@ impl Shard {
                     u64::from(self.env.id == 0 && participant.journal().has_written());
                 None
             }
-            None if let Command::Search(search) = command => {
-                self.store.search(
-                    &mut self.env,
-                    (search, &caller),
-                    &mut step.scan,
-                    &mut out,
-                    wire,
-                )?;
-                None
+            None if let Command::Search(command) = command => {
+                let (shard, paused) = ((self.store.engine_mut(), &mut self.env), &mut step.scan);
+                match search::scan(shard, (command, &caller), paused, &mut out, wire) {
+                    Ok(ScanProgress::Done) => None,
+                    Ok(ScanProgress::Paused) => return Err(Stop::Paused),
+                    Ok(ScanProgress::Blocked(slot)) => return Err(Stop::Blocked(slot)),
+                    Err(failure) => return Err(Stop::Failed(failure)),
+                }
             }
             None => {
                 let progress = (&ctx, &mut step.sweep);

@@ -61,6 +61,14 @@ def results(node: Node, protocol: int) -> None:
             equal(texts(reply), f"attributes  format STRING results {rows} total_results 2 warning ")
 
 
+@check
+def a_search_has_its_duration_in_the_statistics(node: Node) -> None:
+    with indexed(node) as conn:
+        call(conn, "CONFIG RESETSTAT")
+        call(conn, "FT.SEARCH index row")
+        assert node.client().info("commandstats")["cmdstat_ft.search"]["usec"] > 0
+
+
 @check(protocols=True)
 def info_has_the_layout_that_redisvl_reads_by_position(node: Node, protocol: int) -> None:
     with indexed(node, protocol) as conn:
