@@ -474,7 +474,7 @@ mod tests {
     #[test]
     fn users_propagate_through_the_cluster() {
         let (one, other) = (LatestUsers::default(), LatestUsers::default());
-        one.edit(&set("ann", "on >pw ~a* +@read +vadd -@search")).unwrap();
+        one.edit(&set("ann", "on >pw ~a* +@read +vadd -@timeseries")).unwrap();
         let list = one.get().to_cluster();
         assert!(list.rules["ann"].ends_with(" resetchannels -@all +@read"), "{list:?}");
         other.apply_cluster_list(&list);

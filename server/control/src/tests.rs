@@ -20,6 +20,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{
     Change, Cluster, GROUP_COUNT, Group, Layout, NodeInfo, NodeState, Primaries,
 };
+use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
 use velodrome_ring::programs::{Before, Lesson};
 use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 use velodrome_ring::settings::{Settings, Values};
@@ -566,6 +567,30 @@ fn cluster_adopts_the_first_offer_of_each_setting_and_keeps_it_in_snapshots() {
     control.runtime.block_on(context.machine.build_snapshot()).expect("a snapshot");
     let restored = StateMachine::new(cluster.layout, context.raft_log).expect("it can be read");
     assert!(has(&restored.cluster(), &both));
+}
+
+#[test]
+fn a_search_index_has_one_definition_on_all_nodes_and_in_snapshots() {
+    let create = |name: &str, word: &str| IndexEdit::Create(name.into(), vec![word.into()]);
+    let first = Node::start("a", 0, |setup| setup.indexes.apply(create("old", "1")).unwrap());
+    let second = Node::start("b", 0, |setup| setup.join = vec![first.address()]);
+    second.wait_cluster("two replicas", |cluster| is_fully_replicated(cluster, 2));
+    assert_eq!(second.operate(Operation::ChangeIndexes(create("new", "2"))), Ok(SimpleReply::Ok));
+    let taken = first.operate(Operation::ChangeIndexes(create("new", "3")));
+    assert_eq!(taken, Err(INDEX_EXISTS.to_owned()));
+
+    let control = first.control.as_ref().expect("it runs");
+    let (mut context, indexes) =
+        (control.local.context().expect("a member"), control.local.config.indexes.get());
+    assert!(
+        indexes
+            .iter()
+            .map(|(name, words)| (name, words[0][0]))
+            .eq([(&b"new"[..], b'2'), (b"old", b'1')])
+    );
+    control.runtime.block_on(context.machine.build_snapshot()).expect("a snapshot");
+    let restored = StateMachine::new(context.machine.cluster().layout, context.raft_log);
+    assert_eq!(restored.expect("it can be read").cluster().indexes.as_ref(), Some(&*indexes));
 }
 
 #[test]
