@@ -68,7 +68,10 @@ impl Hits {
     ) -> Result<(), Obstacle> {
         let query = &self.query;
         work.add(query.filter_ns);
-        let matches = query.filter.test(&Candidate::new((index, number), &query.probes, None));
+        let matches = match query.filter.is_star() {
+            true => Some(true),
+            false => query.filter.test(&Candidate::new((index, number), &query.probes, None)),
+        };
         let may_be_near = |probe: &Probe| {
             work.add(probe.dimensions() / COMPONENTS_PER_NS);
             probe.lower_bound(index, number).is_some_and(|it| it <= self.distance_max)

@@ -10,7 +10,7 @@
 //! | `schema`, `arguments` | parses `FT.CREATE` |
 //! | `query` | parses `FT.SEARCH`, and evaluates its filter |
 //! | `source`, `document` | reads a shard's keys, and the fields of one |
-//! | `text`, `vector` | words and tags; distances and their lower bounds |
+//! | `text`, `vector`, `product` | words and tags; distances and their lower bounds |
 //! | `index` | what a shard stores, and how that follows the keys |
 //! | `scan`, `hits` | one shard's part of a command, in steps |
 //! | `reply`, `info` | merges the parts of `FT.SEARCH` and of `FT.INFO` |
@@ -21,6 +21,7 @@ mod hits;
 mod index;
 mod info;
 pub mod limits;
+mod product;
 mod query;
 mod reply;
 mod scan;

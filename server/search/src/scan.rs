@@ -185,6 +185,7 @@ impl Scan {
     #[inline]
     fn seek(&self, index: &Index) -> Number {
         match &self.goal {
+            Goal::Search(hits) if hits.query().filter.is_star() => self.next,
             Goal::Search(hits) => match hits.query().filter.seek(index, self.next) {
                 next if next == self.next => next,
                 next => index.first_dirty(self.next).map_or(next, |dirty| dirty.min(next)),

@@ -11,14 +11,13 @@
 //! bound is good enough is read.
 
 use velodrome_data::vectorised;
-use velodrome_engine::prefetch;
+
+use crate::product::integer_product;
 
 /// Covers the rounding of a distance to `f32`, relative to its terms.
 const SLACK: f64 = 1e-6;
 /// Independent sums in a loop, which the compiler keeps in vector registers.
 const LANES: usize = 16;
-/// Stored components in two cache lines.
-const BLOCK_LEN: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Metric {
@@ -172,32 +171,6 @@ impl Target {
     }
 }
 
-/// The inner loop of a query: `vpmaddwd` on x86-64, `smlal` on ARM64. It prefetches `upcoming` as it
-/// goes, which halves the time of a scan once churn has scattered the vectors in memory.
-#[inline]
-fn integer_product(stored: &[i8], query: &[i16], upcoming: &[i8]) -> i32 {
-    #[inline(always)]
-    fn product(stored: &[i8], query: &[i16]) -> i32 {
-        let products = stored.iter().zip(query).map(|(x, y)| i32::from(*x) * i32::from(*y));
-        products.fold(0, i32::wrapping_add)
-    }
-    vectorised(
-        #[inline(always)]
-        || {
-            let ((blocks, rest), (query_blocks, query_rest)) =
-                (stored.as_chunks::<BLOCK_LEN>(), query.as_chunks::<BLOCK_LEN>());
-            let mut sum = product(rest, query_rest);
-            for (at, (block, query_block)) in blocks.iter().zip(query_blocks).enumerate() {
-                for offset in [at * BLOCK_LEN, at * BLOCK_LEN + BLOCK_LEN / 2] {
-                    upcoming.get(offset).into_iter().for_each(prefetch);
-                }
-                sum = sum.wrapping_add(product(block, query_block));
-            }
-            sum
-        },
-    )
-}
-
 /// Adds up a term of each pair of components. The order is fixed, so every CPU has the same result.
 #[inline(always)]
 fn sum(one: &[f32], other: &[f32], term: impl Fn(f64, f64) -> f64) -> f64 {
@@ -251,10 +224,6 @@ mod tests {
                 let (found, expected) =
                     (target.distance(&other).unwrap(), scalar_distance(metric, &one, &other));
                 assert!((f64::from(found) - expected).abs() <= 1e-6 * (1.0 + expected.abs()));
-                let (stored, query) = (Quantised::of(&other).components, target.rounded.components);
-                let product = |(x, y): (&i8, &i16)| black_box(i64::from(*x) * i64::from(*y));
-                let expected: i64 = stored.iter().zip(&query).map(product).sum();
-                assert_eq!(i64::from(integer_product(&stored, &query, &stored)), expected);
             }
         }
     }

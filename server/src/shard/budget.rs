@@ -117,6 +117,14 @@ impl TurnBudget {
         self.begin_slice_of(if busy { busy_ns } else { TURN_SLICE_NS_MAX }, now_ns);
     }
 
+    /// When a scan that continues now should end the slice. A request waits for one slice to be read
+    /// and for another to be answered, so after a recent reply the scan takes only as long as the
+    /// turn has so far, or as long as maintenance may.
+    pub(crate) fn scan_end_ns(&self, now_ns: u64) -> u64 {
+        let busy_ns = now_ns.saturating_sub(self.began_ns).max(BUSY_MAINTENANCE_NS_MAX);
+        if self.is_busy() { now_ns + busy_ns } else { self.slice_end_ns }
+    }
+
     /// Whether a reply was produced recently.
     pub(crate) fn is_busy(&self) -> bool {
         let recently = self.last_reply_ns.is_some_and(|by_ns| self.since(by_ns) < RECENT_REPLY_NS);
@@ -246,6 +254,17 @@ impl TurnBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scan_yields_sooner_beside_other_clients() {
+        let mut budget = TurnBudget::default();
+        budget.begin_turn(0);
+        assert_eq!(budget.scan_end_ns(0), TURN_SLICE_NS_MAX);
+        budget.add_output(5);
+        assert_eq!(budget.scan_end_ns(1000), 1000 + BUSY_MAINTENANCE_NS_MAX);
+        // On a saturated shard it gets half of the time.
+        assert_eq!(budget.scan_end_ns(TURN_SLICE_NS_MAX), 2 * TURN_SLICE_NS_MAX);
+    }
 
     #[test]
     fn large_replies_shrink_window_quickly_and_small_ones_grow_it() {

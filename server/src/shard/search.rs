@@ -54,9 +54,14 @@ pub(crate) fn scan(
         )),
     };
     let (scan, bytes) = &mut *current;
+    let end_ns = env.budget.scan_end_ns(wire.now_ns());
     let progress = loop {
         let progress = with_indexes(engine, env, |it, source| scan.step(it, source, caller.proto))?;
-        env.budget.check_time(wire.now_ns());
+        let now_ns = wire.now_ns();
+        env.budget.check_time(now_ns);
+        if progress == Progress::Paused && now_ns >= end_ns {
+            env.budget.end_slice();
+        }
         if progress != Progress::Paused || env.budget.slice_expired() {
             break progress;
         }

@@ -48,6 +48,12 @@ pub(crate) struct Candidate<'a> {
 }
 
 impl Filter {
+    /// Whether it is `*`, which a scan need not test.
+    #[inline]
+    pub(crate) fn is_star(&self) -> bool {
+        matches!(self, Self::All(all) if all.is_empty())
+    }
+
     /// A lower bound of the first number from `from` on whose indexed values match.
     pub(crate) fn seek(&self, index: &Index, from: Number) -> Number {
         match self {
