@@ -222,6 +222,8 @@ def outage(operator: Operator, cluster: NamespacedCluster) -> None:
         )
     cluster.start(1)
     del cluster.processes[2]
+    # n1 is asked first, because n0 may still name the leader from before the outage.
+    eventually(lambda: (cluster.status(1) or {}).get("leader"), RECOVERY_S_MAX, "n1 has a leader")
     eventually(lambda: (cluster.status(0) or {}).get("leader"), RECOVERY_S_MAX, "the cluster has a leader again")
 
     operator.injects("n2 is forgotten")
