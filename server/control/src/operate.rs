@@ -166,8 +166,25 @@ async fn fail_over(
 }
 
 /// Tells all survivors that a node is lost, because any of them may be the one that must recover.
-async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
+/// One that is restarting misses that, so it is repeated until the node is forgotten or has returned.
+async fn abandon(local: &Arc<LocalNode>, cluster: &Arc<Cluster>, lost: NodeId) {
+    let is_new = !local.is_abandoned(lost);
     local.abandon(lost);
+    announce_loss(local, cluster, lost).await;
+    if !is_new {
+        return;
+    }
+    let (local, cluster) = (local.clone(), cluster.clone());
+    tokio::spawn(async move {
+        let address = &cluster.nodes[&lost].info.peer_address;
+        while recovery::greet(&local, lost, address).await.is_none() && local.is_abandoned(lost) {
+            announce_loss(&local, &cluster, lost).await;
+            sleep(ABANDON_TIMEOUT).await;
+        }
+    });
+}
+
+async fn announce_loss(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
     let survivors = cluster.peers(local.node()).filter(|state| state.info.member.node != lost);
     local.broadcast(survivors, || Request::Abandon(lost), ABANDON_TIMEOUT).join_all().await;
 }

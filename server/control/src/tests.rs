@@ -436,6 +436,9 @@ fn one_survivor_can_forget_a_majority_for_all() {
         while asked.operate(Operation::Forget { node: name.to_owned() }).is_err() {
             assert!(started.elapsed() < DEADLINE, "gossip does not notice the death of {name}");
         }
+        // As if the other survivor had been restarting, and had missed the announcement.
+        let other = nodes[2..].iter().find(|node| node.name != asked.name).unwrap();
+        other.control.as_ref().unwrap().local.record_contact(NodeId::of_name(name));
     }
     asked.wait_cluster("cluster of the survivors", |cluster| {
         cluster.nodes.values().filter(|it| !it.is_down).count() == 2
