@@ -56,7 +56,9 @@ pub use expiry::FIELDS_EXPIRED;
 pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
-pub use memory::{HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch};
+pub use memory::{
+    HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch, prefetch_whole,
+};
 pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
 pub use tag::{is_packed_tag, is_string_tag};

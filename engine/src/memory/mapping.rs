@@ -212,11 +212,24 @@ pub(crate) const LINE_LEN: usize = 64;
 /// Prefetches the cache line of `target`. This is a hint and reads nothing.
 #[inline(always)]
 pub fn prefetch<T>(target: &T) {
+    prefetch_line(core::ptr::from_ref(target).cast());
+}
+
+/// Prefetches all cache lines of a small `target`.
+#[inline(always)]
+pub fn prefetch_whole<T: ?Sized>(target: &T) {
+    let (start, len) = (core::ptr::from_ref(target).cast::<u8>(), size_of_val(target));
+    (0..len.div_ceil(LINE_LEN)).for_each(|line| prefetch_line(start.wrapping_add(line * LINE_LEN)));
+    prefetch_line(start.wrapping_add(len.saturating_sub(1)));
+}
+
+#[inline(always)]
+fn prefetch_line(target: *const u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch is a hint and never faults, and the reference is valid anyway.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::from_ref(target).cast()) }
+        // SAFETY: a prefetch is a hint and never faults.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(target.cast()) }
     }
     #[cfg(target_arch = "aarch64")]
     // SAFETY: as above. The intrinsic for this instruction is not stable.
@@ -233,7 +246,7 @@ pub(crate) fn prefetch_l2<T>(target: &T) {
     #[cfg(target_arch = "x86_64")]
     {
         use core::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
-        // SAFETY: as in `prefetch`.
+        // SAFETY: as in `prefetch_line`.
         unsafe { _mm_prefetch::<_MM_HINT_T1>(core::ptr::from_ref(target).cast()) }
     }
     #[cfg(target_arch = "aarch64")]

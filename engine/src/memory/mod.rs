@@ -22,10 +22,10 @@ pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use large::{LargeRequest, LargeValue};
 pub(crate) use large::{LargeValues, OutOfLine, is_value_of, mapping_slack_max, pages};
 pub use map::SegmentUse;
-pub use mapping::prefetch;
 #[cfg(test)]
 pub(crate) use mapping::tests::with_each_page_len;
 pub(crate) use mapping::{LINE_LEN, Mapping, page_len, prefetch_l2};
+pub use mapping::{prefetch, prefetch_whole};
 pub(crate) use record::{
     ACCESS_BITS, COMPRESSED_REF_LEN, Header, INLINE_LEN_MAX, LARGE_NUMBER_LEN, MARK_BITS, Meta,
     RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, ScheduledExpiry, Shape,

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::fault::{Fault, planted};
 use super::{
-    APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, BACKLOG_BYTES_MAX, BACKLOG_EFFECTS_MAX, Version, Weight,
+    APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, BACKLOG_BYTES_MAX, BACKLOG_EFFECTS_MAX, Effects, Version,
+    Weight,
 };
 
 /// The replication backlog: the latest effects, without gaps and ending at `position`.
@@ -37,6 +38,11 @@ impl<E: Clone + Weight> Backlog<E> {
     /// empty.
     pub(super) fn oldest(&self) -> u64 {
         self.last() + 1 - self.effects.len() as u64
+    }
+
+    /// The effect that is dropped next.
+    pub(super) fn front(&self) -> Option<&E> {
+        self.effects.front().map(|(_, effect)| effect)
     }
 
     /// Appends an effect. The caller then trims the backlog.
@@ -105,7 +111,7 @@ impl<E: Clone + Weight> Backlog<E> {
     }
 
     /// The effects after sequence number `seq`, as many as fit into one message.
-    pub(super) fn after(&self, seq: u64) -> Vec<(Version, E)> {
+    pub(super) fn after(&self, seq: u64) -> Effects<E> {
         let skipped = (seq + 1).saturating_sub(self.oldest()) as usize;
         let mut bytes = 0;
         let fits = |(_, effect): &&(Version, E)| {
@@ -115,8 +121,7 @@ impl<E: Clone + Weight> Backlog<E> {
         };
         let effects =
             self.effects.range(skipped.min(self.effects.len())..).take(APPEND_EFFECTS_MAX);
-        let count = effects.clone().take_while(fits).count();
-        effects.take(count).cloned().collect()
+        effects.take_while(fits).cloned().collect()
     }
 }
 

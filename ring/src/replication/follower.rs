@@ -59,6 +59,7 @@ impl Follower {
 
     /// Whether a full resynchronisation has replaced only part of the store, which then mixes old
     /// and new data.
+    #[inline]
     pub(super) fn is_mixed(&self) -> bool {
         self.resync.as_ref().is_some_and(|resync| resync.mixed)
     }

@@ -29,6 +29,7 @@
 //!   before deposing a primary, because replicas do not wait for lease expiry during a handover.
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::NodeId;
 use crate::limits::EPOCH_MAX;
@@ -99,6 +100,14 @@ pub const DRAIN_AGAIN_MS: u64 = 500;
 pub trait Weight {
     /// The effect's size in memory, which approximates its encoded size.
     fn bytes(&self) -> usize;
+}
+
+/// Loads memory into the CPU cache; see [`Replica::prefetch`].
+pub trait Prefetch<E> {
+    /// Prefetches a part of a replica's state.
+    fn state<T>(state: &T);
+    /// Prefetches what dropping an effect touches.
+    fn effect(effect: &E);
 }
 
 /// One incarnation of a node. Every restart begins a new one.
@@ -180,6 +189,9 @@ pub enum Action<E> {
     Propose(Proposal),
 }
 
+/// The effects in one message. Writes are spread over many groups, so there is usually one.
+pub type Effects<E> = SmallVec<[(Version, E); 1]>;
+
 /// A message between the replicas of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message<E> {
@@ -193,7 +205,7 @@ pub enum Message<E> {
         /// resynchronise in full.
         oldest: u64,
         /// The effects, without gaps.
-        effects: Vec<(Version, E)>,
+        effects: Effects<E>,
         /// The highest read barrier that the primary has sent. The acknowledgement echoes it.
         barrier: u64,
     },
@@ -247,9 +259,8 @@ impl<E> Message<E> {
     /// The effects and items in the message.
     pub fn changes(&self) -> impl Iterator<Item = &E> {
         let changes = match self {
-            Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
-                &changes[..]
-            }
+            Message::Append { effects, .. } => &effects[..],
+            Message::Range { items, .. } => items,
             Message::Ack { .. } => &[],
         };
         changes.iter().map(|(_, change)| change)
@@ -258,9 +269,8 @@ impl<E> Message<E> {
     /// Mutable access to the effects and items in the message.
     pub fn changes_mut(&mut self) -> impl Iterator<Item = &mut E> {
         let changes = match self {
-            Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
-                &mut changes[..]
-            }
+            Message::Append { effects, .. } => &mut effects[..],
+            Message::Range { items, .. } => items,
             Message::Ack { .. } => &mut [],
         };
         changes.iter_mut().map(|(_, change)| change)

@@ -7,8 +7,9 @@ use super::backlog::{Backlog, BacklogPool, Reservation};
 use super::fault::{Fault, planted};
 use super::{
     APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, Action, BYTES_PER_MS_MIN, Configuration, DRAIN_AGAIN_MS,
-    DRAIN_MS_MAX, ISOLATION_MS_MAX, LONG_EFFECT_BYTES, Level, Member, Message, Proposal, RESEND_MS,
-    RESYNC_DELAY_MS_MAX, SEAL_MS_MAX, SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
+    DRAIN_MS_MAX, ISOLATION_MS_MAX, LONG_EFFECT_BYTES, Level, Member, Message, Prefetch, Proposal,
+    RESEND_MS, RESYNC_DELAY_MS_MAX, SEAL_MS_MAX, SILENCE_MS_MAX, Version, WAITING_MAX, Weight,
+    majority,
 };
 
 /// A rejection: why a replica did not accept a request. Nothing was applied.
@@ -36,8 +37,7 @@ pub enum Outcome {
 }
 
 /// A group's primary. Each group confirms its writes separately: confirming a whole turn would be
-/// cheaper, but needs a second protocol in addition to the simulated one. Storing a group's state
-/// contiguously gains nothing.
+/// cheaper, but needs a second protocol in addition to the simulated one.
 #[derive(Debug)]
 pub(super) struct Primary<E> {
     me: Member,
@@ -194,6 +194,14 @@ impl<E: Clone + Weight> Primary<E> {
         for peer in &mut self.peers {
             peer.is_replica = configuration.copies.contains(&peer.to);
         }
+    }
+
+    /// Prefetches the state that it points to.
+    #[inline]
+    pub(super) fn prefetch<P: Prefetch<E>>(&self) {
+        self.peers.iter().for_each(P::state);
+        self.waiting.front().into_iter().for_each(P::state);
+        self.backlog.front().into_iter().for_each(P::state);
     }
 
     /// Checks that enough replicas are reachable to accept a write at consistency level `level`,
@@ -471,7 +479,7 @@ impl<E: Clone + Weight> Primary<E> {
             let mut due = all;
             while due || peer.sent.is_some_and(|sent| sent < last) {
                 due = false;
-                let effects = peer.sent.map_or_else(Vec::new, |sent| self.backlog.after(sent));
+                let effects = peer.sent.map(|sent| self.backlog.after(sent)).unwrap_or_default();
                 if peer.sent == Some(peer.received) {
                     peer.resend_ms = now_ms + RESEND_MS;
                 }
@@ -632,6 +640,7 @@ impl Peer {
     }
 
     /// The timeout extension for this peer: the transfer time of the large effects in flight to it.
+    #[inline]
     fn slack_ms(&self) -> u64 {
         self.large.iter().map(|(_, transfer_ms)| transfer_ms).sum()
     }

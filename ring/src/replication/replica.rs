@@ -5,8 +5,8 @@ use super::fault::{Fault, planted};
 use super::follower::Follower;
 use super::primary::{Primary, Refusal};
 use super::{
-    Action, BEAT_MS, Configuration, Leases, Level, Member, Message, Proposal, QUIET_BEAT_MS,
-    Standing, Version, WAIT_MS_MAX, Weight,
+    Action, BEAT_MS, Configuration, Leases, Level, Member, Message, Prefetch, Proposal,
+    QUIET_BEAT_MS, Standing, Version, WAIT_MS_MAX, Weight,
 };
 
 /// The replica of one group on one node.
@@ -70,6 +70,29 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn with_pool(self, pool: &BacklogPool) -> Self {
         Self { pool: pool.clone(), ..self }
+    }
+
+    /// Prefetches what a write or a message uses in these replicas. Each pass follows one more
+    /// pointer, so that the cache misses of all replicas overlap.
+    #[inline]
+    pub fn prefetch<P: Prefetch<E>>(replicas: &[&Self]) {
+        for replica in replicas {
+            match &replica.role {
+                Role::Follower(_, backlog) => backlog.front().into_iter().for_each(P::state),
+                Role::Primary(primary) => P::state(&**primary),
+            }
+        }
+        for replica in replicas {
+            match &replica.role {
+                Role::Follower(_, backlog) => backlog.front().into_iter().for_each(P::effect),
+                Role::Primary(primary) => primary.prefetch::<P>(),
+            }
+        }
+        for replica in replicas {
+            if let Role::Primary(primary) = &replica.role {
+                primary.backlog.front().into_iter().for_each(P::effect);
+            }
+        }
     }
 
     /// The replication position to persist, so that the replica can resume from it after a restart.

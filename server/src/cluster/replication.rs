@@ -2,13 +2,14 @@
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
+use velodrome_engine::prefetch_whole;
 use velodrome_ring::cluster::GROUP_COUNT;
-use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
+use velodrome_ring::replication::{Action, Leases, Member, Outcome, Prefetch, Replica, Standing};
 
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
 use crate::durability::positions::LoggedPositions;
-use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
+use crate::limits::COMMANDS_PER_BATCH_MAX;
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::mail::routes::Routes;
@@ -33,6 +34,32 @@ pub(crate) fn lacks_replica(routes: &Routes, group: u16) -> bool {
     })
 }
 
+/// Prefetches the replicas of these groups. The state of all groups does not fit into the CPU cache.
+pub(crate) fn prefetch_replicas<'a>(groups: impl Iterator<Item = (&'a Replication, u16)>) {
+    let entries: SmallVec<[_; COMMANDS_PER_BATCH_MAX]> =
+        groups.filter_map(|(all, group)| all.replicas.get(usize::from(group))).collect();
+    entries.iter().for_each(|entry| prefetch_whole(*entry));
+    let replicas: SmallVec<[_; COMMANDS_PER_BATCH_MAX]> =
+        entries.iter().filter_map(|entry| entry.as_ref()).collect();
+    Replica::prefetch::<CpuCache>(&replicas);
+}
+
+struct CpuCache;
+
+impl Prefetch<Change> for CpuCache {
+    #[inline(always)]
+    fn state<T>(state: &T) {
+        prefetch_whole(state);
+    }
+
+    #[inline(always)]
+    fn effect(change: &Change) {
+        if let Change::Bytes(bytes) = change {
+            bytes.first().into_iter().for_each(velodrome_engine::prefetch);
+        }
+    }
+}
+
 /// The replication state of all groups on this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Replication {
@@ -54,9 +81,6 @@ pub(crate) struct Replication {
     pub(crate) actions: Vec<Action<Change>>,
     /// Groups with messages to send or requests to complete.
     pub(crate) changed: GroupSet,
-    /// For how many turns the changes in `changed` have been coalesced.
-    coalesced_turns: u32,
-    effects_before: u64,
     /// Outcomes that groups have reported for deferred replies, by reply id.
     pub(crate) outcomes: Vec<(u64, Outcome)>,
     /// Groups that were recently active and must be polled at every heartbeat.
@@ -124,22 +148,10 @@ impl Replication {
         !self.replicas.is_empty()
     }
 
-    pub(crate) fn begin_turn(&mut self) {
-        self.coalesced_turns = if self.changed.is_empty() { 0 } else { self.coalesced_turns + 1 };
-        self.effects_before = self.effects;
-    }
-
-    /// Whether to delay this turn's changes and send them with those of the next. Under heavy write
-    /// load the next turn follows immediately, and a message costs about the same for several
-    /// changes as for one.
-    pub(crate) fn should_coalesce(&self) -> bool {
-        self.effects - self.effects_before >= COALESCE_CHANGES_MIN
-            && self.coalesced_turns < COALESCE_TURNS_MAX
-    }
-
-    /// Whether there are messages to send or replies to release.
-    pub(crate) fn has_work(&self) -> bool {
-        self.is_enabled() && !(self.changed.is_empty() && self.outcomes.is_empty())
+    /// Whether there are replies to release, or messages to send that are not delayed.
+    #[inline]
+    pub(crate) fn has_work(&self, is_delayed: bool) -> bool {
+        self.is_enabled() && !((is_delayed || self.changed.is_empty()) && self.outcomes.is_empty())
     }
 
     pub(crate) fn replica(&self, group: u16) -> Option<&Replica<Change>> {

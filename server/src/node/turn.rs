@@ -486,9 +486,8 @@ impl<W: Wire> Turn<W> {
     }
 
     fn replicate(&mut self) {
-        self.shard.replicate_loans();
-        if self.shard.store.replicate(&mut self.shard.env) && self.shard.worker.has_retries() {
-            self.shard.worker.retry_requests(&mut self.shard.env);
+        if self.shard.store.is_replicated() {
+            self.shard.replicate(&mut self.wire);
         }
     }
 

@@ -17,6 +17,7 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
 use velodrome_ring::settings::Settings;
 
+use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
@@ -50,6 +51,7 @@ pub(crate) struct Env {
     pub(crate) mail: Mail,
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) links: Links,
+    pub(crate) coalescing: Coalescing,
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
@@ -90,6 +92,7 @@ impl Env {
             mail: Mail::new(id, shards),
             mailboxes,
             links: Links::default(),
+            coalescing: Coalescing::default(),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),
             metrics: Metrics::default(),

@@ -12,7 +12,9 @@ use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
+use velodrome_ring::group_of;
 
+use crate::cluster::replication::prefetch_replicas;
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
@@ -254,6 +256,9 @@ impl Shard {
             true => self.borrow_and_prefetch(&mut prepared),
             false => self.prefetch_own(&mut prepared),
         }
+        if self.store.is_replicated() {
+            self.prefetch_written_groups(&mut prepared);
+        }
         let (mut first, mut commands) = (0, 0);
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
@@ -298,6 +303,17 @@ impl Shard {
             }
         }
         self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+    }
+
+    /// Prefetches the replicas that a batch writes to, in the stores that this shard has acquired.
+    #[inline(never)]
+    fn prefetch_written_groups(&self, prepared: &mut [PreparedRequest<'_>]) {
+        let writes = prepared.iter_mut().filter_map(PreparedRequest::access).filter(|it| it.1);
+        prefetch_replicas(writes.filter_map(|(key, _)| {
+            let store =
+                if key.core == self.env.id { &*self.store } else { self.loans.get(key.core)? };
+            Some((store.replication(), group_of(key.slot)))
+        }));
     }
 
     /// Finds the data that the requests of one connection will touch.

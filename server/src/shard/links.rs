@@ -179,6 +179,22 @@ impl Shard {
         Some(())
     }
 
+    /// Sends the changes that this shard has made to their replicas, and releases acknowledged
+    /// replies.
+    pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
+        self.env.coalescing.expect_batch(self.worker.transactions().is_batch_due());
+        let (due, id) = (self.env.coalescing.take_due(), self.env.id);
+        let is_out_of_reach = |shard: &u16| {
+            *shard != id && (self.env.has_undelivered() || self.acquire_store(*shard).is_err())
+        };
+        let owners = due.filter(is_out_of_reach).collect();
+        self.nudge(owners, wire);
+        self.replicate_loans();
+        if self.store.replicate(&mut self.env) && self.worker.has_retries() {
+            self.worker.retry_requests(&mut self.env);
+        }
+    }
+
     /// Sends the changes in borrowed stores to their replicas, and releases acknowledged replies.
     #[inline]
     pub(crate) fn replicate_loans(&mut self) {

@@ -110,7 +110,8 @@ impl Shard {
             || !self.env.mail.remote.is_empty()
             || !self.env.mail.undelivered.is_empty()
             || !self.worker.clients().monitor_buffer.is_empty()
-            || self.store.has_work()
+            || self.store.has_work(&self.env)
+            || !self.env.coalescing.delayed().is_empty()
             || self.env.has_own_batch()
     }
 

@@ -26,6 +26,7 @@ impl Shard {
             self.env.mail.resume_postponed(|shard| nudges.contains(shard));
         }
         self.store.begin_turn(now_ms);
+        self.env.coalescing.begin_turn();
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);

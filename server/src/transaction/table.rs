@@ -229,7 +229,12 @@ impl Transactions {
     }
 
     pub(crate) fn has_runnable(&self) -> bool {
-        !self.runnable.is_empty() || self.batch.is_none() && !self.unbatched.is_empty()
+        !self.runnable.is_empty() || self.is_batch_due()
+    }
+
+    /// Whether the next batch has members, and no earlier one is under way.
+    pub(crate) fn is_batch_due(&self) -> bool {
+        self.batch.is_none() && !self.unbatched.is_empty()
     }
 
     pub(crate) fn has_delayed(&self) -> bool {

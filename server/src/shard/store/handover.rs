@@ -98,7 +98,7 @@ impl Store {
         }
         let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();
-        if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work() {
+        if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work(env) {
             woken.insert(self.id);
         }
         woken

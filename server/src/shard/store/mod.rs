@@ -104,20 +104,19 @@ impl Store {
 
     pub(crate) fn begin_turn(&mut self, now_ms: u64) {
         self.records_changes = self.is_replicated() || self.aof.is_some();
-        self.replication.begin_turn();
         self.participants().begin_turn(now_ms);
     }
 
     /// Whether it has work for its owner that needs no event to continue.
     #[inline]
-    pub(crate) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self, env: &Env) -> bool {
         let consumers = self.consumers();
         self.has_transaction_work()
             || consumers.transactions.has_paused()
             || !consumers.events.is_empty()
             || consumers.readers.has_invalidations()
             || self.has_durable_replies()
-            || self.replication.has_work()
+            || self.replication.has_work(env.coalescing.delayed().contains(self.id))
     }
 
     /// Whether transactions can continue here, or blocked clients be served.

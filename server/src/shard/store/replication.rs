@@ -20,7 +20,7 @@ use velodrome_ring::replication::{
     Replica, Version, Weight,
 };
 
-use crate::cluster::replication::Replication;
+use crate::cluster::replication::{Replication, prefetch_replicas};
 use crate::durability::aof::Backpressure;
 use crate::limits::{
     COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, RESYNC_QUIET_MS,
@@ -35,6 +35,9 @@ use crate::shard::store::Store;
 
 /// The number of rounds over which the heartbeats of all idle groups are spread.
 const IDLE_HEARTBEAT_ROUNDS: u64 = 4;
+
+/// The initial capacity of a list of messages, beyond those that are known to follow.
+const MESSAGES_EXPECTED: usize = 8;
 
 fn slots_of(group: u16) -> Range<u16> {
     let first = group * SLOTS_PER_GROUP as u16;
@@ -274,7 +277,7 @@ impl Store {
         if let Some(Message::Replication(messages)) = batch.last_message_mut() {
             return messages.push((group, message));
         }
-        let mut messages = Vec::with_capacity(1 + self.replication.changed.len());
+        let mut messages = Vec::with_capacity(MESSAGES_EXPECTED + self.replication.changed.len());
         messages.push((group, message));
         batch.push_message(Message::Replication(messages));
     }
@@ -325,11 +328,10 @@ impl Store {
         }
     }
 
-    /// Prefetches the keys changed by the first messages, and returns how many messages that
-    /// covers.
+    /// Prefetches the replicas and keys of the first messages, and returns how many those are.
     fn prefetch_changes(&self, messages: &[GroupMessage]) -> usize {
         let (mut keys, mut count) = (SmallVec::<[Key<'_>; COMMANDS_PER_BATCH_MAX]>::new(), 0);
-        while keys.len() < COMMANDS_PER_BATCH_MAX / 2
+        while keys.len().max(count) < COMMANDS_PER_BATCH_MAX / 2
             && let Some((_, message)) = messages.get(count)
         {
             let effects = message.changes().flat_map(Change::effects);
@@ -338,6 +340,8 @@ impl Store {
             keys.extend(hashed.take(COMMANDS_PER_BATCH_MAX / 2));
             count += 1;
         }
+        keys.iter().for_each(|key| self.engine.prefetch_version(key.slot));
+        prefetch_replicas(messages[..count].iter().map(|(group, _)| (&self.replication, *group)));
         self.engine.prefetch(keys.iter());
         count
     }
@@ -426,6 +430,7 @@ impl Store {
     pub(crate) fn follow(&mut self, env: &mut Env) {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
         self.replication.effects += changes.len() as u64;
+        env.coalescing.count(changes.len());
         if changes.len() > 1 {
             self.replicate_compound(env, &mut changes);
         }
@@ -479,15 +484,12 @@ impl Store {
     /// Sends the turn's changes to the replicas, and releases the replies that they have
     /// acknowledged. Returns whether requests that could not be served are worth another try.
     pub(crate) fn replicate(&mut self, env: &mut Env) -> bool {
-        if !self.replication.is_enabled() {
-            return false;
-        }
         self.follow(env);
         self.drain_window(env);
         self.renew_reads(env);
         self.end_shortage(env);
         let mut has_beaten = false;
-        if !self.replication.should_coalesce() {
+        if !env.coalescing.delays(self.id) {
             has_beaten = self.mark_heartbeats(env);
             self.end_turn_of_groups(env);
         }
@@ -501,7 +503,9 @@ impl Store {
     /// The part of [`Store::replicate`] that a borrower does.
     pub(crate) fn send_changes(&mut self, env: &mut Env) {
         self.follow(env);
-        self.end_turn_of_groups(env);
+        if !self.replication.changed.is_empty() && !env.coalescing.delays(self.id) {
+            self.end_turn_of_groups(env);
+        }
         self.send_decided_replies(env);
     }
 
