@@ -62,6 +62,9 @@ pub(crate) const VALUE_BYTES_PER_OP_MAX: usize = 256 << 10;
 
 /// Operations of one transaction that a shard runs before others get their turn.
 pub(crate) const OPS_PER_SLICE_MAX: usize = 256;
+/// A step of this many operations ends even after its time slice, as a direct transaction would. A pause
+/// costs a turn, and in a borrowed store also a wake-up of its owner.
+pub(crate) const SHORT_STEP_OPS_MAX: usize = 8;
 
 /// Replies of one connection that may wait for other shards before its input is paused.
 pub(crate) const REPLIES_WAITING_MAX: usize = 1024;
@@ -327,6 +330,8 @@ pub(crate) const WAIT_GRACE_MS: u64 = 200;
 pub(crate) const WAIT_IN_TRANSACTION_MS_MAX: u64 = 100;
 /// How long a committed record stays if its coordinator does not remove it.
 pub(crate) const FORGET_MS: u64 = 2 * DOUBT_MS_MAX;
+/// How long the removal of a settled record waits for its group's next commit.
+pub(crate) const SETTLED_MS_MAX: u64 = 1_000;
 /// How often a primary tries to resolve a record that its coordinator has left.
 pub(crate) const INQUIRY_INTERVAL_MS: u64 = 200;
 /// A participant that has had locks for this long asks its remote coordinator whether they are

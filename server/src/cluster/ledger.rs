@@ -20,10 +20,16 @@ use crate::limits::{FORGET_MS, INQUIRY_INTERVAL_MS};
 use crate::mail::distributed::{Commit, CommitId};
 use crate::mail::replication::{Change, Piece};
 
+/// The longest encoding of a [`Header`]: 15 numbers of at most 10 bytes.
+const HEADER_LEN_MAX: usize = 150;
+/// The capacity that a group keeps after a burst of records.
+const ENTRIES_KEPT: usize = 4;
+
 /// The records of all groups that have a replica on this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    entries: BTreeMap<u16, BTreeMap<CommitId, Entry>>,
+    /// By group, oldest first.
+    entries: Vec<Vec<Entry>>,
     /// By group of which this shard is the primary: the slots that a prepared record would change,
     /// whose participant is gone. They serve nothing until its outcome is known.
     in_doubt: BTreeMap<u16, BTreeSet<u16>>,
@@ -32,10 +38,19 @@ pub(crate) struct Ledger {
 #[derive(Debug)]
 struct Entry {
     record: Record,
-    /// A participant on this shard has the locks of its changes.
-    is_locked: bool,
-    /// When the primary next tries to resolve it.
-    due_ms: Option<u64>,
+    status: Status,
+}
+
+/// What a group's primary has yet to do about a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// Nothing: a participant on this shard has the locks of its changes.
+    Locked,
+    /// Resolve it when it is due, unless its coordinator does so first.
+    Open { due_ms: Option<u64> },
+    /// Remove it, because all groups have committed. That waits for the group's next commit, until it
+    /// is due, and so usually takes no message of its own.
+    Settled { due_ms: u64 },
 }
 
 /// What one group knows of one transaction.
@@ -65,12 +80,23 @@ pub(crate) enum State {
 
 impl Ledger {
     pub(crate) fn get(&self, group: u16, id: CommitId) -> Option<&Record> {
-        Some(&self.entries.get(&group)?.get(&id)?.record)
+        self.of_group(group).find(|record| record.id() == id)
     }
 
     /// The records of a group.
     pub(crate) fn of_group(&self, group: u16) -> impl Iterator<Item = &Record> {
-        self.entries.get(&group).into_iter().flat_map(BTreeMap::values).map(|it| &it.record)
+        self.entries_of(group).map(|it| &it.record)
+    }
+
+    fn entries_of(&self, group: u16) -> impl Iterator<Item = &Entry> {
+        self.entries.get(usize::from(group)).into_iter().flatten()
+    }
+
+    /// A settled record of a group that is due by `now_ms`.
+    pub(crate) fn settled(&self, group: u16, now_ms: u64) -> Option<&Record> {
+        let is_due =
+            |it: &&Entry| matches!(it.status, Status::Settled { due_ms } if due_ms <= now_ms);
+        self.entries_of(group).find(is_due).map(|it| &it.record)
     }
 
     /// The large value that a group's prepared record has for this write.
@@ -84,22 +110,19 @@ impl Ledger {
 
     /// Stores or removes a record.
     pub(crate) fn apply(&mut self, record: Record) {
-        let Header { group, state, commit } = record.header;
-        let entries = self.entries.entry(group).or_default();
-        match state {
-            State::Forgotten => entries.remove(&commit.id),
-            _ => entries.insert(commit.id, Entry { record, is_locked: false, due_ms: None }),
-        };
-        if entries.is_empty() {
-            self.entries.remove(&group);
+        self.entries.resize_with(GROUP_COUNT, Vec::new);
+        let entries = &mut self.entries[usize::from(record.group())];
+        entries.retain(|it| it.record.id() != record.id());
+        match record.state() {
+            State::Forgotten if entries.is_empty() => entries.shrink_to(ENTRIES_KEPT),
+            State::Forgotten => {}
+            _ => entries.push(Entry { record, status: Status::Open { due_ms: None } }),
         }
     }
 
-    /// Records whether a participant has the locks of a prepared record.
-    pub(crate) fn set_locked(&mut self, group: u16, id: CommitId, is_locked: bool) {
-        if let Some(entry) = self.entries.get_mut(&group).and_then(|it| it.get_mut(&id)) {
-            entry.is_locked = is_locked;
-        }
+    pub(crate) fn set_status(&mut self, group: u16, id: CommitId, status: Status) {
+        let entries = self.entries.get_mut(usize::from(group)).into_iter().flatten();
+        entries.filter(|it| it.record.id() == id).for_each(|it| it.status = status);
     }
 
     #[inline]
@@ -115,9 +138,8 @@ impl Ledger {
 
     /// Determines which slots of a group are in doubt. Returns whether that has changed.
     pub(crate) fn update_doubt(&mut self, group: u16, is_primary: bool) -> bool {
-        let entries = self.entries.get(&group).into_iter().flat_map(BTreeMap::values);
         let mut slots = BTreeSet::new();
-        for entry in entries.filter(|it| is_primary && !it.is_locked) {
+        for entry in self.entries_of(group).filter(|it| is_primary && it.status != Status::Locked) {
             slots.extend(entry.record.effects().map(|effect| effect.slot));
         }
         let before = self.in_doubt.remove(&group).unwrap_or_default();
@@ -136,13 +158,14 @@ impl Ledger {
         is_primary: impl Fn(u16) -> bool,
     ) -> Vec<(Commit, State)> {
         let mut due = BTreeMap::new();
-        let led = self.entries.iter_mut().filter(|(group, _)| is_primary(**group));
-        for entry in led.flat_map(|(_, it)| it.values_mut()).filter(|it| !it.is_locked) {
+        let entries = self.entries.iter_mut().flatten();
+        for entry in entries.filter(|it| is_primary(it.record.group())) {
+            let Status::Open { due_ms } = &mut entry.status else { continue };
             let Header { state, commit, .. } = entry.record.header;
             // A coordinator in doubt must find a committed record for as long as it asks.
             let first_ms = if state == State::Committed { now_ms + FORGET_MS } else { now_ms };
-            if *entry.due_ms.get_or_insert(first_ms) <= now_ms {
-                entry.due_ms = Some(now_ms + INQUIRY_INTERVAL_MS);
+            if *due_ms.get_or_insert(first_ms) <= now_ms {
+                *due_ms = Some(now_ms + INQUIRY_INTERVAL_MS);
                 due.insert(commit.id, (commit, state));
             }
         }
@@ -152,18 +175,23 @@ impl Ledger {
 
 impl Record {
     /// A group's record of a transaction that would make these changes to it.
-    pub(crate) fn prepared(group: u16, commit: Commit, changes: &[Change]) -> Self {
+    pub(crate) fn prepared<'a>(
+        group: u16,
+        commit: Commit,
+        changes: impl Iterator<Item = &'a Change> + Clone,
+    ) -> Self {
         Self::new(Header { group, state: State::Prepared, commit }, changes)
     }
 
     /// The record that follows this one.
     pub(crate) fn next(&self, state: State) -> Self {
-        Self::new(Header { state, ..self.header }, &[])
+        Self::new(Header { state, ..self.header }, std::iter::empty())
     }
 
-    fn new(header: Header, changes: &[Change]) -> Self {
-        let bytes = postcard::to_extend(&header, Vec::new()).expect("a header has only numbers");
-        Self { header, encoded: Change::record(&bytes, changes) }
+    fn new<'a>(header: Header, changes: impl Iterator<Item = &'a Change> + Clone) -> Self {
+        let mut buffer = [0; HEADER_LEN_MAX];
+        let bytes = postcard::to_slice(&header, &mut buffer).expect("every header fits");
+        Self { header, encoded: Change::record(bytes, changes) }
     }
 
     /// `None` if the change is no valid record.
@@ -194,6 +222,10 @@ impl Record {
         self.header.group
     }
 
+    fn id(&self) -> CommitId {
+        self.header.commit.id
+    }
+
     pub(crate) fn state(&self) -> State {
         self.header.state
     }
@@ -222,7 +254,7 @@ mod tests {
 
     impl Ledger {
         pub(crate) fn is_empty(&self) -> bool {
-            self.entries.is_empty()
+            self.entries.iter().all(Vec::is_empty)
         }
     }
 
@@ -239,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_record_keeps_its_changes_in_the_log_and_has_no_effects() {
-        let record = Record::prepared(0, commit(), &[Change::of(&expiry(500), &mut Vec::new())]);
+        let record =
+            Record::prepared(0, commit(), [Change::of(&expiry(500), &mut Vec::new())].iter());
         assert_eq!(record.encoded().effects().count(), 0);
         let (mut log, mut read) = (Records::default(), Vec::new());
         record.write(20, &mut log);
@@ -257,13 +290,13 @@ mod tests {
     fn only_a_primary_without_the_locks_is_in_doubt() {
         let (mut ledger, record) = (
             Ledger::default(),
-            Record::prepared(0, commit(), &[Change::of(&expiry(5), &mut Vec::new())]),
+            Record::prepared(0, commit(), [Change::of(&expiry(5), &mut Vec::new())].iter()),
         );
         ledger.apply(record.clone());
         assert!(!ledger.update_doubt(0, false));
-        ledger.set_locked(0, commit().id, true);
+        ledger.set_status(0, commit().id, Status::Locked);
         assert!(!ledger.update_doubt(0, true) && ledger.take_due(0, |_| true).is_empty());
-        ledger.set_locked(0, commit().id, false);
+        ledger.set_status(0, commit().id, Status::Open { due_ms: None });
         assert!(ledger.update_doubt(0, true) && ledger.is_in_doubt(1) && !ledger.is_in_doubt(2));
         assert_eq!(ledger.take_due(0, |_| true), [(commit(), State::Prepared)]);
 

@@ -151,7 +151,7 @@ pub(crate) enum Phase {
     Inquire,
     /// Applies or discards the prepared changes.
     Settle { commits: bool },
-    /// Removes the records, because all groups have committed. It has no reply.
+    /// Lets the records be removed, because all groups have committed. It has no reply.
     Forget,
 }
 

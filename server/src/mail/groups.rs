@@ -18,6 +18,11 @@ impl GroupSet {
         self.0[usize::from(group / 64)] &= !(1 << (group % 64));
     }
 
+    #[inline]
+    pub(crate) fn without(self, other: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at] & !other.0[at]))
+    }
+
     /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
     /// the hardware prefetcher.
     pub(crate) fn take(&mut self) -> Option<u16> {

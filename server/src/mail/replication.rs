@@ -68,8 +68,11 @@ impl Change {
     }
 
     /// A commit record. Its `changes` are only stored, so it has no effects.
-    pub(crate) fn record(header: &[u8], changes: &[Change]) -> Self {
-        Self::join(Some(header), changes.iter())
+    pub(crate) fn record<'a>(
+        header: &[u8],
+        changes: impl Iterator<Item = &'a Change> + Clone,
+    ) -> Self {
+        Self::join(Some(header), changes)
     }
 
     fn join<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change> + Clone) -> Self {
@@ -77,7 +80,7 @@ impl Change {
             let (header, parts) = (header.map(Box::from), parts.cloned().collect());
             return Self::Large(Arc::new(Large::Parts { header, parts }));
         }
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(joined_len(header, parts.clone()));
         visit_parts(header, parts, &mut |piece| piece.append_to(&mut bytes));
         Self::Bytes(bytes.into())
     }
@@ -298,11 +301,7 @@ impl Large {
     fn encoded_len(&self) -> usize {
         match self {
             Self::Write { head, value } => head.len() + value.flat_len(),
-            Self::Parts { header, parts } => {
-                let header_len = header.as_ref().map_or(0, |it| RECORD.len() + 4 + it.len());
-                let parts_len: usize = parts.iter().map(|it| 4 + it.encoded_len()).sum();
-                header_len + COMPOUND.len() + parts_len
-            }
+            Self::Parts { header, parts } => joined_len(header.as_deref(), parts.iter()),
         }
     }
 }
@@ -332,6 +331,12 @@ fn visit_parts<'a>(
         visit(Piece::Bytes(&(part.encoded_len() as u32).to_le_bytes()));
         part.visit(visit);
     }
+}
+
+/// The length of what [`visit_parts`] encodes.
+fn joined_len<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change>) -> usize {
+    let header_len = header.map_or(0, |it| RECORD.len() + 4 + it.len());
+    header_len + COMPOUND.len() + parts.map(|it| 4 + it.encoded_len()).sum::<usize>()
 }
 
 /// The header and the compound change of an encoded commit record.
@@ -450,7 +455,7 @@ mod tests {
         let list = write(ValueRef::Collection(&collection), Kind::List.tag());
         let parts =
             [list.clone(), write(ValueRef::Inline(b"v"), 0), write(ValueRef::Large(&string), 0)];
-        let record = Change::record(b"header", &parts);
+        let record = Change::record(b"header", parts.iter());
         let nested = Change::compound([&record, &list].into_iter());
         assert_eq!((nested.records().count(), nested.effects().count()), (1, 1));
 

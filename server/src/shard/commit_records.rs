@@ -14,6 +14,13 @@ impl Consumers {
         }
     }
 
+    /// Removes those settled records of a group that are due by `now_ms`.
+    pub(super) fn forget_settled(&mut self, group: u16, now_ms: u64) {
+        while let Some(record) = self.ledger.settled(group, now_ms) {
+            self.write_record(record.next(State::Forgotten));
+        }
+    }
+
     /// Stores a record as the primary, and queues it for the replicas.
     pub(super) fn write_record(&mut self, record: Record) {
         let slot = record.group() * SLOTS_PER_GROUP as u16;

@@ -99,7 +99,7 @@ impl Effects for Consumers {
             notify_watchers(&mut self.watch, effect);
         }
         if self.is_recording {
-            self.record(effect, self.databases.store(effect.db));
+            self.record(effect, self.databases.store(effect.db), None);
         }
         if self.has_listeners {
             self.notify_listeners(effect);
@@ -248,7 +248,7 @@ impl Consumers {
                 notify_watchers(&mut self.watch, &effect);
             }
             if self.is_recording {
-                self.record(&effect, entry.store);
+                self.record(&effect, entry.store, Some(&entry.change));
             }
             if !self.readers.is_idle() {
                 self.readers.set_writer(entry.writer);
@@ -285,9 +285,10 @@ impl Consumers {
         self.refresh_listeners();
     }
 
-    /// Records an effect on `store`, which its database had when it happened.
+    /// Records an effect on `store`, which its database had when it happened. A journal has it
+    /// `encoded` already.
     #[inline(never)]
-    fn record(&mut self, effect: &Effect<'_>, store: u8) {
+    fn record(&mut self, effect: &Effect<'_>, store: u8, encoded: Option<&replication::Change>) {
         let cause = match effect.change {
             Change::Removed { cause, .. } => Some(cause),
             _ => None,
@@ -310,7 +311,8 @@ impl Consumers {
         }
         let is_background = matches!(cause, Some(Cause::Expired | Cause::Evicted))
             || self.events.name_override == [FIELDS_EXPIRED];
-        let change = replication::Change::of(effect, &mut self.scratch);
+        let change =
+            encoded.cloned().unwrap_or_else(|| replication::Change::of(effect, &mut self.scratch));
         self.recorded.push((effect.slot, change, !is_background));
     }
 }

@@ -75,6 +75,7 @@ impl Shard {
         self.worker.transactions_mut().pass_slow_batch(self.env.ctx.now_ms);
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
+        self.store.forget_overdue_records(&mut self.env);
         if self.env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
             self.worker.transactions_mut().abort_long_scripts(self.env.ctx.now_ms);
         }

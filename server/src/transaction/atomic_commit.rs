@@ -8,7 +8,8 @@
 //! 1. *Validate.* Groups that were locked but not written confirm that they still have the locks.
 //! 2. *Prepare.* The others replicate their records. The client gets its reply.
 //! 3. *Finish.* Participants commit and unlock. Their records become *committed*.
-//! 4. *Settle*, then *forget*. Once all groups have that on a quorum, the records are removed.
+//! 4. *Settle*, then *forget*. Once all groups have that on a quorum, each removes its record
+//!    with its next commit, or after `SETTLED_MS_MAX`.
 //!
 //! A coordinator that lacks a vote *inquires*, and so does a primary that has a prepared record
 //! without its participant. A group that has no record is fenced, so that it never gets one, and

@@ -207,6 +207,7 @@ impl Attempt {
         let is_logged =
             call.source == Source::Script && self.rounds.view().thresholds.logs_script_calls;
         let origin = Origin { is_timed: call.source == Source::Multi || is_logged, ..self.origin };
+        self.rounds.reserve_arguments(place.0, call.args.len(), call.args.lens().sum());
         self.rounds.add_command(place, origin, call.args.iter());
     }
 

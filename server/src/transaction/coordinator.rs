@@ -88,7 +88,7 @@ impl Continuation {
     /// Adds the script's part on a shard, whose changes may go to the append-only log.
     pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
         let has_changes = is_logged && journal.has_entries();
-        let changed_groups = journal.changed_groups().collect();
+        let changed_groups = journal.changed_groups();
         self.participants.push(ParticipantStatus { shard, has_changes, changed_groups });
         self.locks.merge(&journal.locks);
         self.has_written |= journal.has_written();

@@ -18,6 +18,7 @@ use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
 use crate::cluster::replication::{Groups, Unavailable};
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::distributed::CommitId;
+use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::mail::step::{DbKey, OpResult, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
@@ -207,7 +208,8 @@ pub(crate) struct Journal {
     /// earlier writes have been committed, which would end their tracking.
     pub(crate) reads: BTreeMap<Box<[u8]>, Vec<(Reader, ReaderLimits)>>,
     /// The groups that it has changed, and those that have refused it.
-    groups: Vec<(u16, Result<(), Unavailable>)>,
+    changed_groups: GroupSet,
+    refusals: Vec<(u16, Unavailable)>,
 }
 
 /// An effect, with what its consumers need to know about its command.
@@ -507,23 +509,23 @@ impl Journal {
 
     /// Whether it may change a group, if that has been decided. Its first write decides for all.
     pub(crate) fn decision(&self, group: u16) -> Option<Result<(), Unavailable>> {
-        self.groups.iter().find(|(other, _)| *other == group).map(|(_, decision)| *decision)
+        let refusal = self.refusals.iter().find(|(other, _)| *other == group);
+        refusal.map(|it| Err(it.1)).or(self.changed_groups.contains(group.into()).then_some(Ok(())))
     }
 
-    /// Records the decision for a group, unless there is one.
-    pub(crate) fn decide(&mut self, group: u16, decision: Result<(), Unavailable>) {
-        if self.decision(group).is_none() {
-            self.groups.push((group, decision));
-        }
+    /// Records that a group has refused its first write.
+    pub(crate) fn refuse(&mut self, group: u16, reason: Unavailable) {
+        self.refusals.push((group, reason));
     }
 
     /// Records that a slot's group has uncommitted changes.
     pub(crate) fn changed_slot(&mut self, slot: u16) {
-        self.decide(group_of(slot), Ok(()));
+        if self.decision(group_of(slot)).is_none() {
+            self.changed_groups.add(group_of(slot));
+        }
     }
 
-    /// The groups that it has changed.
-    pub(crate) fn changed_groups(&self) -> impl Iterator<Item = u16> {
-        self.groups.iter().filter(|(_, decision)| decision.is_ok()).map(|(group, _)| *group)
+    pub(crate) fn changed_groups(&self) -> GroupSet {
+        self.changed_groups
     }
 }

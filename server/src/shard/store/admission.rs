@@ -186,8 +186,8 @@ impl Store {
             return decided;
         }
         let decided = self.may_start_changing(env, group, level);
-        if let (Some(journal), Err(_)) = (self.participants().active(), decided) {
-            journal.decide(group, decided);
+        if let (Some(journal), Err(reason)) = (self.participants().active(), decided) {
+            journal.refuse(group, reason);
         }
         decided
     }

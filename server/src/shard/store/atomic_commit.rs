@@ -1,14 +1,12 @@
 //! This shard's part in atomic commits: writes its groups' commit records, and answers for them.
 
-use std::collections::BTreeMap;
-
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::Replica;
 
-use crate::cluster::ledger::{Record, State};
+use crate::cluster::ledger::{Record, State, Status};
+use crate::limits::SETTLED_MS_MAX;
 use crate::mail::distributed::{Commit, CommitId, Vote};
 use crate::mail::groups::GroupSet;
-use crate::mail::replication::Change;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -16,6 +14,8 @@ use crate::transaction::participant::Participant;
 
 impl Store {
     /// The groups that must confirm a participant's locks and reads. `None` if they are void.
+    ///
+    /// Those that it has changed need not: a quorum that has the prepared record has all before it.
     pub(crate) fn groups_to_validate(
         &self,
         env: &Env,
@@ -30,26 +30,27 @@ impl Store {
             None => locks.slots().iter().any(|(slot, _)| self.ledger().is_in_doubt(*slot)),
         };
         let unleased = groups.iter().filter(|group| !self.is_leased(env, *group));
+        let doubtful: GroupSet = unleased.chain(participant.doubtful.iter().copied()).collect();
         (participant.is_intact()
             && !is_in_doubt
             && groups.iter().all(|group| self.is_primary(group)))
-        .then(|| unleased.chain(participant.doubtful.iter().copied()).collect())
+        .then(|| doubtful.without(participant.journal().changed_groups()))
     }
 
     /// Replicates a participant's changes as prepared records. It keeps its locks.
     pub(crate) fn prepare(&mut self, env: &mut Env, participant: &mut Participant, commit: Commit) {
         let journal = participant.journal();
-        let mut changes: BTreeMap<_, _> =
-            journal.changed_groups().map(|it| (it, Vec::new())).collect();
-        let mut scratch = Vec::new();
-        for (_, effect) in journal.effects() {
-            let change = Change::of(&effect, &mut scratch);
-            changes.entry(group_of(effect.slot)).or_default().push(change);
-        }
+        let mut changes: Vec<_> = journal
+            .effects()
+            .map(|(entry, effect)| (group_of(effect.slot), &entry.change))
+            .collect();
+        changes.sort_by_key(|(group, _)| *group);
         self.follow(env);
-        for (group, changes) in changes {
-            self.engine.effects_mut().write_record(Record::prepared(group, commit, &changes));
-            self.engine.effects_mut().ledger.set_locked(group, commit.id, true);
+        for group in journal.changed_groups().iter() {
+            let rest = changes[changes.partition_point(|it| it.0 < group)..].iter();
+            let changes = rest.take_while(|it| it.0 == group).map(|it| it.1);
+            self.engine.effects_mut().write_record(Record::prepared(group, commit, changes));
+            self.engine.effects_mut().ledger.set_status(group, commit.id, Status::Locked);
         }
         self.follow(env);
         participant.prepared = Some(commit.id);
@@ -91,15 +92,26 @@ impl Store {
         self.participants().void_locks(group);
     }
 
-    /// Removes the records of a transaction that all its groups have committed.
-    pub(crate) fn forget_records(&mut self, env: &mut Env, id: CommitId, groups: GroupSet) {
+    /// Has the records of a transaction removed, which all its groups have committed.
+    pub(crate) fn forget_records(&mut self, env: &Env, id: CommitId, groups: GroupSet) {
+        let settled = Status::Settled { due_ms: env.ctx.now_ms + SETTLED_MS_MAX };
         for group in groups.iter() {
-            let state = self.ledger().get(group, id).map(Record::state);
-            if self.is_primary(group) && state == Some(State::Committed) {
-                self.engine.effects_mut().advance_record(group, id, State::Forgotten);
+            if self.ledger().get(group, id).map(Record::state) == Some(State::Committed) {
+                self.engine.effects_mut().ledger.set_status(group, id, settled);
             }
         }
-        self.follow(env);
+    }
+
+    /// Removes the settled records of groups that have had no further commit. Without a lease, the
+    /// change might reach no replica, and this one would have to resynchronise after the failover.
+    pub(crate) fn forget_overdue_records(&mut self, env: &mut Env) {
+        for group in self.replication.hosted.iter() {
+            let is_due = self.ledger().settled(group, env.ctx.now_ms).is_some();
+            if is_due && self.is_primary(group) && self.is_leased(env, group) {
+                self.engine.effects_mut().forget_settled(group, env.ctx.now_ms);
+                self.follow(env);
+            }
+        }
     }
 
     /// The transactions that this shard must resolve now.

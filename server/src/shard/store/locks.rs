@@ -179,7 +179,7 @@ impl Store {
 
     /// Lets the groups that a participant has changed resynchronise their replicas again.
     fn resume_groups(&mut self, env: &mut Env, participant: &Participant) {
-        for group in participant.journal().changed_groups() {
+        for group in participant.journal().changed_groups().iter() {
             let is_changed = self.participants().has_changed(group);
             self.step(env, group, |replica, _, _| replica.hold_back(is_changed));
         }
@@ -200,8 +200,9 @@ impl Store {
     /// been recorded just before.
     fn commit_records(&mut self, participant: &mut Participant) {
         let Some(id) = participant.prepared.take() else { return };
-        for group in participant.journal().changed_groups() {
+        for group in participant.journal().changed_groups().iter() {
             self.engine.effects_mut().advance_record(group, id, ledger::State::Committed);
+            self.engine.effects_mut().forget_settled(group, u64::MAX);
         }
     }
 
@@ -209,8 +210,9 @@ impl Store {
     /// its transaction has committed.
     fn unlock_records(&mut self, env: &Env, participant: &mut Participant) {
         let Some(id) = participant.prepared.take() else { return };
-        for group in participant.journal().changed_groups() {
-            self.engine.effects_mut().ledger.set_locked(group, id, false);
+        for group in participant.journal().changed_groups().iter() {
+            let open = ledger::Status::Open { due_ms: None };
+            self.engine.effects_mut().ledger.set_status(group, id, open);
             self.update_doubt(env, group);
         }
     }

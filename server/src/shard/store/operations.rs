@@ -128,7 +128,7 @@ impl Store {
         mut run: impl FnMut(&mut Engine) -> R,
         lacks_memory: impl Fn(&R) -> bool,
     ) -> R {
-        let groups_before = participant.journal().changed_groups().count();
+        let groups_before = participant.journal().changed_groups();
         participant.journal_mut().may_expire = writes == Writes::OneKey;
         self.participants().activate(participant);
         let may_overdraw = writes != Writes::Nothing
@@ -157,7 +157,7 @@ impl Store {
         }
         self.engine.effects_mut().readers.set_writer(None);
         // A replica must not be sent items that may be rolled back.
-        for group in participant.journal().changed_groups().skip(groups_before) {
+        for group in participant.journal().changed_groups().without(groups_before).iter() {
             self.step(env, group, |replica, _, _| replica.hold_back(true));
         }
         result

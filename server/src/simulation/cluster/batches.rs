@@ -2,11 +2,12 @@
 
 use std::panic::catch_unwind;
 
-use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::replication::BEAT_MS;
+use velodrome_ring::{NodeId, group_of, slot};
 
-use super::{HistoryClient, SimCluster, TestConn, Wakeups};
-use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
+use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups};
+use crate::limits::{CHUNK_BYTES, COALESCE_CHANGES_MIN, RESYNC_QUIET_MS, SETTLED_MS_MAX};
 use crate::planted::{Bug, PLANTED};
 
 pub(super) type Sim = SimCluster<HistoryClient>;
@@ -27,6 +28,25 @@ pub(super) fn cluster(seed: u64, shards: usize) -> (Sim, usize) {
 
 fn atomic_commits(sim: &mut Sim, at: usize) -> u64 {
     sim.shards_of(at).map(|shard| shard.env.metrics.atomic_commits).sum()
+}
+
+/// Delays everything between a node and the others. They notice nothing for `CONTROL_MS`.
+pub(super) fn isolate(sim: &mut Sim, at: usize) {
+    sim.advance_time(2 * CONTROL_MS);
+    sim.run_until("the failure detector", |sim| (1..=2).contains(&(sim.now_ms % CONTROL_MS)));
+    let node = |offset| NodeId(((at + offset) % 3 + 1) as u64);
+    sim.partitions = vec![(node(0), node(1)), (node(0), node(2))];
+}
+
+/// How many commit records a node has for the group of the key `a`.
+fn records(sim: &mut Sim, at: usize) -> usize {
+    sim.shards_of(at).map(|it| it.store.ledger().of_group(group_of(slot(b"a"))).count()).sum()
+}
+
+/// How many changes of that group it has.
+fn changes(sim: &mut Sim, at: usize) -> u64 {
+    let replications = sim.shards_of(at).map(|it| it.store.replication());
+    replications.map(|it| it.replication_position(group_of(slot(b"a"))).position.seq()).sum()
 }
 
 /// Sends each client its requests in one turn, and returns their last replies.
@@ -57,8 +77,7 @@ fn transactions_on_a_hot_key_share_their_commits_through_any_node() {
 fn no_member_is_answered_before_a_quorum_has_its_batch() {
     let (mut sim, primary) = cluster(0, 2);
     let clients = [(); 4].map(|()| sim.connect_to(primary));
-    let node = |offset| NodeId(((primary + offset) % 3 + 1) as u64);
-    sim.partitions = vec![(node(0), node(1)), (node(0), node(2))];
+    isolate(&mut sim, primary);
     clients.iter().for_each(|client| sim.send(*client, COUNT_TWICE));
     sim.advance_time(30);
     for client in clients {
@@ -68,6 +87,57 @@ fn no_member_is_answered_before_a_quorum_has_its_batch() {
     sim.partitions.clear();
     clients.into_iter().for_each(|client| assert!(sim.replies(client).contains("*2 :")));
     assert_eq!(sim.request(clients[0], "MGET a b"), "*2 $1 4 $1 4");
+}
+
+#[test]
+fn a_commit_takes_two_changes_and_removes_the_earlier_records() {
+    for (seed, shards) in (0..).zip([1, 4]) {
+        let (mut sim, primary) = cluster(seed, shards);
+        let (client, before) = (sim.connect_to(primary), changes(&mut sim, primary));
+        for _ in 0..10 {
+            sim.request(client, COUNT_TWICE);
+            sim.advance_time(BEAT_MS);
+            assert_eq!([0, 1, 2].map(|at| records(&mut sim, at)), [1; 3]);
+        }
+        assert_eq!(changes(&mut sim, primary) - before, 2 * 10);
+        sim.advance_time(2 * SETTLED_MS_MAX);
+        assert_eq!([0, 1, 2].map(|at| records(&mut sim, at)), [0; 3]);
+    }
+}
+
+#[test]
+fn only_a_group_that_is_not_written_confirms_its_reads_before_the_prepare() {
+    for shards in [1, 4] {
+        for (unconfirmed, prepared, reply) in [("a", 1, "*3 :8 :1 $-1"), ("c", 0, "*3 :1 :1 $1 7")]
+        {
+            let (mut sim, primary) = cluster(0, shards);
+            let [writer, client] = [(); 2].map(|()| sim.connect_to(primary));
+            isolate(&mut sim, primary);
+            sim.send(writer, &format!("SET {unconfirmed} 7"));
+            sim.advance_time(CONTROL_MS / 5);
+            sim.send(client, "MULTI\nINCR a\nINCR b\nGET c\nEXEC");
+            sim.advance_time(CONTROL_MS / 2);
+            assert_eq!(records(&mut sim, primary), prepared, "{unconfirmed}, {shards} shards");
+            sim.partitions.clear();
+            assert!(sim.replies(client).ends_with(reply), "{unconfirmed}, {shards} shards");
+        }
+    }
+}
+
+/// The stores' owners sleep, so the borrower has to come back for what it has delayed.
+#[test]
+fn coalesced_changes_in_borrowed_stores_wait_for_no_heartbeat() {
+    for seed in 0..4 {
+        let (mut sim, primary) = cluster(seed, 4);
+        let burst = "INCR a\nINCR b\nINCR c\n".repeat(COALESCE_CHANGES_MIN as usize);
+        for round in 1..=10 {
+            let (client, began_ms) = (sim.connect_to(primary), sim.now_ms);
+            let last = format!(":{}", round * COALESCE_CHANGES_MIN);
+            assert!(sim.request(client, &burst).ends_with(&last));
+            assert!(sim.now_ms - began_ms < BEAT_MS, "seed {seed}: {} ms", sim.now_ms - began_ms);
+        }
+        sim.recover_and_check_replicas();
+    }
 }
 
 #[test]

@@ -4,8 +4,9 @@ use std::panic::catch_unwind;
 
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::RESEND_MS;
-use velodrome_ring::{NodeId, slot};
+use velodrome_ring::slot;
 
+use super::batches::isolate;
 use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups};
 use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
 use crate::planted::{Bug, PLANTED};
@@ -27,13 +28,6 @@ fn cluster(seed: u64) -> (Sim, [String; 2]) {
     let first = tags.next().expect("the node has groups");
     let second = tags.find(|tag| group(tag) != group(&first)).expect("it has two");
     (sim, [first, second])
-}
-
-/// Delays everything between the first node and the others. They notice nothing for `CONTROL_MS`.
-fn isolate_primary(sim: &mut Sim) {
-    sim.advance_time(2 * CONTROL_MS);
-    sim.run_until("the failure detector", |sim| (1..=2).contains(&(sim.now_ms % CONTROL_MS)));
-    sim.partitions = vec![(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))];
 }
 
 /// Sends requests, and checks that the last is not answered while the replicas are out of reach.
@@ -68,7 +62,7 @@ fn writes_to_one_group_wait_for_replicas_without_locks() {
             (script(&copy, "@a"), "+OK"),
         ] {
             sim.request(client, &format!("SET {other} 7"));
-            isolate_primary(&mut sim);
+            isolate(&mut sim, 0);
             let requests = requests.replace('@', &tag);
             send_in_vain(&mut sim, client, &requests);
             assert!(!has_locks(&mut sim), "{requests}");
@@ -95,7 +89,7 @@ fn read_unconfirmed_value(seed: u64) {
         script(&format!("return {get}"), "#"),
         script(&format!("{set} return {get}"), "#"),
     ] {
-        isolate_primary(&mut sim);
+        isolate(&mut sim, 0);
         send_in_vain(&mut sim, writer, &format!("INCR {tag}"));
         let requests = requests.replace('@', &tag).replace('#', &other);
         send_in_vain(&mut sim, reader, &requests);

@@ -10,7 +10,7 @@ use velodrome_config::Consistency;
 use velodrome_ring::cluster::{Change, Primaries};
 
 use super::{CLIENTS, SimCluster, Wakeups, chunk_bytes_for};
-use crate::limits::FORGET_MS;
+use crate::limits::{FORGET_MS, SETTLED_MS_MAX};
 use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
 use crate::simulation::histories::HistoryClient;
@@ -206,7 +206,7 @@ fn no_lock_and_no_record_outlives_its_transaction() {
     each_seed("records", 4, |seed| {
         let mut sim = run_bank(seed);
         assert!(sim.clients.iter().any(|(_, client)| client.actor.transfers.0 > 0));
-        sim.advance_time(FORGET_MS);
+        sim.advance_time(FORGET_MS + 2 * SETTLED_MS_MAX);
         for at in 0..sim.nodes.len() {
             for shard in sim.shards_of(at) {
                 assert!(shard.store.ledger().is_empty(), "{:?}", shard.store.ledger());

@@ -8,7 +8,7 @@ use velodrome_ring::replication::Level;
 use crate::mail::batch::{Caller, NO_SLOT, Request, TransactionId};
 use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::Ending;
+use crate::mail::step::{Ending, OpResult};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::Acknowledgements;
@@ -30,7 +30,7 @@ impl Shard {
             Phase::Prepare => participant
                 .and_then(|it| self.prepare_participant(it, Commit { id, groups }))
                 .unwrap_or(refused),
-            Phase::Forget => return self.store.forget_records(&mut self.env, id, groups),
+            Phase::Forget => return self.store.forget_records(&self.env, id, groups),
             _ if !groups.iter().all(|group| self.store.is_primary(group)) => {
                 return self.env.answer(from, ticket, Proto::Resp2, |out| out.error(MOVES));
             }
@@ -57,6 +57,13 @@ impl Shard {
         self.store.count_changes(&mut self.env);
         let awaits_log = phase != Phase::Validate && self.store.awaits_log();
         let acks = Acknowledgements::of_groups(confirming, level, awaits_log);
+        if acks.count() == 0
+            && from == self.env.id
+            && let Some((asker, part)) = ticket.transaction_part()
+        {
+            let result = OpResult::reply(vote.reply().to_vec());
+            return self.worker.transactions_mut().update(asker, |it| it.fill(part, result));
+        }
         let replies = &mut self.env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(vote.reply());
@@ -82,7 +89,7 @@ impl Shard {
         if is_intact {
             self.store.prepare(&mut self.env, &mut participant, commit);
         }
-        let groups = participant.journal().changed_groups().collect();
+        let groups = participant.journal().changed_groups();
         self.store.participants().put(id, participant);
         is_intact.then_some((Vote::Yes, groups))
     }

@@ -146,6 +146,11 @@ impl Shard {
         });
         let future: Pin<Box<dyn Future<Output = Reply>>> = match blocking {
             Some(_) => Box::pin(coordinator.block(job.clone())),
+            // The future is large, and a member of a batch never polls its own.
+            None if self.env.commits_in_batches() => {
+                let job = job.clone();
+                Box::pin(async move { Box::pin(coordinator.run(job, continuation)).await })
+            }
             None => Box::pin(coordinator.run(job.clone(), continuation)),
         };
         let mut transaction = Transaction::new(id, job, exchange, recipient, future);

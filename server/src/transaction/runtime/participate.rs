@@ -6,7 +6,7 @@ use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Position;
 
-use crate::limits::OPS_PER_SLICE_MAX;
+use crate::limits::{OPS_PER_SLICE_MAX, SHORT_STEP_OPS_MAX};
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::deferred::UNCERTAIN;
 use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep};
@@ -225,9 +225,11 @@ impl Shard {
             step.results.end = Some(Err(Abort::Refused(text)));
             return None;
         }
+        let minds_time = step.step.ops.len() > SHORT_STEP_OPS_MAX;
         while step.next_op < step.step.ops.len() {
-            let has_had_slice =
-                self.env.budget.is_exhausted() || participant.slice_ops >= OPS_PER_SLICE_MAX;
+            let has_had_slice = minds_time && self.env.budget.slice_expired()
+                || self.env.budget.output_exhausted()
+                || participant.slice_ops >= OPS_PER_SLICE_MAX;
             if step.next_op > first && has_had_slice {
                 return Some(Next::Pauses);
             }
@@ -260,7 +262,7 @@ impl Shard {
                 position: journal.position,
                 now_ms,
                 has_changes,
-                changed_groups: journal.changed_groups().collect(),
+                changed_groups: journal.changed_groups(),
                 has_committed,
             }));
         } else if report.results.is_empty() {

@@ -103,7 +103,7 @@ impl Shard {
             report_end(&mut self.env, id, Err(abort));
             return true;
         }
-        report_end(&mut self.env, id, Ok(participant.journal().changed_groups().collect()));
+        report_end(&mut self.env, id, Ok(participant.journal().changed_groups()));
         self.end_spelt_step(id, participant, step)
     }
 
