@@ -124,18 +124,37 @@ fn only_a_group_that_is_not_written_confirms_its_reads_before_the_prepare() {
     }
 }
 
-/// The stores' owners sleep, so the borrower has to come back for what it has delayed.
+/// The simulation runs every shard that has work, so only single turns can show a missing wake-up.
 #[test]
-fn coalesced_changes_in_borrowed_stores_wait_for_no_heartbeat() {
-    for seed in 0..4 {
-        let (mut sim, primary) = cluster(seed, 4);
-        let burst = "INCR a\nINCR b\nINCR c\n".repeat(COALESCE_CHANGES_MIN as usize);
-        for round in 1..=10 {
-            let (client, began_ms) = (sim.connect_to(primary), sim.now_ms);
-            let last = format!(":{}", round * COALESCE_CHANGES_MIN);
-            assert!(sim.request(client, &burst).ends_with(&last));
-            assert!(sim.now_ms - began_ms < BEAT_MS, "seed {seed}: {} ms", sim.now_ms - began_ms);
+fn a_borrower_comes_back_for_coalesced_changes_or_wakes_their_owner() {
+    for is_lent_again in [true, false] {
+        let (mut sim, primary) = cluster(0, 4);
+        let owner_id = sim.shards_of(primary).next().unwrap().env.routes.shard_of(slot(b"a"));
+        let mut clients = (0..20).map(|_| sim.connect_to(primary));
+        let client = clients.find(|it| it.shard != usize::from(owner_id)).unwrap();
+        sim.run_until("an idle primary", |sim| {
+            let mut turns = sim.nodes[primary].iter().flat_map(|node| &node.shards.turns);
+            turns.all(|turn| !turn.has_work() && turn.wire.events.is_empty())
+        });
+        sim.send(client, &"INCR a\n".repeat(COALESCE_CHANGES_MIN as usize));
+        let turns = &mut sim.nodes[primary].as_mut().unwrap().shards.turns;
+        let [owner, borrower] = turns.get_disjoint_mut([owner_id.into(), client.shard]).unwrap();
+        borrower.wire = std::mem::take(&mut borrower.wire).with_clock_step(0);
+
+        owner.lend_store();
+        borrower.turn();
+        assert!(owner.shard.reclaim_store());
+        assert!(!owner.shard.store.replication().changed.is_empty() && borrower.has_work());
+
+        _ = owner.shard.env.mailboxes.take_nudges(owner_id);
+        if is_lent_again {
+            owner.lend_store();
         }
+        borrower.turn();
+        assert!(owner.shard.reclaim_store());
+        assert_eq!(owner.shard.store.replication().changed.is_empty(), is_lent_again);
+        assert!(is_lent_again || !owner.shard.env.mailboxes.take_nudges(owner_id).is_empty());
+        assert!(sim.replies(client).ends_with(&format!(":{COALESCE_CHANGES_MIN}")));
         sim.recover_and_check_replicas();
     }
 }
