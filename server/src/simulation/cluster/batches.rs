@@ -132,6 +132,11 @@ fn a_borrower_comes_back_for_coalesced_changes_or_wakes_their_owner() {
         let owner_id = sim.shards_of(primary).next().unwrap().env.routes.shard_of(slot(b"a"));
         let mut clients = (0..20).map(|_| sim.connect_to(primary));
         let client = clients.find(|it| it.shard != usize::from(owner_id)).unwrap();
+        let wire = sim.wire_of(client);
+        *wire = std::mem::take(wire).with_clock_step(0);
+        // A shard's very first pipeline goes by message.
+        sim.request(client, "SET a 0\nSET a 0");
+        sim.advance_time(BEAT_MS);
         sim.run_until("an idle primary", |sim| {
             let mut turns = sim.nodes[primary].iter().flat_map(|node| &node.shards.turns);
             turns.all(|turn| !turn.has_work() && turn.wire.events.is_empty())
@@ -139,7 +144,6 @@ fn a_borrower_comes_back_for_coalesced_changes_or_wakes_their_owner() {
         sim.send(client, &"INCR a\n".repeat(COALESCE_CHANGES_MIN as usize));
         let turns = &mut sim.nodes[primary].as_mut().unwrap().shards.turns;
         let [owner, borrower] = turns.get_disjoint_mut([owner_id.into(), client.shard]).unwrap();
-        borrower.wire = std::mem::take(&mut borrower.wire).with_clock_step(0);
 
         owner.lend_store();
         borrower.turn();
