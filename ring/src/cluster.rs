@@ -15,6 +15,7 @@ use crate::indexes::{IndexDefinitions, IndexEdit};
 use crate::limits::{
     COPIES_MAX, CORES_MAX, NODES_MAX, USERS_BYTES_MAX, VIRTUAL_NODES, VIRTUAL_NODES_MAX,
 };
+use crate::logs::{FIRST_GROUP, Logs};
 use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
@@ -145,6 +146,10 @@ pub struct Cluster {
     /// separately, like `programs`.
     #[serde(skip)]
     pub indexes: Option<IndexDefinitions>,
+    /// `None` until `Change::AllowSharedLog`, which earlier releases cannot read; they are separate
+    /// until then. Serialised separately, like `programs`.
+    #[serde(skip)]
+    pub logs: Option<Logs>,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -201,6 +206,8 @@ pub enum Change {
     Replicas(usize),
     /// Changes the definitions of search indexes.
     Indexes(IndexEdit),
+    /// Lets the groups share a replication log whenever their primaries are together.
+    AllowSharedLog,
 }
 
 impl Cluster {
@@ -220,6 +227,7 @@ impl Cluster {
             primaries: None,
             settings: None,
             indexes: None,
+            logs: None,
         }
     }
 
@@ -286,17 +294,10 @@ impl Cluster {
                 self.clear_cores(node);
                 self.nodes.remove(&node).is_some_and(|_| self.update_placement())
             }
-            Change::Groups(proposals) => {
-                let mut changed = Vec::new();
-                for (group, proposal) in proposals {
-                    if let Some(state) = self.groups.get_mut(usize::from(group))
-                        && state.configuration.apply(proposal)
-                    {
-                        changed.push(group);
-                    }
-                }
-                self.assign_cores(&changed);
-                !changed.is_empty()
+            Change::Groups(proposals) => self.configure(proposals),
+            Change::AllowSharedLog => {
+                self.logs.get_or_insert(Logs::Separate);
+                true
             }
             Change::Users(users) => {
                 let bytes: usize = users.rules.iter().map(|(name, it)| name.len() + it.len()).sum();
@@ -337,6 +338,63 @@ impl Cluster {
                 assignments.into_iter().map(lead).fold(false, |any, changed| any | changed)
             }
         }
+    }
+
+    /// Applies proposals to the groups' configurations. Returns whether any has changed.
+    fn configure(&mut self, mut proposals: Vec<(u16, Proposal)>) -> bool {
+        if self.is_new() && self.logs.is_some() {
+            let shared = Logs::Shared { first_epoch: self.first_configuration().epoch };
+            self.logs = Some(if self.is_together() { shared } else { Logs::Separate });
+        }
+        if self.shares_log() {
+            proposals.retain(|(group, _)| *group == FIRST_GROUP);
+        }
+        let mut changed = Vec::new();
+        for (group, proposal) in proposals {
+            if let Some(state) = self.groups.get_mut(usize::from(group))
+                && state.configuration.apply(proposal)
+            {
+                changed.push(group);
+            }
+        }
+        let configurations = self.groups.iter().map(|group| &group.configuration);
+        let for_all = match self.logs.map(|logs| (logs, logs.regrouped(configurations))) {
+            Some((logs @ Logs::Shared { .. }, None)) if !changed.is_empty() => {
+                Some((logs, self.first_configuration().clone()))
+            }
+            other => other.and_then(|(_, regrouped)| regrouped),
+        };
+        if let Some((logs, configuration)) = for_all {
+            self.groups.iter_mut().for_each(|group| group.configuration = configuration.clone());
+            (self.logs, changed) = (Some(logs), (0..GROUP_COUNT as u16).collect());
+        }
+        self.assign_cores(&changed);
+        !changed.is_empty()
+    }
+
+    /// Whether all groups share one replication log.
+    #[inline]
+    #[must_use]
+    pub fn shares_log(&self) -> bool {
+        matches!(self.logs, Some(Logs::Shared { .. }))
+    }
+
+    /// The configuration of the first group, and so that of a shared log.
+    #[must_use]
+    pub fn first_configuration(&self) -> &Configuration {
+        &self.groups[usize::from(FIRST_GROUP)].configuration
+    }
+
+    /// Whether the logs have yet to merge or to split.
+    #[must_use]
+    pub fn needs_regrouping(&self) -> bool {
+        self.logs.is_some() && self.shares_log() != self.is_together()
+    }
+
+    /// The number of ended epochs, over all groups; see [`Leases`](crate::replication::Leases).
+    #[must_use]
+    pub fn seals(&self) -> u64 {
+        self.groups.iter().map(|group| u64::from(group.configuration.epoch)).sum()
     }
 
     /// Whether [`Primaries::Together`] is in effect.

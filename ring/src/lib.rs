@@ -11,8 +11,8 @@
 //! implementations, and add no variant or public field. The constants in [`limits`] keep their names
 //! and types. `tests/api.rs` is a program that uses all of it.
 //!
-//! The modules `affinity`, `cluster`, `indexes`, `planner`, `programs`, `replication` and `settings`, and the function
-//! `even_out_cores`, are the server's internals. They are public only because the server is another
+//! The modules `affinity`, `cluster`, `indexes`, `logs`, `planner`, `programs`, `replication` and `settings`, and the
+//! function `even_out_cores`, are the server's internals. They are public only because the server is another
 //! crate. They are hidden from this documentation, and any version may change them.
 
 #![forbid(unsafe_code)]
@@ -30,6 +30,9 @@ mod cores;
 // The replicated cluster state.
 #[doc(hidden)]
 pub mod cluster;
+// Merges and splits replication logs.
+#[doc(hidden)]
+pub mod logs;
 // Cluster-wide function libraries and scripts.
 #[doc(hidden)]
 pub mod programs;

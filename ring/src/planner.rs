@@ -6,17 +6,19 @@
 //! 1. A group without replicas gets its initial ones (`Appoint`).
 //! 2. An unreachable primary is deposed (`Seal`); the replicas report their positions and one is
 //!    promoted.
-//! 3. The primary moves to the placement's target, or off a node that is handing over (`Move`).
-//! 4. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
-//! 5. A surplus replica is removed.
+//! 3. Logs merge once all groups are in place, and split before any moves (`Regroup`).
+//! 4. The primary moves to the placement's target, or off a node that is handing over (`Move`).
+//! 5. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
+//! 6. A surplus replica is removed.
 //!
 //! Every proposal names the revision that it was planned for, so duplicates are harmless.
 
 use std::collections::BTreeMap;
 
 use crate::cluster::{Change, Cluster, GROUP_COUNT};
+use crate::logs::FIRST_GROUP;
 use crate::node::NodeId;
-use crate::replication::{Configuration, Learner, Member, Proposal, Version};
+use crate::replication::{Configuration, Learner, Member, Proposal, SEAL_MS_MAX, Version};
 
 /// Maximum concurrent group synchronisations to or from one node.
 pub const LEARNERS_MAX: usize = 32;
@@ -35,6 +37,9 @@ pub const YIELD_MS_MAX: u64 = 60_000;
 const SPREAD_AFTER_MS: u64 = 5_000;
 /// Adjacent groups that are spread to the same node, which keeps slot ranges long.
 const SPREAD_GROUPS: u16 = 4;
+/// The delay after a failed merge, which has paused writes. It doubles up to this many times.
+const MERGE_AGAIN_MS: u64 = 5_000;
+const MERGE_DOUBLINGS_MAX: u32 = 7;
 
 /// Plans cluster changes. Its only state is timers, so a new leader can start with a fresh one.
 #[derive(Debug)]
@@ -47,6 +52,8 @@ pub struct Planner {
     /// By group: the revision in which it waits for the designated primary's report, and since
     /// when.
     sealed_since_ms: BTreeMap<u16, (u64, u64)>,
+    /// The attempts to merge logs so far, and the earliest time for the next.
+    merges: (u32, u64),
 }
 
 /// The changes to propose, in order.
@@ -85,6 +92,7 @@ impl Planner {
             down_since_ms: BTreeMap::new(),
             yields_since_ms: BTreeMap::new(),
             sealed_since_ms: BTreeMap::new(),
+            merges: (0, 0),
         }
     }
 
@@ -110,13 +118,17 @@ impl Planner {
         self.plan_nodes(now_ms, cluster, &mut plan.changes);
         let mut proposals = Vec::new();
         let mut limiter = MigrationLimiter::new(cluster);
-        for group in groups {
+        let regroups = self.regroups(now_ms, cluster);
+        let is_shared = cluster.shares_log() != (cluster.is_new() && cluster.needs_regrouping());
+        for group in groups.filter(|_| !is_shared).chain(is_shared.then_some(FIRST_GROUP)) {
             let view = GroupView::new(cluster, group);
             let proposal = match view.configuration.primary {
                 _ if view.configuration.copies.is_empty() => {
                     view.initial_proposal().filter(|_| is_complete)
                 }
                 None => self.elect(now_ms, &view, &mut plan.lost),
+                Some(primary) if view.must_depose(primary) => Some(view.deposal(primary)),
+                Some(_) if regroups => view.regrouping(),
                 Some(primary) => {
                     view.next_proposal(primary, self.spreads(now_ms, &view), &mut limiter)
                 }
@@ -126,7 +138,28 @@ impl Planner {
         if !proposals.is_empty() {
             plan.changes.push(Change::Groups(proposals));
         }
+        if is_shared && !plan.lost.is_empty() {
+            plan.lost = (0..GROUP_COUNT as u16).collect();
+        }
         plan
+    }
+
+    /// Whether a regrouping begins or goes on. A merge ends as soon as one group has given it up.
+    fn regroups(&mut self, now_ms: u64, cluster: &Cluster) -> bool {
+        if !cluster.needs_regrouping() || cluster.shares_log() {
+            self.merges = (0, 0);
+            return cluster.needs_regrouping();
+        }
+        if cluster.nodes.values().any(|it| it.is_down && !it.is_replaced || it.is_yielding) {
+            return false;
+        }
+        let (attempts, from_ms) = self.merges;
+        let begins = now_ms >= from_ms && Progress::of(cluster) == Progress::default();
+        if begins {
+            let delay_ms = MERGE_AGAIN_MS << attempts.min(MERGE_DOUBLINGS_MAX);
+            self.merges = (attempts + 1, now_ms + delay_ms);
+        }
+        begins || cluster.groups.iter().all(|it| it.configuration.regrouping_primary().is_some())
     }
 
     /// Whether primaries are spread, and a group's target primary will be away for long.
@@ -180,12 +213,20 @@ impl Planner {
         let surviving: Vec<Member> =
             replicas.iter().copied().filter(|&replica| !view.is_lost(replica)).collect();
         if surviving.len() >= configuration.reports_needed() {
-            let designated = designated?;
+            let regrouping = configuration.regrouping_primary();
+            let designated = regrouping.or(designated)?;
+            // A split has no alternative, so it waits longer for a report that is missing.
+            let is_patient = regrouping.is_some()
+                && view.cluster.shares_log()
+                && replicas
+                    .iter()
+                    .any(|it| view.is_up(*it) && configuration.reported(*it).is_none());
+            let limit_ms = if is_patient { SEAL_MS_MAX } else { SEALED_MS_MAX };
             let since = self.sealed_since_ms.entry(group).or_insert((revision, now_ms));
             if since.0 != revision {
                 *since = (revision, now_ms);
             }
-            let is_late = !view.is_up(designated) || now_ms >= since.1 + SEALED_MS_MAX;
+            let is_late = !view.is_up(designated) || now_ms >= since.1 + limit_ms;
             return is_late.then_some(Proposal::Seal { revision });
         }
         // Last resort, also used after a full cluster restart. Wait for every replica that may
@@ -274,8 +315,29 @@ impl<'a> GroupView<'a> {
         (!replicas.is_empty()).then_some(Proposal::Appoint { revision, copies: replicas })
     }
 
-    /// The next reconfiguration of a group that has a primary: failover, handover, or a change to
-    /// its replica set.
+    /// Whether the primary is down, or so many replicas are permanently lost that it has no quorum.
+    fn must_depose(&self, primary: Member) -> bool {
+        let surviving = self.configuration.copies.iter().filter(|it| !self.is_lost(**it)).count();
+        !self.is_up(primary) || surviving < self.configuration.reports_needed()
+    }
+
+    /// Cancels a pending handover first. Otherwise replicas would mistake the seal for one that the
+    /// primary proposed, and would not wait for its lease to expire.
+    fn deposal(&self, primary: Member) -> Proposal {
+        let revision = self.configuration.revision;
+        match self.configuration.wanted {
+            Some(_) => Proposal::Move { revision, to: primary },
+            None => Proposal::Seal { revision },
+        }
+    }
+
+    fn regrouping(&self) -> Option<Proposal> {
+        let revision = self.configuration.revision;
+        self.configuration.regrouping_primary().is_none().then_some(Proposal::Regroup { revision })
+    }
+
+    /// The next reconfiguration of a group whose primary is up: a handover, or a change to its
+    /// replica set.
     fn next_proposal(
         &self,
         primary: Member,
@@ -283,18 +345,6 @@ impl<'a> GroupView<'a> {
         limiter: &mut MigrationLimiter,
     ) -> Option<Proposal> {
         let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
-        // With this many replicas permanently lost there is no quorum, even if the primary is
-        // alive.
-        let surviving =
-            self.configuration.copies.iter().filter(|replica| !self.is_lost(**replica)).count();
-        if !self.is_up(primary) || surviving < self.configuration.reports_needed() {
-            // Cancel a pending handover first. Otherwise replicas would mistake the seal for one
-            // that the primary proposed, and would not wait for its lease to expire.
-            return Some(match designated {
-                Some(_) => Proposal::Move { revision, to: primary },
-                None => Proposal::Seal { revision },
-            });
-        }
         let desired_primary = self.desired_primary(primary, spreads);
         let yields = !self.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
@@ -378,7 +428,7 @@ struct MigrationLimiter {
 impl MigrationLimiter {
     fn new(cluster: &Cluster) -> MigrationLimiter {
         let mut limiter = MigrationLimiter { learners: BTreeMap::new(), moves: BTreeMap::new() };
-        for group in &cluster.groups {
+        for group in cluster.groups.iter().filter(|_| !cluster.shares_log()) {
             let Some(primary) = group.configuration.primary else { continue };
             // A learner whose node has restarted no longer synchronises, and must not use up the
             // limit of its next incarnation.

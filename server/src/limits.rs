@@ -167,11 +167,6 @@ pub(crate) const STORE_RETRIES_MAX: usize = 8;
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
 /// The same in a cluster, where locks last for round trips, so that a hot key may never be free.
 pub(crate) const CLUSTER_LOCK_PATIENCE_MS: u64 = 2;
-/// The most transactions that commit together. Their batch takes no further one after this time.
-pub(crate) const BATCH_MEMBERS_MAX: usize = 128;
-pub(crate) const BATCH_NS_MAX: u64 = 2_000_000;
-/// How long the next batch waits for the previous one.
-pub(crate) const BATCH_PATIENCE_MS: u64 = 20;
 /// How long replication messages wait for those that they have overtaken: less than a
 /// retransmission takes. Only that many of them do, with that many bytes, in each store.
 pub(crate) const WINDOW_MS_MAX: u64 = 100;
@@ -272,7 +267,7 @@ pub(crate) const SLICED_VALUE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 25
 pub(crate) const PREPARED_VALUES_MAX: usize = 256;
 
 /// A turn with at least this many changes replicates them together with those of the next turn.
-pub(crate) const COALESCE_CHANGES_MIN: u64 = 16;
+pub(crate) const COALESCE_CHANGES_MIN: u64 = 8;
 /// A change is delayed by at most this many further turns.
 ///
 /// Most of the cost of replication is per group and round, largely in cache misses, so batching
@@ -315,6 +310,24 @@ pub(crate) const BACKLOG_POOL_BYTES: usize = 32 << 20;
 
 /// Bytes of items sent in one message during a full resynchronisation.
 pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
+/// The groups of a shared log that such a message covers.
+pub(crate) const RANGE_GROUPS_MAX: usize = 32;
+
+/// Up to this size, an entry of the shared log is replicated atomically. Values of
+/// [`SLICED_VALUE_BYTES`] or more do not count. It leaves a frame room for the length of each change.
+pub(crate) const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 * 3;
+/// Writes wait while no quorum has this much of the shared log.
+pub(crate) const UNCONFIRMED_BYTES_MAX: usize = BACKLOG_POOL_BYTES / 2;
+/// How long its messages wait for a replica that the quorum does not need, and up to what size. If
+/// another replica stalls, writes wait that long once.
+pub(crate) const SPARE_REPLICA_MS_MAX: u64 = 4;
+pub(crate) const SPARE_REPLICA_BYTES_MAX: usize = 96 << 10;
+/// A follower drops the log's messages while this much waits for its stores.
+pub(crate) const LOG_INBOX_BYTES_MAX: usize = 2 * BACKLOG_POOL_BYTES;
+/// A follower's round takes no further message from this size on.
+pub(crate) const ROUND_BYTES_MAX: usize = 512 << 10;
+/// One thread applies a smaller round in all stores. Their owners share a larger one.
+pub(crate) const BORROWED_ROUND_BYTES_MAX: usize = ROUND_BYTES_MAX / 4;
 
 /// How long a request waits for its key to be served again.
 pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;

@@ -39,8 +39,18 @@ pub(crate) enum Bug {
     UnconfirmedRead,
     /// A store is lent while requests for it wait for a retry.
     LentWithRetries,
-    /// A batch serves blocked clients only after its last member.
-    ServingAfterBatch,
+    /// Each change is an entry of the shared log by itself.
+    SplitEntry,
+    /// Entries overtake a reserved one.
+    OvertakenEntry,
+    /// A read does not wait for the last entry of its slot.
+    UnconfirmedSlot,
+    /// A follower acknowledges entries before its stores have them.
+    EarlyLogAck,
+    /// A command that runs ahead of earlier replies may wait, and then run on the next primary.
+    RetriedAhead,
+    /// A resynchronisation skips groups in which the follower is ahead.
+    SkippedGroup,
     /// A search reads slots that have uncommitted changes.
     UncommittedSearch,
 }

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::fault::{Fault, planted};
 use super::{
-    APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, BACKLOG_BYTES_MAX, BACKLOG_EFFECTS_MAX, Effects, Version,
-    Weight,
+    APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, BACKLOG_BYTES_MAX, BACKLOG_EFFECTS_KEPT,
+    BACKLOG_EFFECTS_MAX, Effects, Version, Weight,
 };
 
 /// The replication backlog: the latest effects, without gaps and ending at `position`.
@@ -59,14 +59,16 @@ impl<E: Clone + Weight> Backlog<E> {
             || self.bytes > BACKLOG_BYTES_MAX && self.effects.len() > 1
     }
 
-    /// Drops the oldest effects until it is no longer overfull.
+    /// Drops the oldest effects beyond the few that a follower retains.
     pub(super) fn trim(&mut self) {
+        self.truncate_front(BACKLOG_EFFECTS_KEPT);
         while self.is_overfull() {
             self.truncate_front(self.effects.len() - 1);
         }
     }
 
-    /// Like [`Backlog::trim`], but keeps the effects after `seq` as far as the pool has memory.
+    /// Drops the oldest effects while it is overfull, but keeps those after `seq` as far as the pool
+    /// has memory.
     #[cold]
     pub(super) fn trim_with(&mut self, reservation: &mut Reservation, seq: u64) {
         while self.is_overfull()

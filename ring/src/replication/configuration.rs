@@ -6,11 +6,17 @@
 //! ```text
 //!   served in epoch e ── Seal ──► sealed, epoch e+1 ── enough Reports ──► served in epoch e+1
 //! ```
+//!
+//! A regrouping begins like a planned move, but its reports elect no one (`crate::logs`).
 
 use serde::{Deserialize, Serialize};
 
 use super::fault::{Fault, planted};
 use super::{Member, Version, majority};
+
+/// The incarnation in [`Configuration::wanted`] that marks a regrouping. No member has it, and the
+/// encoding of a configuration cannot take another field.
+const REGROUPING: u64 = u64::MAX;
 
 /// A configuration change, committed through Raft. A proposal that names a revision has no effect
 /// on any other revision.
@@ -59,6 +65,12 @@ pub enum Proposal {
         revision: u64,
         /// The designated primary.
         to: Member,
+    },
+    /// Asks the primary to end its epoch once its replicas have caught up, so that logs can merge or
+    /// split. It cancels the learner, and is itself cancelled like a handover.
+    Regroup {
+        /// The revision it was decided on.
+        revision: u64,
     },
 }
 
@@ -145,10 +157,29 @@ impl Configuration {
                     return false;
                 }
             }
+            Proposal::Regroup { revision } if revision == self.revision && served => {
+                self.wanted = self.primary.map(|it| Member { incarnation: REGROUPING, ..it });
+                self.learner = None;
+            }
             _ => return false,
         }
         self.revision += 1;
         true
+    }
+
+    /// The primary that was asked to regroup, if that is pending.
+    #[must_use]
+    pub fn regrouping_primary(&self) -> Option<Member> {
+        let node = self.wanted.filter(|it| it.incarnation == REGROUPING)?.node;
+        self.copies.iter().copied().filter(|it| it.node == node).max()
+    }
+
+    /// How many replicas have reported the position at which that primary has stopped.
+    #[must_use]
+    pub fn replicas_at_end(&self) -> usize {
+        let stopped = self.regrouping_primary().filter(|_| self.primary.is_none());
+        let Some(end) = stopped.and_then(|it| self.reported(it)) else { return 0 };
+        self.copies.iter().filter(|it| self.reported(**it) == Some(end)).count()
     }
 
     /// The learner, unless it is already a replica.

@@ -18,7 +18,7 @@
 
 use super::backlog::Backlog;
 use super::fault::{Fault, planted};
-use super::{Action, BACKLOG_EFFECTS_KEPT, Message, RESEND_MS, Version, Weight};
+use super::{Action, Message, RESEND_MS, Version, Weight};
 
 /// How often the timeout for a range request is doubled: up to 6.4 seconds.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
@@ -93,7 +93,7 @@ impl Follower {
                 // Effects that all replicas have are no longer needed; free them now so that their
                 // memory is reused.
                 let retained = (backlog.last() + 1).saturating_sub(oldest) as usize;
-                backlog.truncate_front(retained.min(BACKLOG_EFFECTS_KEPT));
+                backlog.truncate_front(retained);
                 if self.resync.is_none() && origin.is_none_or(|at| at.seq() <= backlog.last()) {
                     backlog.join(epoch);
                 }
@@ -157,10 +157,7 @@ impl Follower {
         actions: &mut Vec<Action<E>>,
     ) {
         match &mut self.resync {
-            None if version.seq() == backlog.last() + 1 => {
-                backlog.push(version, effect.clone());
-                backlog.trim();
-            }
+            None if version.seq() == backlog.last() + 1 => backlog.push(version, effect.clone()),
             Some(resync) if resync.after > 0 && version.seq() == resync.seq + 1 => resync.seq += 1,
             _ => return,
         }

@@ -1,8 +1,8 @@
 //! Primary-replica replication with quorum acknowledgement and failover.
 //!
 //! Everything here is a state machine without I/O. It takes the time, messages and requests, and
-//! returns `Action`s. The unit of replication is a group: slots that share one replica set and one
-//! sequence of effects. In public names, `copy` means replica.
+//! returns `Action`s. The unit of replication is a log: one replica set and one sequence of
+//! effects, for one group or for all (`crate::logs`). In public names, `copy` means replica.
 //!
 //! ```text
 //!   clients ──► Primary ── Append (effects, barrier) ──► Follower
@@ -257,7 +257,7 @@ impl<E> Message<E> {
     }
 
     /// The effects and items in the message.
-    pub fn changes(&self) -> impl Iterator<Item = &E> {
+    pub fn changes(&self) -> impl Iterator<Item = &E> + Clone {
         let changes = match self {
             Message::Append { effects, .. } => &effects[..],
             Message::Range { items, .. } => items,

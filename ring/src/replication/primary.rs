@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use smallvec::SmallVec;
+
 use super::backlog::{Backlog, BacklogPool, Reservation};
 use super::fault::{Fault, planted};
 use super::{
@@ -36,8 +38,7 @@ pub enum Outcome {
     Uncertain,
 }
 
-/// A group's primary. Each group confirms its writes separately: confirming a whole turn would be
-/// cheaper, but needs a second protocol in addition to the simulated one.
+/// The primary of one log.
 #[derive(Debug)]
 pub(super) struct Primary<E> {
     me: Member,
@@ -56,6 +57,8 @@ pub(super) struct Primary<E> {
     is_stepping_down: bool,
     /// The store has changes whose effects have not been appended yet.
     pub(super) has_uncommitted: bool,
+    /// Writes that were accepted before a pause may still be appended.
+    pub(super) has_writers: bool,
     /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
@@ -163,6 +166,7 @@ impl<E: Clone + Weight> Primary<E> {
             handover: Handover::Idle { from_ms: 0 },
             is_stepping_down: false,
             has_uncommitted: false,
+            has_writers: false,
             unsent: (0, 0),
             backlog,
             reservation: Reservation::new(pool),
@@ -380,10 +384,14 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
     pub(super) fn may_lose(&self, predicate: impl Fn(&E) -> bool) -> bool {
-        let sets = [Some(&self.configuration.copies), self.next_replicas.as_ref()];
-        let confirmed = sets.into_iter().flatten().map(|replicas| self.confirmed(replicas));
-        let Some(confirmed) = confirmed.min().flatten() else { return true };
+        let Some(confirmed) = self.commit_index() else { return true };
         confirmed + 1 < self.backlog.oldest() || self.backlog.has_after(confirmed, predicate)
+    }
+
+    /// The last effect that no failover can lose, once a quorum has joined this epoch.
+    pub(super) fn commit_index(&self) -> Option<u64> {
+        let sets = [Some(&self.configuration.copies), self.next_replicas.as_ref()];
+        sets.into_iter().flatten().map(|replicas| self.confirmed(replicas)).min().flatten()
     }
 
     /// The extra time that requests may wait because large effects are in flight.
@@ -547,11 +555,8 @@ impl<E: Clone + Weight> Primary<E> {
     /// Drives a planned handover, like Redis's FAILOVER: pauses writes, and proposes to end the
     /// epoch once the designated primary has caught up and every write is acknowledged.
     fn propose_move(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
-        let Some(designated) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
-            return;
-        };
-        let Some(acked) = self.acked(designated) else { return };
-        let lag = self.backlog.last() - acked;
+        let Some(acked) = self.acked_by_successors(now_ms) else { return };
+        let lag = self.backlog.last() - acked + u64::from(self.has_writers);
         if let Some(until_ms) = self.handover.until_ms().filter(|until_ms| now_ms >= *until_ms) {
             self.handover = Handover::Idle { from_ms: until_ms + DRAIN_AGAIN_MS };
         }
@@ -575,6 +580,18 @@ impl<E: Clone + Weight> Primary<E> {
         self.is_stepping_down = !planted(Fault::KeptLease);
         let revision = self.configuration.revision;
         actions.push(Action::Propose(Proposal::Seal { revision }));
+    }
+
+    /// What the designated primary has acknowledged. A regrouping needs a quorum, and also waits for
+    /// all other healthy replicas, which would otherwise have to resynchronise.
+    fn acked_by_successors(&self, now_ms: u64) -> Option<u64> {
+        let designated = self.configuration.wanted.filter(|_| !self.has_uncommitted)?;
+        if self.configuration.regrouping_primary().is_none() {
+            return self.acked(designated);
+        }
+        let is_healthy = |it: &&Peer| it.store == PeerStore::Intact && it.is_responsive(now_ms);
+        let acked = self.peers.iter().filter(is_healthy).filter_map(|it| it.acked);
+        Some(acked.fold(self.commit_index()?, u64::min))
     }
 
     /// Proposes to admit the learner once a majority of the new replica set has every confirmed
@@ -607,7 +624,7 @@ impl<E: Clone + Weight> Primary<E> {
     /// The commit index: the highest sequence number that a majority of `replicas` has
     /// acknowledged, if a majority is fully synchronised.
     fn confirmed(&self, replicas: &[Member]) -> Option<u64> {
-        let mut acked: Vec<Option<u64>> =
+        let mut acked: SmallVec<[Option<u64>; 8]> =
             replicas.iter().map(|&replica| self.acked(replica)).collect();
         acked.sort_unstable();
         acked[replicas.len() - majority(replicas.len())]

@@ -29,6 +29,9 @@ pub struct Replica<E> {
     report_from_ms: u64,
     /// The report matters only if too few replicas survive, so it is repeated at the idle rate.
     is_backup_report: bool,
+    /// It is sealed for a regrouping, so a later epoch may be that of another log.
+    is_regrouping: bool,
+    keeps_backlog: bool,
     role: Role<E>,
     pool: BacklogPool,
 }
@@ -61,6 +64,8 @@ impl<E: Clone + Weight> Replica<E> {
             report: None,
             report_from_ms: 0,
             is_backup_report: false,
+            is_regrouping: false,
+            keeps_backlog: false,
             role,
             pool: BacklogPool::default(),
         }
@@ -70,6 +75,13 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn with_pool(self, pool: &BacklogPool) -> Self {
         Self { pool: pool.clone(), ..self }
+    }
+
+    /// Makes it retain all that its primary does. After a promotion, a replica that lags can then
+    /// still catch up without a full resynchronisation.
+    #[must_use]
+    pub fn with_whole_backlog(self) -> Self {
+        Self { keeps_backlog: true, ..self }
     }
 
     /// Prefetches what a write or a message uses in these replicas. Each pass follows one more
@@ -157,6 +169,7 @@ impl<E: Clone + Weight> Replica<E> {
         self.revision = configuration.revision;
         self.report = None;
         let sealed = configuration.primary.is_none();
+        self.is_regrouping = sealed && configuration.regrouping_primary().is_some();
         if !(sealed && planted(Fault::NoSeal)) {
             self.promise(configuration.epoch, actions);
         }
@@ -211,7 +224,7 @@ impl<E: Clone + Weight> Replica<E> {
         message: Message<E>,
         actions: &mut Vec<Action<E>>,
     ) {
-        if message.epoch() < self.promised && !planted(Fault::NoFence) {
+        if message.epoch() < self.promised && !planted(Fault::NoFence) || self.is_regrouping {
             return;
         }
         if !matches!(message, Message::Ack { .. }) {
@@ -222,6 +235,9 @@ impl<E: Clone + Weight> Replica<E> {
             Role::Follower(follower, backlog) => {
                 let ack = follower.receive(now_ms, self.revision, message, backlog, actions);
                 actions.extend(ack.map(|ack| Action::Send(from, ack)));
+                if !self.keeps_backlog {
+                    backlog.trim();
+                }
             }
             Role::Primary(primary) => primary.acknowledged(now_ms, from, message, actions),
         }
@@ -231,6 +247,9 @@ impl<E: Clone + Weight> Replica<E> {
     /// in transit, delaying it saves a retransmission, or even a full resynchronisation.
     #[must_use]
     pub fn is_early(&self, message: &Message<E>) -> bool {
+        if self.is_regrouping {
+            return message.epoch() >= self.promised;
+        }
         let (Role::Follower(follower, backlog), Message::Append { epoch, oldest, effects, .. }) =
             (&self.role, message)
         else {
@@ -293,6 +312,16 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
+    /// The sequence number of the last effect that no failover can lose. `None` unless this is a
+    /// primary whose epoch a quorum has joined.
+    #[must_use]
+    pub fn commit_index(&self) -> Option<u64> {
+        match &self.role {
+            Role::Follower(..) => None,
+            Role::Primary(primary) => primary.commit_index(),
+        }
+    }
+
     /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
     pub fn may_lose(&self, predicate: impl Fn(&E) -> bool) -> bool {
         match &self.role {
@@ -322,6 +351,14 @@ impl<E: Clone + Weight> Replica<E> {
     pub fn hold_back(&mut self, has_uncommitted: bool) {
         if let Role::Primary(primary) = &mut self.role {
             primary.has_uncommitted = has_uncommitted;
+        }
+    }
+
+    /// Keeps a handover from ending the epoch while writes that [`Replica::prepare`] has accepted
+    /// are not appended yet. Unlike with [`Replica::hold_back`], it pauses new ones meanwhile.
+    pub fn await_writers(&mut self, has_writers: bool) {
+        if let Role::Primary(primary) = &mut self.role {
+            primary.has_writers = has_writers;
         }
     }
 

@@ -226,6 +226,9 @@ async fn create_cluster(
     {
         let together = Change::Primaries(Primaries::Together);
         context.write(local, together.into()).await.map_err(failed)?;
+        if others.iter().all(|features| features.contains(Features::SHARED_LOG)) {
+            context.write(local, Change::AllowSharedLog.into()).await.map_err(failed)?;
+        }
         // Older releases are shut out anyway, so no CONFIG SET has to find out who runs one.
         if others.iter().all(|features| features.contains(Features::SETTINGS)) {
             let offered = SettingsEdit::Set(local.config.offered_settings.clone());

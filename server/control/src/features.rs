@@ -50,8 +50,11 @@ impl Features {
     pub const PACKED: Features = Features(1 << 31);
     /// The Raft log may contain `Change::Indexes`, and shards answer their parts of `FT.*`.
     pub const SEARCH: Features = Features(1 << 32);
+    /// The Raft log may contain `Change::AllowSharedLog` and `Proposal::Regroup`, and all groups may
+    /// share a replication log: the server's `cluster/log/`.
+    pub const SHARED_LOG: Features = Features(1 << 33);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 33) - 1);
+    pub const SUPPORTED: Features = Features((1 << 34) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

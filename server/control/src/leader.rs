@@ -9,12 +9,13 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
+use super::features::Features;
 use super::handshake::{Process, Purpose};
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
-use super::{balance, recovery, voters, weights};
+use super::{balance, recovery, settings, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -126,6 +127,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
             () = balance::balance_load(&local, &context) => {}
             () = balance::follow_clients(&local, &context) => {}
             () = weights::maintain(&local, &context) => {}
+            () = allow_shared_log(&local, &context) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
         }
         tracing::info!("this node is no longer the Raft leader");
@@ -148,6 +150,25 @@ async fn maintain_groups(local: &Arc<LocalNode>, context: &RaftContext) {
             () = local.suspicion.notified() => {}
             _ = changes.changed() => {}
         }
+    }
+}
+
+/// Lets the logs of a sole primary merge once every member supports that.
+async fn allow_shared_log(local: &Arc<LocalNode>, context: &RaftContext) {
+    loop {
+        context
+            .machine
+            .wait_until(|it| it.is_together() && it.logs.is_none() && !it.is_new())
+            .await;
+        let cluster = context.machine.cluster();
+        // A node that is down may be rolled back.
+        if cluster.nodes.values().all(|node| !node.is_down)
+            && settings::member_without(Features::SHARED_LOG, local, &cluster).await.is_none()
+            && let Err(error) = context.write(local, Change::AllowSharedLog.into()).await
+        {
+            tracing::debug!(%error, "could not allow a shared replication log");
+        }
+        tokio::time::sleep(TICK_INTERVAL).await;
     }
 }
 
@@ -177,6 +198,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
         }
         // The planner's timers matter only while a change is in progress.
         let is_settled = plan.changes.is_empty()
+            && !cluster.needs_regrouping()
             && cluster.nodes.values().all(|node| !node.is_down && !node.is_yielding)
             && Progress::of(&cluster) == Progress::default();
         term.settled_revision = is_settled.then_some(cluster.revision);

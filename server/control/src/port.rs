@@ -125,25 +125,10 @@ async fn handle_request(
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
-        // The sender could not read this cluster's Raft log.
         Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
-            if !features.contains(Features::PRIMARIES)
-                && local.context().is_some_and(|it| it.machine.cluster().primaries.is_some()) =>
+            if let Some(name) = missing_feature(local, features) =>
         {
-            Response::Failed("its release does not support --primaries: upgrade it".to_owned())
-        }
-        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
-            if !features.contains(Features::SETTINGS)
-                && local.context().is_some_and(|it| it.machine.cluster().settings.is_some()) =>
-        {
-            let reason = "its release does not support cluster-wide settings: upgrade it";
-            Response::Failed(reason.to_owned())
-        }
-        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
-            if !features.contains(Features::SEARCH)
-                && local.context().is_some_and(|it| it.machine.cluster().indexes.is_some()) =>
-        {
-            Response::Failed("its release does not support search indexes: upgrade it".to_owned())
+            Response::Failed(format!("its release does not support {name}: upgrade it"))
         }
         Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
         Request::State { requester } => match local.context() {
@@ -168,4 +153,17 @@ async fn handle_request(
             Response::Done
         }
     }
+}
+
+/// What keeps a node with these features from reading this cluster's Raft log.
+fn missing_feature(local: &LocalNode, features: Features) -> Option<&'static str> {
+    let cluster = local.context()?.machine.cluster();
+    let uses = [
+        (cluster.primaries.is_some(), Features::PRIMARIES, "--primaries"),
+        (cluster.settings.is_some(), Features::SETTINGS, "cluster-wide settings"),
+        (cluster.indexes.is_some(), Features::SEARCH, "search indexes"),
+        (cluster.logs.is_some(), Features::SHARED_LOG, "a shared replication log"),
+    ];
+    let missing = uses.into_iter().find(|(is_used, it, _)| *is_used && !features.contains(*it));
+    missing.map(|(.., name)| name)
 }

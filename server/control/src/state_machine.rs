@@ -151,7 +151,8 @@ impl State {
         let (primaries, rest) = read_optional(rest)?;
         let (settings, rest) = read_optional(rest)?;
         (cluster.primaries, cluster.settings) = (primaries, settings);
-        cluster.indexes = read_optional(rest)?.0;
+        let (indexes, rest) = read_optional(rest)?;
+        (cluster.indexes, cluster.logs) = (indexes, read_optional(rest)?.0);
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -268,6 +269,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             &cluster.primaries,
             &cluster.settings,
             &cluster.indexes,
+            &cluster.logs,
         ))
         .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {

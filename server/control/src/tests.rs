@@ -544,7 +544,7 @@ fn primaries_are_together_from_the_start_and_in_a_snapshot() {
     let mut context = control.local.context().expect("a member");
     control.runtime.block_on(context.machine.build_snapshot()).expect("a snapshot");
     let restored = StateMachine::new(cluster.layout, context.raft_log).expect("it can be read");
-    assert!(restored.cluster().is_together());
+    assert!(restored.cluster().is_together() && restored.cluster().shares_log());
 }
 
 #[test]

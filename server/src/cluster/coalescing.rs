@@ -12,8 +12,6 @@ use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 pub(crate) struct Coalescing {
     /// The changes of this turn.
     changes: u64,
-    /// A batch of transactions is about to make more.
-    is_batch_due: bool,
     /// How many turns in a row have left changes unsent.
     turns: u32,
     /// The stores that may have them.
@@ -30,10 +28,6 @@ impl Coalescing {
     #[inline]
     pub(crate) fn count(&mut self, changes: usize) {
         self.changes += changes as u64;
-    }
-
-    pub(crate) fn expect_batch(&mut self, is_due: bool) {
-        self.is_batch_due = is_due;
     }
 
     /// Whether the changes in a shard's store wait for the next turn.
@@ -56,8 +50,7 @@ impl Coalescing {
     }
 
     fn is_worth_waiting(&self) -> bool {
-        (self.changes >= COALESCE_CHANGES_MIN || self.is_batch_due)
-            && self.turns < COALESCE_TURNS_MAX
+        self.changes >= COALESCE_CHANGES_MIN && self.turns < COALESCE_TURNS_MAX
     }
 }
 

@@ -33,6 +33,7 @@ use crate::mail::batch::{
     TransactionBatch,
 };
 use crate::mail::distributed::RemoteStep;
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::GroupMessage;
 use crate::session::wire::Wire;
 
@@ -225,7 +226,9 @@ impl BulkLane {
     /// Whether a replication message must use the bulk lane: it is large, or would otherwise
     /// overtake an earlier one of its group.
     fn accepts_group_message(&self, (group, group_message): &GroupMessage) -> bool {
-        group_message.bytes() >= self.chunk_bytes || self.is_queued(Some(*group))
+        // An entry of the shared log has a whole turn's changes.
+        let chunks = if *group == SHARED_LOG { 4 } else { 1 };
+        group_message.bytes() >= chunks * self.chunk_bytes || self.is_queued(Some(*group))
     }
 
     /// Whether a message other than replication traffic must use the lane. Most kinds are small and

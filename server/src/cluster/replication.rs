@@ -1,16 +1,19 @@
 //! A shard's replication state: its replicas, read leases and pending replication work.
 
+use std::ops::Range;
+
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 use velodrome_engine::prefetch_whole;
-use velodrome_ring::cluster::GROUP_COUNT;
+use velodrome_ring::cluster::{GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Prefetch, Replica, Standing};
 
+use crate::cluster::log::round::RangeRequest;
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::COMMANDS_PER_BATCH_MAX;
-use crate::mail::groups::GroupSet;
+use crate::mail::groups::{GroupSet, SHARED_LOG};
 use crate::mail::replication::Change;
 use crate::mail::routes::Routes;
 
@@ -24,6 +27,11 @@ pub(crate) enum Unavailable {
     Retry,
     /// Reply to the client with this error.
     Error(&'static str),
+}
+
+pub(crate) fn slots_of(group: u16) -> Range<u16> {
+    let first = group * SLOTS_PER_GROUP as u16;
+    first..first + SLOTS_PER_GROUP as u16
 }
 
 /// Whether a replica of a group is down or has restarted, so that no write reaches consistency `all`.
@@ -66,7 +74,9 @@ pub(crate) struct Replication {
     pub(crate) me: Option<Member>,
     /// By group; empty on a standalone node.
     pub(crate) replicas: Vec<Option<Replica<Change>>>,
-    /// The groups that have a replica in `replicas`: in a large cluster, only a few.
+    /// In place of those, while all groups share a log.
+    pub(crate) shared: Option<SharedRole>,
+    /// The groups that this store has: in a large cluster, only a few.
     pub(crate) hosted: GroupSet,
     /// Leases that this shard has granted and received.
     pub(crate) leases: Leases,
@@ -105,6 +115,25 @@ pub(crate) struct Replication {
     lagging: HashMap<u16, (u64, u64)>,
     /// The age of the oldest of those versions at the last sample.
     pub(crate) lag_ms: u64,
+}
+
+/// A store's role in the shared log.
+#[derive(Debug, Default)]
+pub(crate) struct SharedRole {
+    /// `None` on a follower.
+    pub(crate) primary_epoch: Option<u32>,
+    /// The log counts this store among its writers.
+    pub(crate) has_uncommitted: bool,
+    /// The requests for its items that wait for a transaction to end.
+    pub(crate) ranges: Vec<RangeRequest>,
+    /// The slowest replica's lag in entries at the last sample. Only one store has it.
+    lag: u64,
+}
+
+/// A primary's position, and how far its slowest replica is behind, if it is.
+pub(crate) fn lag_of(replica: &Replica<Change>) -> Option<(u64, u64)> {
+    let lag = replica.lags().filter_map(|(_, lag)| lag).max().filter(|lag| *lag > 0)?;
+    Some((replica.position().0, lag))
 }
 
 /// By group: until when reads may be served without contacting replicas. Unlimited on a standalone
@@ -178,16 +207,18 @@ impl Replication {
     /// The replication lag in changes: the sum over all groups of the slowest replica's lag.
     pub(crate) fn unconfirmed(&self) -> u64 {
         let replicas = self.active.iter().filter_map(|group| self.replica(group));
-        replicas.filter_map(|it| it.lags().filter_map(|(_, lag)| lag).max()).sum()
+        let lags = replicas.filter_map(lag_of).map(|(_, lag)| lag);
+        lags.chain(self.shared.as_ref().map(|it| it.lag)).sum()
     }
 
     /// Measures the replication lag as a time. It is short by at most the interval between two calls.
-    pub(crate) fn sample_lag(&mut self, now_ms: u64) {
+    pub(crate) fn sample_lag(&mut self, now_ms: u64, of_log: Option<(u64, u64)>) {
         let before = std::mem::take(&mut self.lagging);
-        for group in self.hosted.iter() {
-            let Some(replica) = self.replica(group) else { continue };
-            let Some(lag @ 1..) = replica.lags().filter_map(|(_, lag)| lag).max() else { continue };
-            let latest = replica.standing().position.0;
+        self.shared.iter_mut().for_each(|it| it.lag = of_log.map_or(0, |(_, lag)| lag));
+        for group in self.hosted.iter().chain([SHARED_LOG]) {
+            let lag =
+                if group == SHARED_LOG { of_log } else { self.replica(group).and_then(lag_of) };
+            let Some((latest, lag)) = lag else { continue };
             let still_lacked = before.get(&group).filter(|(version, _)| *version > latest - lag);
             self.lagging.insert(group, still_lacked.copied().unwrap_or((latest, now_ms)));
         }
@@ -197,15 +228,32 @@ impl Replication {
 
     /// The groups that this shard is the primary of, ascending, with their epochs.
     pub(crate) fn primary_epochs(&self) -> impl Iterator<Item = (u16, u32)> {
-        self.hosted.iter().filter_map(|group| {
-            let primary = self.replica(group).filter(|replica| replica.is_primary())?;
-            Some((group, primary.position().epoch()))
-        })
+        self.hosted.iter().filter_map(|group| Some((group, self.primary_epoch(group)?)))
+    }
+
+    /// The epoch of a group, if this store is its primary.
+    #[inline]
+    pub(crate) fn primary_epoch(&self, group: u16) -> Option<u32> {
+        match &self.shared {
+            Some(shared) => shared.primary_epoch.filter(|_| self.hosted.contains(group.into())),
+            None => Some(self.replica(group).filter(|it| it.is_primary())?.position().epoch()),
+        }
+    }
+
+    /// Whether this store is a primary of the shared log.
+    #[inline]
+    pub(crate) fn leads_log(&self) -> bool {
+        self.shared.as_ref().is_some_and(|it| it.primary_epoch.is_some())
     }
 
     /// The replication position of a group.
     pub(crate) fn replication_position(&self, group: u16) -> Standing {
         self.replica(group).map_or(Standing::default(), |replica| replica.standing())
+    }
+
+    /// The same, unless the shared log has it.
+    pub(crate) fn own_position(&self, group: u16) -> Option<Standing> {
+        self.shared.is_none().then(|| self.replication_position(group))
     }
 
     /// Records that the latest changes of these groups are still being transmitted to `to`, which

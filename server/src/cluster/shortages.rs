@@ -12,8 +12,7 @@ pub(crate) struct Shortages {
     notified: Vec<u16>,
     /// The replicas that have reported a shortage.
     reported: Vec<Report>,
-    /// The earliest time for the next warning about a declined replicated write.
-    next_warning_ms: u64,
+    pub(crate) warning: DeclineWarning,
 }
 
 /// An uninterrupted shortage of the replica at `address`.
@@ -59,13 +58,22 @@ impl Shortages {
     pub(crate) fn reports(&self, now_ms: u64) -> impl Iterator<Item = Report> {
         self.reported.iter().copied().filter(move |it| now_ms < it.until_ms)
     }
+}
 
-    /// Rate-limits the warning about declined writes to one per minute.
-    pub(crate) fn may_warn(&mut self, now_ms: u64) -> bool {
-        let may_warn = now_ms >= self.next_warning_ms;
-        if may_warn {
-            self.next_warning_ms = now_ms + 60_000;
+/// The warning about declined writes, which is logged once a minute at most.
+#[derive(Debug, Default)]
+pub(crate) struct DeclineWarning {
+    next_ms: u64,
+}
+
+impl DeclineWarning {
+    pub(crate) fn warn(&mut self, now_ms: u64) {
+        if now_ms >= self.next_ms {
+            self.next_ms = now_ms + 60_000;
+            tracing::warn!(
+                "this replica has too little memory for a key of its primary, and stays out of sync \
+                 until it fits: raise --max-memory, or delete keys"
+            );
         }
-        may_warn
     }
 }

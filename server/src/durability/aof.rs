@@ -63,6 +63,8 @@ pub(crate) struct Aof {
     enable_count: AtomicU64,
     /// The `FsyncPolicy`.
     fsync_policy: AtomicU8,
+    /// The buffers that all shards have handed over.
+    buffers: AtomicU64,
     /// Bytes that were handed over and are not in the file yet.
     queued_bytes: AtomicU64,
     /// A shard has a large buffer that it cannot hand over.
@@ -96,6 +98,9 @@ pub(crate) struct Aof {
 /// The changes of a shard in a turn.
 #[derive(Debug)]
 struct Buffer {
+    /// Orders the buffers of all shards. When logs merge or split, a group's position passes from one
+    /// shard to another, and the later record must stay last.
+    number: u64,
     records: Records,
     transactions: Vec<MultiShardTransaction>,
 }
@@ -107,6 +112,24 @@ pub(crate) struct MultiShardTransaction {
     pub(crate) transaction: TransactionId,
     /// The number of shards involved.
     pub(crate) shards: u16,
+}
+
+impl MultiShardTransaction {
+    /// In place of the number of shards: another part will give it.
+    pub(crate) const UNCOUNTED: u16 = u16::MAX;
+    /// No transaction has this index.
+    const OF_LOG: u32 = u32::MAX - 1;
+
+    /// An entry or a round of the shared replication log, so far without parts. It has a shard's
+    /// number, or else the log's.
+    pub(crate) fn of_log(shard: Option<u16>, number: u64) -> Self {
+        let (shard, serial) = (shard.unwrap_or(u16::MAX), number as u32);
+        Self { transaction: TransactionId { shard, table_index: Self::OF_LOG, serial }, shards: 0 }
+    }
+
+    fn is_of_log(&self) -> bool {
+        self.transaction.table_index == Self::OF_LOG
+    }
 }
 
 /// The queue from one shard to the thread.
@@ -185,8 +208,12 @@ impl Aof {
             return false;
         }
         let len = records.len() as u64;
-        let buffer =
-            Buffer { records: std::mem::take(records), transactions: std::mem::take(transactions) };
+        let number = self.buffers.fetch_add(1, Ordering::Relaxed);
+        let buffer = Buffer {
+            number,
+            records: std::mem::take(records),
+            transactions: std::mem::take(transactions),
+        };
         assert!(queue.buffers.push(buffer).is_ok(), "only this shard fills the queue");
         queue.submitted.fetch_add(1, Ordering::Relaxed);
         *records = queue.free_buffers.pop().unwrap_or_default().into();
@@ -342,6 +369,8 @@ pub(crate) struct AofThread<D: Disk> {
     synced_ns: u64,
     /// How many times logging was enabled.
     eras: u64,
+    /// An fsync was requested for buffers that wait for the rest of their frame.
+    owes_sync: bool,
 }
 
 impl<D: Disk> AofThread<D> {
@@ -350,7 +379,17 @@ impl<D: Disk> AofThread<D> {
         aof.next_frame.store(writer.next_frame(), Ordering::Release);
         let pending = written_buffers.iter().map(|_| VecDeque::new()).collect();
         let (batch, batch_shards) = (Vec::new(), Vec::new());
-        Self { aof, writer, pending, batch, batch_shards, written_buffers, synced_ns: 0, eras: 0 }
+        Self {
+            aof,
+            writer,
+            pending,
+            batch,
+            batch_shards,
+            written_buffers,
+            synced_ns: 0,
+            eras: 0,
+            owes_sync: false,
+        }
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -448,6 +487,9 @@ impl<D: Disk> AofThread<D> {
         let fsync_policy = self.aof.fsync_policy();
         let more = self.batch.is_empty() && self.collect_batch();
         let wrote = !self.batch.is_empty();
+        let is_owed = wrote && std::mem::take(&mut self.owes_sync);
+        self.owes_sync |= is_requested && self.pending.iter().any(|it| !it.is_empty());
+        let is_requested = is_requested || is_owed;
         if wrote {
             match self.append_batch(fsync_policy == FsyncPolicy::Always) {
                 Ok(()) => self.finish_batch(now_ns),
@@ -524,11 +566,14 @@ impl<D: Disk> AofThread<D> {
                 break;
             }
         }
+        let mut writable = Vec::new();
         for (shard, count) in self.writable_counts().into_iter().enumerate() {
-            for Buffer { records, .. } in self.pending[shard].drain(..count) {
-                self.batch.push(records);
-                self.batch_shards.push(shard);
-            }
+            writable.extend(self.pending[shard].drain(..count).map(|buffer| (shard, buffer)));
+        }
+        writable.sort_by_key(|(_, buffer)| buffer.number);
+        for (shard, Buffer { records, .. }) in writable {
+            self.batch.push(records);
+            self.batch_shards.push(shard);
         }
         bytes >= FRAME_BYTES_TARGET
     }
@@ -538,16 +583,22 @@ impl<D: Disk> AofThread<D> {
     /// behind it.
     fn writable_counts(&self) -> Vec<usize> {
         let mut counts: Vec<usize> = self.pending.iter().map(VecDeque::len).collect();
-        // When stopping, the shards have exited and nothing more will arrive.
-        while !self.aof.stopping.load(Ordering::SeqCst) {
-            let mut shards_seen: HashMap<TransactionId, u16> = HashMap::new();
+        // When stopping, the shards have exited and nothing more will arrive. Only what the shared
+        // replication log has not completed is then left out, because it has no position.
+        let is_stopping = self.aof.stopping.load(Ordering::SeqCst);
+        loop {
+            // The parts of each transaction so far, and how many it has.
+            let mut parts: HashMap<TransactionId, (u16, u16)> = HashMap::new();
             let all = self.pending.iter().zip(&counts);
             let buffers = all.flat_map(|(pending, count)| pending.range(..*count));
             for entry in buffers.flat_map(|buffer| &buffer.transactions) {
-                *shards_seen.entry(entry.transaction).or_default() += 1;
+                let (seen, all) = parts.entry(entry.transaction).or_insert((0, entry.shards));
+                (*seen, *all) = (*seen + 1, entry.shards.min(*all));
             }
-            let lacks_shards =
-                |it: &MultiShardTransaction| shards_seen[&it.transaction] < it.shards;
+            let lacks_shards = |it: &MultiShardTransaction| {
+                let (seen, all) = parts[&it.transaction];
+                seen < all && (!is_stopping || it.is_of_log())
+            };
             let is_incomplete = |buffer: &Buffer| buffer.transactions.iter().any(lacks_shards);
             let mut is_stable = true;
             for (pending, count) in self.pending.iter().zip(&mut counts) {
@@ -556,10 +607,9 @@ impl<D: Disk> AofThread<D> {
                 }
             }
             if is_stable {
-                break;
+                return counts;
             }
         }
-        counts
     }
 
     /// Updates the counters and recycles the buffers of a batch that has been written.

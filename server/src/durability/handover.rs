@@ -33,6 +33,8 @@ pub(crate) struct AwaitingFsync {
     /// Deferred replies, oldest first: the buffer with their changes, and their id in
     /// `DeferredReplies`.
     pub(crate) replies: VecDeque<(u64, u64)>,
+    /// The same for the waiters of the shared replication log, by their tickets.
+    pub(crate) log_waiters: VecDeque<(u64, u64)>,
     /// The same for WAITAOF, under any fsync policy, each with the time at which it gives up.
     pub(crate) waits: Vec<(u64, u64, u64)>,
     /// Replica acknowledgements for other nodes, each with the buffer that it waits for, oldest

@@ -3,12 +3,16 @@
 //!
 //! A group's position is written to the append-only log after the changes that led to it, in the
 //! same buffer. The recovered data and positions therefore match, even after a crash.
+//!
+//! A shared log has a position of its own, as group 512. A group's position is then its last entry.
 
 use std::collections::BTreeMap;
 
 use velodrome_engine::aof;
-use velodrome_ring::cluster::{Cluster, GROUP_COUNT};
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::{Standing, Version};
+
+use crate::mail::groups::SHARED_LOG;
 
 /// The positions recovered from disk, by group.
 pub(crate) type LoggedPositions = BTreeMap<u16, LoggedPosition>;
@@ -21,11 +25,6 @@ pub(crate) struct LoggedPosition {
 }
 
 impl LoggedPosition {
-    /// The replication position, if it was recorded in this cluster.
-    pub(crate) fn within(&self, cluster: &Cluster) -> Option<Standing> {
-        (self.cluster == cluster.id as u64).then_some(self.state)
-    }
-
     pub(crate) fn is_of_cluster(&self) -> bool {
         self.cluster != 0
     }
@@ -55,7 +54,22 @@ impl LoggedPosition {
         let position = Version(u64::from_le_bytes(rest.try_into().ok()?));
         let (group, cluster) = (u16::from_le_bytes(*group), u64::from_le_bytes(*cluster));
         let state = Standing { position, is_mixed: mixed != 0 };
-        (usize::from(group) < GROUP_COUNT).then_some((group, Self { cluster, state }))
+        (group <= SHARED_LOG).then_some((group, Self { cluster, state }))
+    }
+}
+
+/// The positions that were recorded in this cluster.
+pub(crate) fn recovered_in(cluster: &Cluster, all: &LoggedPositions) -> BTreeMap<u16, Standing> {
+    let own = all.iter().filter(|(_, it)| it.cluster == cluster.id as u64);
+    own.map(|(group, it)| (*group, it.state)).collect()
+}
+
+/// A recovered group's position in its own log. If the shared `log` was split while this node was
+/// down, the group has all of that, also beyond its last entry.
+pub(crate) fn in_separate_log(group: Standing, log: Standing) -> Standing {
+    match group.position != Version::default() && group.position <= log.position {
+        true => Standing { position: log.position, is_mixed: group.is_mixed || log.is_mixed },
+        false => group,
     }
 }
 

@@ -75,6 +75,12 @@ impl DeferredReply {
             is_local: false,
         }
     }
+
+    /// Whether it is a whole reply to a client of this shard. Parts are counted by their transaction.
+    #[inline]
+    pub(crate) fn is_for_client_of(&self, shard: u16) -> bool {
+        self.to == shard && matches!(self.ticket, Ticket::Reply { .. })
+    }
 }
 
 impl DeferredReplies {
@@ -87,8 +93,7 @@ impl DeferredReplies {
     /// Defers a reply in the store of `shard`, and returns its id.
     #[inline]
     pub(crate) fn defer(&mut self, shard: u16, mut reply: DeferredReply) -> u64 {
-        // Parts of a reply are counted by their transaction.
-        reply.is_local = reply.to == shard && matches!(reply.ticket, Ticket::Reply { .. });
+        reply.is_local = reply.is_for_client_of(shard);
         self.local_count += usize::from(reply.is_local);
         let index = self.free.pop_front().unwrap_or_else(|| {
             self.entries.push(None);

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use velodrome_ring::cluster::GROUP_COUNT;
 
+/// In place of a group, in messages and on disk: the replication log that all groups share.
+pub(crate) const SHARED_LOG: u16 = GROUP_COUNT as u16;
+
 /// A bitset of groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
@@ -16,6 +19,10 @@ impl GroupSet {
 
     pub(crate) fn remove(&mut self, group: u16) {
         self.0[usize::from(group / 64)] &= !(1 << (group % 64));
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(word, other)| *word |= other);
     }
 
     #[inline]

@@ -15,6 +15,7 @@ use crate::mail::batch::{
     BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
 };
 use crate::mail::distributed::{LockShards, RemoteStep};
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::packed_exec;
 use crate::mail::replication::Change;
 use crate::tracking::Invalidation;
@@ -25,7 +26,7 @@ const CLIENT_BITS: u32 = 48;
 
 /// A part of a batch that may have large values, or times of the sender's clock.
 pub(crate) enum Carrier<'a> {
-    /// `is_appended` unless it is part of a resynchronisation.
+    /// `is_appended` to the log of one group, whose store can look up prepared values.
     Change {
         change: &'a mut Change,
         is_appended: bool,
@@ -128,8 +129,9 @@ impl MessageBatch {
 fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
     match message {
         Message::Replication(messages) => {
-            for (_, message) in messages {
-                let is_appended = matches!(message, ReplicationMessage::Append { .. });
+            for (group, message) in messages {
+                let is_appended =
+                    *group != SHARED_LOG && matches!(message, ReplicationMessage::Append { .. });
                 for change in message.changes_mut() {
                     visit(Carrier::Change { change, is_appended });
                 }

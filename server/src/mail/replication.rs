@@ -49,6 +49,30 @@ pub(crate) enum Piece<'a> {
     Value(&'a LongValue),
 }
 
+/// One effect or commit record within a change.
+#[derive(Clone, Copy)]
+pub(crate) enum Part<'a> {
+    Encoded(&'a [u8]),
+    Whole(&'a Change),
+}
+
+impl<'a> Part<'a> {
+    #[inline]
+    pub(crate) fn effect(self) -> Option<Effect<'a>> {
+        match self {
+            Self::Encoded(bytes) => Effect::decode(bytes),
+            Self::Whole(change) => change.effect(),
+        }
+    }
+
+    pub(crate) fn to_change(self) -> Change {
+        match self {
+            Self::Encoded(bytes) => Change::Bytes(bytes.into()),
+            Self::Whole(change) => change.clone(),
+        }
+    }
+}
+
 impl Change {
     /// Encodes an effect for the replication stream. A large value is referenced instead.
     pub(crate) fn of(effect: &Effect<'_>, scratch: &mut Vec<u8>) -> Self {
@@ -162,6 +186,12 @@ impl Change {
         self.encoded_parts().filter_map(Effect::decode).chain(large)
     }
 
+    #[inline]
+    pub(crate) fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+        let encoded = self.encoded_parts().filter(|it| !it.is_empty()).map(Part::Encoded);
+        encoded.chain(self.large_parts().iter().map(Part::Whole))
+    }
+
     /// The effect, if it is a single one.
     fn effect(&self) -> Option<Effect<'_>> {
         match (self, self.large()) {
@@ -211,25 +241,7 @@ impl Change {
                 }
             },
         };
-        let header_len =
-            |bytes: &[u8]| Some(u32::from_le_bytes(*bytes.strip_prefix(&RECORD)?.first_chunk()?));
-        let skipped_len = header_len(bytes).map_or(0, |len| RECORD.len() + 4 + len as usize);
-        let bytes = bytes.get_mut(skipped_len..).unwrap_or_default();
-        if bytes.starts_with(&SLICED) {
-            let effect = bytes.get_mut(SLICED_HEADER_LEN..).unwrap_or_default();
-            return Effect::shift_encoded(effect, offset_ms);
-        }
-        if !bytes.starts_with(&COMPOUND) {
-            return Effect::shift_encoded(bytes, offset_ms);
-        }
-        let mut rest = &mut bytes[COMPOUND.len()..];
-        while let Some((len, more)) = rest.split_first_chunk_mut::<4>()
-            && let Some((effect, more)) =
-                more.split_at_mut_checked(u32::from_le_bytes(*len) as usize)
-        {
-            Effect::shift_encoded(effect, offset_ms);
-            rest = more;
-        }
+        shift_encoded(bytes, offset_ms, NESTING_MAX);
     }
 
     /// Replaces each large value by the transfer number that `send` returns for it. `send` also gets
@@ -360,6 +372,27 @@ fn parts_of(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     single.into_iter().chain(several)
 }
 
+/// Translates the expiry times of an encoded change, at most `depth` levels down.
+fn shift_encoded(bytes: &mut [u8], offset_ms: i64, depth: usize) {
+    let header_len = split_record(bytes).map_or(0, |(_, body)| bytes.len() - body.len());
+    let bytes = &mut bytes[header_len..];
+    if bytes.starts_with(&SLICED) {
+        let effect = bytes.get_mut(SLICED_HEADER_LEN..).unwrap_or_default();
+        return Effect::shift_encoded(effect, offset_ms);
+    }
+    if !bytes.starts_with(&COMPOUND) {
+        return Effect::shift_encoded(bytes, offset_ms);
+    }
+    let mut rest = &mut bytes[COMPOUND.len()..];
+    while depth > 0
+        && let Some((len, more)) = rest.split_first_chunk_mut::<4>()
+        && let Some((part, more)) = more.split_at_mut_checked(u32::from_le_bytes(*len) as usize)
+    {
+        shift_encoded(part, offset_ms, depth - 1);
+        rest = more;
+    }
+}
+
 /// Whether an encoded change lacks a value, at most `depth` levels down.
 fn is_detached(bytes: &[u8], depth: usize) -> bool {
     let body = split_record(bytes).map_or(bytes, |(_, body)| body);
@@ -437,6 +470,9 @@ mod tests {
         joined.shift_expiry(20);
         assert_eq!(joined.effects().collect::<Vec<_>>(), [written(b"a", 0), written(b"b", 520)]);
         assert_eq!(changes[0].effects().collect::<Vec<_>>(), [written(b"a", 0)]);
+        let mut nested = Change::compound([Change::record(b"header", changes.iter())].iter());
+        nested.shift_expiry(20);
+        assert!(nested.records().next().unwrap().recorded_effects().eq(joined.effects()));
         let truncated = Change::Bytes(bytes[..bytes.len() - 1].into());
         assert_eq!(truncated.effects().count(), 1);
     }

@@ -50,7 +50,7 @@ pub(crate) struct Routes {
     all_shards: Vec<u16>,
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
-    batch_slot: Option<u16>,
+    are_together: bool,
     is_sole_primary: bool,
     /// The groups that a simulated cluster creates. The others have no keys and need no primary.
     #[cfg(test)]
@@ -83,7 +83,7 @@ impl Routes {
             local_shards: (0..shards).collect(),
             all_shards: (0..shards).collect(),
             was_served: true,
-            batch_slot: None,
+            are_together: false,
             is_sole_primary: false,
             #[cfg(test)]
             groups: GroupSet::ALL,
@@ -150,11 +150,10 @@ impl Routes {
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
         let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
-        let first_served = addresses.iter().position(|address| *address != NO_ADDRESS);
         let was_served =
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
-            batch_slot: first_served.filter(|_| cluster.is_together()).map(|slot| slot as u16),
+            are_together: cluster.is_together(),
             is_sole_primary: cluster.sole_primary().is_some_and(|it| it.member == me),
             cluster: Some(cluster),
             shards,
@@ -186,10 +185,10 @@ impl Routes {
             .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
     }
 
-    /// With one primary for all groups: a slot whose shard coordinates the transactions across groups.
+    /// Whether one node has all primaries, or is getting them.
     #[inline]
-    pub(crate) fn batch_slot(&self) -> Option<u16> {
-        self.batch_slot
+    pub(crate) fn are_together(&self) -> bool {
+        self.are_together
     }
 
     /// Whether this node is the primary of all groups, or is becoming it.
@@ -295,7 +294,10 @@ impl Routes {
     /// The address of the shard on `member` that is a replica or learner of `group`.
     pub(crate) fn replica_address(&self, group: u16, member: Member) -> Option<u16> {
         let peer = self.peer_of(member)?;
-        Some(peer.replica_addresses[usize::from(group)]).filter(|address| *address != NO_ADDRESS)
+        // The shared log goes to the first shard.
+        let address = peer.replica_addresses.get(usize::from(group));
+        Some(address.map_or(peer.addresses.start, |it| *it))
+            .filter(|address| *address != NO_ADDRESS)
     }
 
     /// One more than the highest shard address that has been in use.

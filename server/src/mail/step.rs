@@ -227,19 +227,32 @@ pub(crate) enum Abort {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending {
     Commit {
-        /// How many shards' changes the append-only log must write together; 0 if this one has
-        /// none, or is the only one.
-        aof_shards: u16,
+        unit: Unit,
         /// Is answered once the log and enough replicas have the changes.
         acknowledgement: Option<Request>,
     },
     RollBack,
 }
 
+/// What keeps a participant's changes together with those of the others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unit {
+    /// Nothing: it is the only writer, or commit records do.
+    Store,
+    /// A frame of the append-only log, with the changes of this many shards.
+    Frame { shards: u16 },
+    /// The entry of the shared replication log that was reserved under this number.
+    Entry(u64),
+}
+
 impl Ending {
     /// The end of an attempt whose outcome nobody waits to have acknowledged.
     pub(crate) fn of(commits: bool) -> Self {
-        if commits { Self::Commit { aof_shards: 0, acknowledgement: None } } else { Self::RollBack }
+        if commits {
+            Self::Commit { unit: Unit::Store, acknowledgement: None }
+        } else {
+            Self::RollBack
+        }
     }
 }
 

@@ -27,6 +27,7 @@ use crate::limits::{
     COMMANDS_PER_BATCH_MAX, LOADING_POLL_INTERVAL, REPLAY_CHUNKS_WAITING_MAX,
     REPLAY_PROGRESS_INTERVAL,
 };
+use crate::mail::groups::SHARED_LOG;
 use crate::shard::consumers::Engine;
 use crate::shard::node_state::Loading;
 
@@ -181,7 +182,8 @@ impl Replay {
                 local_effects.push(for_replay(effect));
             }
         }
-        let owns_group = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
+        let owns_group =
+            |group: u16| group == SHARED_LOG || (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
         for bytes in metadata.take() {
             self.positions.extend(LoggedPosition::read(bytes).filter(|it| owns_group(it.0)));
             if let Some(record) = Record::read(bytes).filter(|it| owns_group(it.group())) {

@@ -137,6 +137,7 @@ impl Turn<Driver> {
             }
             self.turn();
         }
+        self.shard.append_entry();
         while !self.shard.store.submit_to_aof(&mut self.shard.env)
             && self.shard.store.aof_backpressure() != Backpressure::Reject
         {
@@ -300,6 +301,7 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.store.request_memory_if_low(&mut self.shard.env);
         self.close_finished();
+        self.shard.append_entry();
         self.shard.store.submit_to_aof(&mut self.shard.env);
         self.send_batches();
         self.end_grace_periods();
@@ -528,6 +530,7 @@ impl<W: Wire> Turn<W> {
         }
         let Self { shard, mailboxes, endpoint, wire, .. } = self;
         shard.replicate_loans();
+        shard.append_entry();
         let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
         if let Some(to) = shard.post(endpoint, wake) {
             shard.env.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
@@ -542,6 +545,10 @@ impl<W: Wire> Turn<W> {
     fn send_batches(&mut self) {
         self.post_batches();
         let Self { shard, wire, .. } = self;
+        if shard.store.is_replicated() {
+            shard.store.send_log(&mut shard.env);
+            shard.wake_for_log(wire);
+        }
         shard.send_to_links(wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
@@ -630,7 +637,12 @@ impl<W: Wire> Turn<W> {
         let now_ms = self.shard.env.ctx.now_ms;
         let snapshot_due_ms = snapshot_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
         let waits_due_ms = self.shard.worker.wait_due_ms(&self.shard.env);
-        let next_due_ms = next_due_ms.into_iter().chain(snapshot_due_ms).chain(waits_due_ms).min();
+        let next_due_ms = next_due_ms
+            .into_iter()
+            .chain(snapshot_due_ms)
+            .chain(waits_due_ms)
+            .chain(self.shard.env.log.due_ms())
+            .min();
         if let Some(due_ms) = next_due_ms.filter(|due_ms| *due_ms < self.due_set_ms) {
             self.due_set_ms = due_ms;
             let in_ms = due_ms.saturating_sub(now_ms);

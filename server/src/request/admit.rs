@@ -289,5 +289,7 @@ fn keeps_write_order(
     };
     let is_queued = session.queued().is_some() && spec.name != "exec";
     let write_order = &mut session.pipeline_mut().write_order;
-    is_queued || write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))
+    is_queued
+        || write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))
+        || write_order.admit_ahead(spec)
 }

@@ -21,7 +21,7 @@ use crate::shard::loans::Obstacle;
 impl Shard {
     /// The shard that takes this shard's barriers for the node of `home`, if that is the sole primary.
     pub(super) fn link_end_at(&self, home: u16) -> Option<u16> {
-        let peer = self.env.routes.peer(home).filter(|_| self.env.commits_in_batches())?;
+        let peer = self.env.routes.peer(home).filter(|_| self.env.sends_barriers())?;
         // Batches leave over the newest link.
         let link = self.env.links.to(peer.member).last()?;
         let core = link.number % peer.addresses.len() as u16;
@@ -29,13 +29,13 @@ impl Shard {
     }
 
     /// The keys of a plain read that one step could do, but not one shard.
-    pub(super) fn split_read<'a>(
+    pub(crate) fn split_read<'a>(
         &self,
         caller: &Caller,
         (spec, command): (&Spec, &Command<'a>),
     ) -> Option<Keys<'a>> {
         let Route::Keys(keys) = command.route() else { return None };
-        (self.env.commits_in_batches()
+        (self.env.sends_barriers()
             && spec.flags.contains(flags::READONLY)
             && data::is_bulk(command)
             && keys.len() <= KEYS_PER_OP_MAX

@@ -1,29 +1,35 @@
 //! What the reply to a step or a direct transaction waits for: the append-only log, and replicas.
 //!
 //! Neither holds a lock meanwhile, so later commands see what a failover may yet drop. That is safe
-//! within a group: it loses only its latest changes, together with all that have read from them, and
-//! their replies wait too. Groups fail over independently, so a command may depend on one at most. It
-//! may write to that group, and read from others whatever a quorum has.
+//! within a replication log: it loses only its latest changes, together with all that have read from
+//! them, and their replies wait too. Logs fail over independently, so a command may depend on one at
+//! most. It may write to that log, and read from others whatever a quorum has.
 
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::group_of;
+use velodrome_ring::replication::Level;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
 use crate::cluster::replication::Groups;
 use crate::mail::batch::Caller;
+use crate::mail::groups::SHARED_LOG;
 use crate::planted::Bug;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::store::replies::Acknowledgements;
 
-/// The group whose replicas must confirm a command. There is none on a standalone node.
+/// What replicas must confirm of a command. Nothing on a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Dependency(Option<u16>);
+pub(crate) struct Dependency {
+    /// The log, which is a group's or the shared one, and a slot in it that the command has used.
+    log: Option<(u16, u16)>,
+    /// It may have seen what no quorum has.
+    is_doubtful: bool,
+}
 
 impl Dependency {
     pub(super) fn exists(self) -> bool {
-        self.0.is_some()
+        self.log.is_some()
     }
 }
 
@@ -35,6 +41,12 @@ pub(crate) struct Deferral {
 
 impl Shard {
     /// Whether writes to these slots need an atomic commit.
+    #[inline]
+    pub(crate) fn spans_logs(&self, slots: impl Iterator<Item = u16>) -> bool {
+        !self.store.shares_log() && self.spans_groups(slots)
+    }
+
+    /// Whether they might, by the time that a forwarded request runs.
     #[inline]
     pub(crate) fn spans_groups(&self, slots: impl Iterator<Item = u16>) -> bool {
         let mut groups = slots.map(group_of);
@@ -56,15 +68,18 @@ impl Shard {
             return Ok(());
         }
         let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot));
-        if !store.may_use(&self.env, caller, slot, mode) {
+        if !store.may_use(&mut self.env, caller, slot, mode) {
             return Err(Obstacle::Other);
         }
-        let is_final = mode == Mode::Shared
-            && caller.consistency.is_none()
-            && (store.is_settled(&self.env, group_of(slot))
-                || key.is_some_and(|key| store.has_latest(&self.env, slot, key))
+        let has_latest = |key| mode == Mode::Shared && store.has_latest(&self.env, slot, key);
+        let is_sure = caller.consistency.is_none()
+            && (store.is_settled(&self.env, slot)
+                || key.is_some_and(has_latest)
                 || Bug::UnconfirmedRead.is_planted());
-        let is_allowed = is_final || *dependency.0.get_or_insert(group_of(slot)) == group_of(slot);
+        dependency.is_doubtful |= !is_sure;
+        let is_final = is_sure && mode == Mode::Shared;
+        let log = if store.shares_log() { SHARED_LOG } else { group_of(slot) };
+        let is_allowed = is_final || dependency.log.get_or_insert((log, slot)).0 == log;
         if is_allowed || Bug::TwoDependencies.is_planted() { Ok(()) } else { Err(Obstacle::Other) }
     }
 
@@ -76,8 +91,12 @@ impl Shard {
         dependency: Dependency,
         caller: &Caller,
     ) -> Option<Deferral> {
-        if let Some(group) = dependency.0 {
-            return self.replicate_direct(group, caller);
+        match dependency.log {
+            Some((SHARED_LOG, slot)) => {
+                return self.append_direct(written, slot, dependency.is_doubtful, caller);
+            }
+            Some((_, slot)) => return self.replicate_direct(slot, caller),
+            None => {}
         }
         let mut has_logged = false;
         for shard in written {
@@ -99,14 +118,39 @@ impl Shard {
         awaits_log.then(|| Deferral { shard: self.env.id, acks: Acknowledgements::of_log() })
     }
 
+    /// Adds what has changed to this thread's entry of the shared log.
+    #[inline(never)]
+    fn append_direct(
+        &mut self,
+        written: ShardSet,
+        slot: u16,
+        is_doubtful: bool,
+        caller: &Caller,
+    ) -> Option<Deferral> {
+        let (mut only_reads, mut has_logged) = (true, false);
+        for shard in written {
+            self.adopt_touched_keys(shard);
+            let store = self.loans.store(&mut self.store, shard);
+            only_reads &=
+                !store.consumers().recorded.iter().any(|(.., is_requested)| *is_requested);
+            store.follow(&mut self.env);
+            has_logged |= store.count_changes(&mut self.env);
+        }
+        let is_final = only_reads && !is_doubtful;
+        let level = if is_final { Level::One } else { self.env.level_for(caller, only_reads) };
+        let awaits_log = has_logged && self.store.awaits_log();
+        let acks = Acknowledgements::of_shared_log(level, only_reads, awaits_log);
+        (acks.count() > 0).then(|| Deferral { shard: self.env.routes.shard_of(slot), acks })
+    }
+
     /// Replicates what has changed in a group as one change.
     #[inline(never)]
-    fn replicate_direct(&mut self, group: u16, caller: &Caller) -> Option<Deferral> {
-        let shard = self.env.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+    fn replicate_direct(&mut self, slot: u16, caller: &Caller) -> Option<Deferral> {
+        let (shard, group) = (self.env.routes.shard_of(slot), group_of(slot));
         self.adopt_touched_keys(shard);
         let store = self.loans.store(&mut self.store, shard);
         let acks = store.acknowledgements(&mut self.env, caller, |store, env| {
-            let is_final = caller.consistency.is_none() && store.is_settled(env, group);
+            let is_final = caller.consistency.is_none() && store.is_settled(env, slot);
             if is_final { Groups::new() } else { Groups::from_slice(&[group]) }
         });
         (acks.count() > 0).then_some(Deferral { shard, acks })

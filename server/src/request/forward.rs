@@ -57,6 +57,9 @@ impl Shard {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
+        if session.wait_if_ahead() {
+            return;
+        }
         if !self.env.routes.is_local(core) {
             return self.send_to_other_node(session, core, slot, spec, args);
         }

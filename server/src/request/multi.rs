@@ -127,7 +127,7 @@ impl Shard {
                 self.worker.clients_mut().spare_queue = Some(queued);
                 return Outcome::Ran;
             }
-            Err(obstacle) if self.postpone_transaction(session, obstacle) => {
+            Err(obstacle) if self.postpone(session, obstacle) || session.wait_if_ahead() => {
                 *session.queued_mut() = Some(queued);
                 return Outcome::Ran;
             }
@@ -151,13 +151,10 @@ impl Shard {
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
 
-    /// A slot of the shard that could put a transaction into a batch, if that is another one.
+    /// A slot of a transaction that the sole primary could run, if that is another node.
     fn home_of(&self, session: &Session, queued: &MultiQueue) -> Option<u16> {
-        let first = queued.slots().next().filter(|_| self.env.commits_in_batches())?;
-        let slot = self.batch_slot_for(queued.slots()).unwrap_or(first);
-        let home = self.env.routes.shard_of(slot);
-        (home != self.env.id
-            && (self.env.routes.is_local(home) || self.env.reaches(home))
+        let slot = queued.slots().next().filter(|_| self.env.sends_barriers())?;
+        (self.env.reaches(self.env.routes.shard_of(slot))
             && queued.flags.contains(flags::WRITE)
             && queued.is_short()
             && session.watching().is_empty()
@@ -176,7 +173,7 @@ impl Shard {
     ) -> Result<(ShardSet, Dependency), Obstacle> {
         let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
         if !(self.env.allowed_routes.direct
-            && !(writes && self.spans_groups(queued.slots()))
+            && !(writes && self.spans_logs(queued.slots()))
             && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
             && self.is_self_contained(queued))
         {

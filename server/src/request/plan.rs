@@ -127,10 +127,12 @@ impl Shard {
     /// Plans a command on several keys.
     fn plan_keys(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> Plan {
         let Call { spec, ref command, .. } = *call;
-        if keys.len() > KEYS_PER_OP_MAX
-            || sorts_by_other_slots(command)
-            || spec.flags.contains(flags::WRITE) && self.spans_groups(keys_of(command).map(slot))
-        {
+        if keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command) {
+            return Plan::Transaction;
+        }
+        let spans_groups =
+            spec.flags.contains(flags::WRITE) && self.spans_groups(keys_of(command).map(slot));
+        if spans_groups && !self.store.shares_log() {
             return Plan::Transaction;
         }
         let only = self.only_shard_of(keys);
@@ -140,6 +142,7 @@ impl Shard {
         match (self.acquire_for_step(session, call, keys, only), only) {
             (Ok(stores), _) => Plan::Step(stores),
             (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
+            _ if spans_groups => Plan::Transaction,
             (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
                 Plan::Forward { shard, slot: slot(keys.key(0)) }
             }
@@ -231,7 +234,7 @@ impl Shard {
     fn acquire_for_pop(&mut self, session: &Session, call: &Call<'_>) -> Result<Stores, Obstacle> {
         let keys = data::blocking_keys(&call.command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
         let keys = keys
-            .filter(|it| !self.spans_groups(it.iter().map(|it| slot(it.0))))
+            .filter(|it| !self.spans_logs(it.iter().map(|it| slot(it.0))))
             .ok_or(Obstacle::Other)?;
         // Each loan may advance the clock, so all come before the keys are read.
         let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;

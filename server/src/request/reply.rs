@@ -30,6 +30,9 @@ impl Shard {
     ) {
         if let Some(deferral) = deferral {
             let request = self.own_request(session);
+            if self.acquired_store(deferral.shard).shares_log() {
+                session.pipeline_mut().write_order.mark_in_log();
+            }
             self.defer_reply(self.env.id, &request, ready, deferral);
         } else if ready.values.is_empty() && ready.bytes.len() <= REPLY_COPIED_BYTES_MAX {
             reply(session, wire, |out| out.encoded(&ready.bytes));

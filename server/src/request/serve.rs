@@ -85,7 +85,7 @@ impl Shard {
         if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
-        match self.try_at_once(request, call, &origin, wire) {
+        match self.try_at_once(call, &origin, wire) {
             Ok((mut reply, Some(deferral))) => {
                 // Only a client of this node can share the values of a deferred reply.
                 reply.flatten();
@@ -116,7 +116,6 @@ impl Shard {
     /// Runs a forwarded transaction without a coordinator. Returns its reply, and what that must wait for.
     fn try_at_once(
         &mut self,
-        request: &Request,
         call: &Call<'_>,
         origin: &Origin<'_>,
         wire: &impl Wire,
@@ -126,7 +125,6 @@ impl Shard {
             // Its sender has found that it needs a coordinator.
             _ if !origin.may_borrow => Err(Obstacle::Other),
             Route::Keys(keys) => self.read_in_loans((call, keys), &origin.caller),
-            _ if Some(request.slot) == self.env.routes.batch_slot() => Err(Obstacle::Other),
             _ => self.exec_packed(call, origin, wire),
         };
         ran.map_err(|obstacle| Interrupted { obstacle, script: None })
@@ -134,11 +132,7 @@ impl Shard {
 
     /// Passes a barrier on to the shard that coordinates it. Returns false if that is this one.
     fn pass_barrier(&mut self, (from, request): (u16, &Request), call: &Call<'_>) -> bool {
-        let batch_slot = match call.command {
-            Command::Eval { keys, .. } => self.batch_slot_of_script(call.spec, keys),
-            _ => None,
-        };
-        let slot = batch_slot.or(Some(request.slot).filter(|slot| *slot != NO_SLOT));
+        let slot = Some(request.slot).filter(|slot| *slot != NO_SLOT);
         let home = slot.map(|slot| self.env.routes.shard_of(slot));
         let Some(home) = home.filter(|it| *it != self.env.id && self.env.routes.is_local(*it))
         else {
@@ -225,7 +219,7 @@ impl Shard {
             || self.is_long(command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.store.owns(&self.env, request.slot)
-                && self.store.may_run(&self.env, request, (spec, command)).is_ok();
+                && self.store.may_run(&mut self.env, request, (spec, command)).is_ok();
         if needs_transaction {
             let call = Call::of_client(spec, command, args);
             self.coordinate_request(
@@ -251,7 +245,7 @@ impl Shard {
         let is_exec = call.command == Command::Exec;
         let has_moved = (is_exec || keys_of(&call.command).next().is_some())
             && !self.store.owns(&self.env, request.slot)
-            // Other nodes send a script to the shard of its batch.
+            // Other nodes send a script to any shard of a sole primary.
             && !(call.is_script() && self.env.routes.is_sole_primary());
         if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
@@ -295,7 +289,7 @@ impl Shard {
         if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, spec, args);
         }
-        match self.store.may_run(&self.env, request, (spec, command)) {
+        match self.store.may_run(&mut self.env, request, (spec, command)) {
             Ok(()) => {}
             Err(Unavailable::Retry) => {
                 return self.worker.queue_retry(&mut self.env, from, request, spec, args);

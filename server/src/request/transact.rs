@@ -1,10 +1,9 @@
 //! A client's command that is a transaction.
 //!
 //! It begins as a direct transaction if it is probably short. What that cannot finish goes to a
-//! coordinator: on this shard, or for a script that has not begun, on the shard of its keys. With one
-//! primary, a script that may write several groups goes to the shard that commits them in batches.
+//! coordinator: on this shard, or for a script that has not begun, on the shard of its keys.
 
-use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, Spec, flags};
+use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, Spec};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::Call;
@@ -16,7 +15,6 @@ use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::loans::Obstacle;
 use crate::transaction::job::keys_of;
 use crate::transaction::runtime::direct::{Interrupted, Origin};
 
@@ -40,7 +38,7 @@ impl Shard {
                 // To wait for a store costs less than messages, unless work would be seen to repeat.
                 Err(Interrupted { obstacle, script }) => {
                     let may_repeat = script.as_ref().is_none_or(|it| it.may_repeat());
-                    if may_repeat && self.postpone_transaction(session, obstacle) {
+                    if may_repeat && (self.postpone(session, obstacle) || session.wait_if_ahead()) {
                         script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
                         return Outcome::Ran;
                     }
@@ -48,7 +46,7 @@ impl Shard {
                 }
             }
         }
-        if begun.is_none() && !self.coordinates(session, call, wire) {
+        if begun.is_none() && (session.wait_if_ahead() || !self.coordinates(session, call, wire)) {
             return Outcome::Ran;
         }
         self.coordinate(session, self.work_of(call.spec, call.args), begun, wire)
@@ -95,16 +93,12 @@ impl Shard {
     fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
         let (routes, slots) = (&self.env.routes, keys.iter().map(|(key, _)| slot(key)));
-        let batch_slot = self
-            .batch_slot_of_script(call.spec, keys)
-            .filter(|_| self.redirection(session, first).is_none());
-        let first = batch_slot.unwrap_or(first);
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
         let is_with_home = |shard| match routes.is_local(home) {
             true => shard == home,
             false => [home, shard].contains(&NO_ADDRESS) || routes.on_same_node(home, shard),
         };
-        if batch_slot.is_none() && !slots.map(|slot| routes.shard_of(slot)).all(is_with_home) {
+        if !slots.map(|slot| routes.shard_of(slot)).all(is_with_home) {
             return false;
         }
         let may_forward = self.may_forward_transaction(session);
@@ -121,12 +115,6 @@ impl Shard {
         }
         self.forward_transaction(session, first, (call.spec, call.args), is_pipelined);
         true
-    }
-
-    /// The slot whose shard commits a script in a batch, if it may write several groups.
-    pub(super) fn batch_slot_of_script(&self, spec: &Spec, keys: Keys<'_>) -> Option<u16> {
-        let slots = keys.iter().map(|(key, _)| slot(key));
-        self.batch_slot_for(slots).filter(|_| spec.flags.contains(flags::WRITE))
     }
 
     /// Whether another shard may run a client's script or `EXEC`.
@@ -147,7 +135,7 @@ impl Shard {
         let mut home = self.env.routes.shard_of(slot);
         if self.env.routes.is_local(home) {
             self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
-        } else if Some(slot) != self.env.routes.batch_slot() {
+        } else {
             home = self.link_end_at(home).unwrap_or(home);
         }
         self.forward(session, home, slot, spec, args);
@@ -155,17 +143,6 @@ impl Shard {
         if !is_pipelined && session.drain() {
             session.pipeline_mut().ran_transaction = true;
         }
-    }
-
-    /// Whether a transaction tries again instead of getting a coordinator. One that can join a batch
-    /// does not wait for locks, which the next batch would take first.
-    pub(super) fn postpone_transaction(
-        &mut self,
-        session: &mut Session,
-        obstacle: Obstacle,
-    ) -> bool {
-        !(matches!(obstacle, Obstacle::Locked(_)) && self.env.commits_in_batches())
-            && self.postpone(session, obstacle)
     }
 }
 

@@ -437,6 +437,7 @@ impl Session {
     /// Reserves the position of a reply that will come from a shard.
     #[inline]
     pub(crate) fn reserve_reply(&mut self, from: u16, writes: bool) -> u32 {
+        self.pipeline.write_order.add_unanswered();
         self.replies.reserve(self.options.reply_mode != ReplyMode::On, from, writes)
     }
 

@@ -62,6 +62,17 @@ impl Session {
         self.is_draining = false;
     }
 
+    /// Makes a command that cannot run at once wait for the earlier replies, if it was to run ahead of
+    /// them (`write_order.rs`). A failover could otherwise keep it and lose those.
+    #[inline]
+    pub(crate) fn wait_if_ahead(&mut self) -> bool {
+        let waits = self.pipeline.write_order.runs_ahead() && !self.replies.is_empty();
+        if waits {
+            self.wait_for_replies();
+        }
+        waits
+    }
+
     /// Also ends draining, and lets a command that waits for a store try again.
     #[inline]
     pub(crate) fn end_wait_for_replies(&mut self) {

@@ -12,6 +12,9 @@
 //!
 //! Commands on one slot do not wait for each other. They take the same path, on which retries keep
 //! their order (`shard/worker/forwarding.rs`).
+//!
+//! Nor does a command wait for those that are already in this node's shared log, provided that it runs
+//! at once and so follows them there. It then *runs ahead* of their replies.
 
 use velodrome_protocol::command::{Command, MemcachedCommand, Spec, flags};
 use velodrome_protocol::memcached::{KeyRequest, Mode, Operation};
@@ -31,6 +34,9 @@ pub(crate) struct WriteOrder {
     guards: Slots,
     /// The groups that the connection may ever have written, which `WAIT` asks.
     written_groups: GroupSet,
+    /// How many may not have run in the shared log.
+    outside_log: u64,
+    runs_ahead: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +51,41 @@ impl WriteOrder {
     /// All earlier commands have their replies.
     pub(crate) fn reset(&mut self) {
         (self.delays_barriers, self.writes, self.guards) = (false, Slots::None, Slots::None);
+        self.outside_log = 0;
+    }
+
+    /// Counts a command whose reply comes later.
+    #[inline]
+    pub(super) fn add_unanswered(&mut self) {
+        self.outside_log += 1;
+    }
+
+    /// Notes that the last such command has run, and only waits for the shared log.
+    pub(crate) fn mark_in_log(&mut self) {
+        self.outside_log -= 1;
+    }
+
+    /// Admits a command that [`WriteOrder::admit`] has not, if it could run ahead. A function cannot,
+    /// because it may keep state from a first try.
+    pub(crate) fn admit_ahead(&mut self, spec: &Spec) -> bool {
+        let is_on_keys = spec.touches_keys()
+            && !spec.keys.is_empty()
+            && !spec.flags.contains(flags::BLOCKING)
+            && !spec.flags.contains(flags::RUNS_SCRIPT)
+            && spec.name != "watch";
+        self.runs_ahead = self.outside_log == 0
+            && (is_on_keys || matches!(spec.name, "eval" | "evalsha" | "multi" | "exec"));
+        if self.runs_ahead {
+            (self.writes, self.guards) = (Slots::Several, Slots::Several);
+            (self.delays_barriers, self.written_groups) = (true, GroupSet::ALL);
+        }
+        self.runs_ahead
+    }
+
+    /// Whether the current command runs ahead.
+    #[inline]
+    pub(super) fn runs_ahead(&self) -> bool {
+        self.runs_ahead && !Bug::RetriedAhead.is_planted()
     }
 
     pub(crate) fn written_groups(&self) -> GroupSet {
@@ -59,6 +100,7 @@ impl WriteOrder {
         args: Args<'_>,
         slot: impl Fn() -> Option<u16>,
     ) -> bool {
+        self.runs_ahead = false;
         let writes = spec.flags.contains(flags::WRITE);
         let is_on_keys = writes || spec.flags.contains(flags::READONLY);
         let is_script =

@@ -32,6 +32,7 @@ impl Shard {
 
     /// Lends the store between two turns. Without `alarms` it is kept.
     pub(crate) fn lend_store(&mut self, alarms: Option<Alarms>, wire: &mut impl Wire) {
+        debug_assert!(!self.env.log.has_changes(), "a borrower's entry would come first");
         let waiters = match alarms.filter(|_| self.shares_stores() && !self.could_be_overtaken()) {
             Some(alarms) => {
                 self.store.begin_lending(&self.env, alarms);

@@ -64,6 +64,8 @@ pub(crate) struct Consumers {
     /// the notifications, and invalidates what it has served itself. Anything evicted meanwhile to
     /// free memory belongs to other groups.
     pub(crate) applying_group: Option<u16>,
+    /// Until then, expired keys are only hidden, so that a handover or a failover has no changes.
+    pub(crate) expires_from_ms: u64,
     /// Changes that have not been replicated.
     pub(crate) recorded: Vec<RecordedChange>,
     /// The commit records of distributed transactions.
@@ -127,6 +129,7 @@ impl Effects for Consumers {
     fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
         // A later record of the log, or a prepared change, may extend the TTL.
         !self.is_replaying
+            && now_ms >= self.expires_from_ms
             && !self.ledger.is_in_doubt(slot)
             && self.transactions.may_expire(slot, now_ms)
     }

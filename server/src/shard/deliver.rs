@@ -6,7 +6,7 @@ use std::sync::Arc;
 use velodrome_data::Output;
 use velodrome_engine::Key;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Command, Route, Spec};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::{Mode, Position, Reply};
 
@@ -191,12 +191,18 @@ impl Shard {
         self.loans.contention.count_foreign_keys(1);
         spec.is_some_and(|spec| {
             let mode = mode_of(spec);
+            let is_step = |command: Command<'_>| {
+                !self.is_long(&command, request.caller.db)
+                    && (matches!(command.route(), Route::Key(_))
+                        || self.split_read(&request.caller, (spec, &command)).is_none()
+                            && !self.store.needs_admission(request.caller.db, spec, args))
+            };
             spec.routes_by_key
-                && spec.decode(args).is_ok_and(|it| !self.is_long(&it, request.caller.db))
+                && spec.decode(args).is_ok_and(is_step)
                 && self.store.participants().is_idle()
                 && (mode == Mode::Shared || self.store.consumers().waiters.is_empty())
                 && !self.worker.forwarding().has_queues()
-                && self.store.may_use(&self.env, &request.caller, request.slot, mode)
+                && self.store.may_use(&mut self.env, &request.caller, request.slot, mode)
         })
     }
 
@@ -454,6 +460,7 @@ impl Shard {
         self.env.mail.outstanding
             - self.worker.forwarding().local_count()
             - self.store.deferred_replies().local_count()
+            - self.env.log.local_replies()
     }
 
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
@@ -544,7 +551,7 @@ impl Shard {
             Message::LeaseRequest { requested_ms } => {
                 self.store.grant_lease(&mut self.env, from, requested_ms)
             }
-            Message::LeaseGrant(promise) => self.store.take_lease(&self.env, from, promise),
+            Message::LeaseGrant(promise) => self.store.take_lease(&mut self.env, from, promise),
             Message::RedirectInvalidation { from, to, keys } => {
                 self.worker.redirected(&mut self.env, (from, to), keys.as_deref(), wire)
             }

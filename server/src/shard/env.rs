@@ -16,14 +16,18 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
 use velodrome_ring::settings::Settings;
+use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
+use crate::cluster::log::handle::LogHandle;
+use crate::cluster::log::state::Log;
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
 use crate::mail::Mail;
 use crate::mail::batch::{Caller, Message, MessageBatch, Ticket};
+use crate::mail::deferred::DeferredReply;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
@@ -52,6 +56,7 @@ pub(crate) struct Env {
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) links: Links,
     pub(crate) coalescing: Coalescing,
+    pub(crate) log: LogHandle,
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
@@ -93,6 +98,7 @@ impl Env {
             mailboxes,
             links: Links::default(),
             coalescing: Coalescing::default(),
+            log: LogHandle::new(node_state.log.clone(), id),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),
             metrics: Metrics::default(),
@@ -117,9 +123,42 @@ impl Env {
         batch.push_reply(ticket, None);
     }
 
+    /// Sends a reply whose wait is over, or its error if the outcome is uncertain.
+    #[inline]
+    pub(crate) fn send_deferred(&mut self, reply: DeferredReply) {
+        let DeferredReply { to, ticket, proto, bytes, tail, values, .. } = reply;
+        if reply.uncertain {
+            return self.answer(to, ticket, proto, |out| out.error(reply.uncertain_error));
+        }
+        let batch = &mut self.mail.outbox[to];
+        if let Ticket::Reply { conn, reply_index } = ticket
+            && !values.is_empty()
+        {
+            let reply = Reply { bytes: bytes.into_vec(), values };
+            return batch.push_message(Message::LongReply { conn, reply_index, reply });
+        }
+        batch.reply_bytes.extend_from_slice(&bytes);
+        batch.push_reply(ticket, tail);
+    }
+
+    /// Uses the shared replication log.
+    pub(crate) fn with_log<R>(&mut self, change: impl FnOnce(&mut Log) -> R) -> R {
+        self.log.with(self.ctx.now_ms, change)
+    }
+
     /// How many replicas must confirm a request.
     pub(crate) fn level_of(&self, caller: &Caller) -> Level {
         caller.consistency.unwrap_or(self.config.consistency).into()
+    }
+
+    /// The same once it has run. The primary alone answers reads, so a majority is enough to keep what
+    /// they have found.
+    #[inline]
+    pub(crate) fn level_for(&self, caller: &Caller, only_reads: bool) -> Level {
+        match self.level_of(caller) {
+            Level::All if only_reads && caller.consistency.is_none() => Level::Quorum,
+            level => level,
+        }
     }
 
     /// The time and the settings for a caller's command.
@@ -213,10 +252,9 @@ impl Env {
         self.routes.is_local(address) || self.any_link(address, |it| it.features.contains(feature))
     }
 
-    /// Whether transactions that need a coordinator commit in batches. With several primaries, each
-    /// member's calls could be round trips.
-    pub(crate) fn commits_in_batches(&self) -> bool {
-        self.routes.batch_slot().is_some() && self.config.consistency != Consistency::One
+    /// Whether a transaction is sent whole to the sole primary (`request/barrier.rs`).
+    pub(crate) fn sends_barriers(&self) -> bool {
+        self.routes.are_together() && self.config.consistency != Consistency::One
     }
 
     /// Whether requests for this address can be sent at the moment.

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 
 use velodrome_data::Engines;
+use velodrome_engine::prefetch;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;
@@ -305,10 +306,15 @@ impl Shard {
         self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
-    /// Prefetches the replicas that a batch writes to, in the stores that this shard has acquired.
+    /// Prefetches the replicas that a batch writes to, in the stores that this shard has acquired. With
+    /// a shared log, it prefetches the last entries of all its slots.
     #[inline(never)]
     fn prefetch_written_groups(&self, prepared: &mut [PreparedRequest<'_>]) {
-        let writes = prepared.iter_mut().filter_map(PreparedRequest::access).filter(|it| it.1);
+        let accesses = prepared.iter_mut().filter_map(PreparedRequest::access);
+        if self.store.shares_log() {
+            return accesses.for_each(|(key, _)| prefetch(self.env.log.last_entry(key.slot)));
+        }
+        let writes = accesses.filter(|it| it.1);
         prefetch_replicas(writes.filter_map(|(key, _)| {
             let store =
                 if key.core == self.env.id { &*self.store } else { self.loans.get(key.core)? };

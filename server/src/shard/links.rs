@@ -10,6 +10,7 @@ use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
+use crate::cluster::log::state::Log;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
@@ -17,6 +18,7 @@ use crate::limits::{
 };
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
+use crate::mail::groups::SHARED_LOG;
 use crate::pubsub::interest::Interest;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -62,7 +64,7 @@ impl Shard {
             false => self.env.links.old_members.insert(peer.node),
         };
         self.store.configure_packed(&self.env);
-        self.store.replica_reconnected(&self.env, peer);
+        self.store.replica_reconnected(&mut self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.register_waits_again(&self.env, peer);
@@ -182,7 +184,7 @@ impl Shard {
     /// Sends the changes that this shard has made to their replicas, and releases acknowledged
     /// replies.
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
-        self.env.coalescing.expect_batch(self.worker.transactions().is_batch_due());
+        self.serve_log();
         let (due, id) = (self.env.coalescing.take_due(), self.env.id);
         let is_out_of_reach = |shard: &u16| {
             *shard != id && (self.env.has_undelivered() || self.acquire_store(*shard).is_err())
@@ -242,6 +244,11 @@ impl Shard {
                 let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
                 largest_write_bytes = largest_write_bytes.max(completed_bytes);
                 self.store.replication_mut().mark_sending(now_ms, link.peer, link.lane.groups());
+                if link.lane.groups().any(|group| group == SHARED_LOG) {
+                    let mark =
+                        |log: &mut Log| log.replica().map(|it| it.is_sending(now_ms, link.peer));
+                    self.env.log.with(now_ms, mark);
+                }
             }
             if largest_write_bytes >= LARGE_FRAME_BYTES {
                 // Bytes that the other node has already read no longer count.
@@ -279,7 +286,7 @@ impl Shard {
                 alive.push(link.peer);
             }
         }
-        alive.into_iter().for_each(|peer| self.store.record_liveness(&self.env, peer));
+        alive.into_iter().for_each(|peer| self.store.record_liveness(&mut self.env, peer));
         let Links { all, old_members, .. } = &mut self.env.links;
         if let Some(cluster) = self.env.routes.cluster.as_ref().filter(|_| !old_members.is_empty())
         {

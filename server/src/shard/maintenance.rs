@@ -4,6 +4,7 @@
 //! are clients, a tick finds idle and stuck connections, balances quotas and publishes the shard's
 //! metrics.
 
+use crate::cluster::replication::lag_of;
 use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -72,7 +73,6 @@ impl Shard {
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.end_overdue_rounds();
-        self.worker.transactions_mut().pass_slow_batch(self.env.ctx.now_ms);
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
         self.store.forget_overdue_records(&mut self.env);
@@ -97,7 +97,9 @@ impl Shard {
         self.store.notify_clients(&mut self.env);
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
-        self.store.replication_mut().sample_lag(self.env.ctx.now_ms);
+        self.store.tick_log(&mut self.env);
+        let log_lag = self.store.tell_log(&mut self.env, |replica, _| lag_of(replica)).flatten();
+        self.store.replication_mut().sample_lag(self.env.ctx.now_ms, log_lag);
         self.env.mail.remote_outstanding =
             self.worker.sessions().map(|it| it.replies().len()).sum();
         self.publish();

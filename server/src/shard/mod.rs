@@ -29,6 +29,7 @@ pub(crate) mod kept;
 pub(crate) mod key_counts;
 pub(crate) mod links;
 pub(crate) mod loans;
+mod log;
 pub(crate) mod maintenance;
 pub(crate) mod memory_pool;
 pub(crate) mod node_state;
@@ -48,6 +49,7 @@ use velodrome_protocol::resp::{Proto, SimpleReply};
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
+use crate::cluster::log::updates::Update;
 use crate::limits::LARGE_BATCH_BYTES_MIN;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
@@ -113,6 +115,7 @@ impl Shard {
             || self.store.has_work(&self.env)
             || !self.env.coalescing.delayed().is_empty()
             || self.env.has_own_batch()
+            || self.store.is_replicated() && self.env.log.has_work()
     }
 
     /// Whether a transaction has used up its time slice, and goes on in the next turn.
@@ -128,9 +131,15 @@ impl Shard {
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
         self.store.replication_mut().alive.retain(|(member, _)| cluster.is_member(*member));
-        self.store.adopt_replicas(&mut self.env, &cluster, me);
+        let (id, update) = (self.env.id, Update { cluster: cluster.clone(), me });
+        let is_for_log = self.env.with_log(|log| log.take_update(id, update.clone()));
+        if !is_for_log {
+            self.store.adopt_replicas(&mut self.env, &update);
+        } else if cluster.is_member(me) {
+            self.store.await_log_adoption();
+        }
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));
-        if self.store.is_replicated() {
+        if self.store.is_replicated() && !is_for_log {
             self.store.find_lease_grantors(&mut self.env, &cluster);
         }
     }

@@ -25,6 +25,7 @@ use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
+use crate::cluster::log::handle::SharedLog;
 use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
@@ -104,6 +105,7 @@ pub(crate) struct NodeState {
     pub(crate) memory_bytes_max: AtomicU64,
     pub(crate) memory_pool: Arc<Pool>,
     pub(crate) backlog_pool: BacklogPool,
+    pub(crate) log: Arc<SharedLog>,
     /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
     /// What the flags, the environment and the file gave.
@@ -143,12 +145,14 @@ pub(crate) struct NodeState {
 impl NodeState {
     /// The state of a node that started at `started_ms`, with all other fields empty.
     pub(crate) fn new(shards: usize, started_ms: u64) -> Self {
+        let backlog_pool = BacklogPool::new(BACKLOG_POOL_BYTES);
         Self {
             started_ms,
             connection_shards: shards,
             usable_memory_bytes: u64::MAX,
             mappings_max: MAPPINGS_DEFAULT,
-            backlog_pool: BacklogPool::new(BACKLOG_POOL_BYTES),
+            log: Arc::new(SharedLog::new(shards, backlog_pool.clone())),
+            backlog_pool,
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             connections: PerShard::new(shards),
             cross_shard_bytes: PerShard::new(shards),

@@ -1,4 +1,5 @@
-//! Atomic commit across replication groups, which elect their primaries independently.
+//! Atomic commit across replication groups, which elect their primaries independently. Groups that
+//! share a log need it only for a coordinator on another node, or for a lock on all keys.
 //!
 //! Each group that a transaction writes replicates its changes as a *prepared* record, which names
 //! all those groups (`cluster/ledger.rs`). **The transaction is committed once every one of them has

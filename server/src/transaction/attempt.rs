@@ -68,8 +68,6 @@ pub(super) struct Attempt {
     pub(super) serving: Serving,
     /// It has flushed or swapped a database, so its writes cannot be undone.
     has_flushed: bool,
-    /// It runs the members of a batch.
-    is_shared: bool,
 }
 
 /// The blocked clients that an attempt serves.
@@ -114,14 +112,7 @@ impl Attempt {
             large_values: Vec::new(),
             serving: Serving::default(),
             has_flushed: false,
-            is_shared: false,
         }
-    }
-
-    /// Runs what follows for a member of a batch.
-    pub(super) fn act_for_member(&mut self, job: &Job) {
-        (self.origin.caller, self.origin.client_shard) = (job.caller, job.client_shard);
-        (self.client, self.is_shared) = (job.client.clone(), true);
     }
 
     /// Adds keys whose blocked clients are to be served.
@@ -390,11 +381,6 @@ impl Transaction for Attempt {
     }
 
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
-        let is_publish = matches!(call.command, Command::Publish { .. });
-        if self.is_shared && call.command.route() == Route::AllShards && !is_publish {
-            // It may lock all keys, or do what the other members could not roll back.
-            return self.exchange.abort(Abort::Unserved).await;
-        }
         self.has_flushed |= call.spec.flags.contains(flags::WRITE);
         if let Err(failure) = all_shards::run(self, call, reply).await {
             reply.encoder(self.proto()).error(&failure);

@@ -15,7 +15,7 @@ use velodrome_transactions::{
 };
 
 use crate::cluster::links::node_lost_reply;
-use crate::limits::{BATCH_NS_MAX, CLUSTER_RESTARTS_MAX, REPLY_COPIED_BYTES_MAX, RESTARTS_MAX};
+use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
 use crate::mail::batch::{Caller, Message, TransactionId};
 use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
 use crate::planted::Bug;
@@ -24,8 +24,8 @@ use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::exchange::{Action, ExchangeHandle, MemberResult, ParticipantStatus, Wake};
-use crate::transaction::job::{Declared, Job, Member, Resolution, Work, locks_of_blocked};
+use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, Wake};
+use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
 use crate::transaction::participant::Journal;
 use crate::transaction::plan::{Isolation, Locking, plan};
 use crate::transaction::rounds::Rounds;
@@ -190,12 +190,7 @@ impl Coordinator {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
-            let is_conflict = matches!(abort, Abort::TooLate | Abort::Conflict);
             let next = match abort {
-                _ if matches!(job.work, Work::Batch(_)) && !(is_conflict && restarts == 0) => {
-                    self.exchange.get().members.clear();
-                    return Outcome::Reply(Reply::default());
-                }
                 Abort::TooLate | Abort::Conflict => {
                     debug_assert!(!job.keeps_position(), "it has declared all its locks");
                     (restarts, locking) = (restarts + 1, Locking::InOrder);
@@ -300,10 +295,7 @@ impl Coordinator {
         if declared.locks_first {
             attempt.rounds.lock().await;
         }
-        let (reply, waiting) = match &job.work {
-            Work::Batch(members) => (Box::pin(run_batch(attempt, members)).await, None),
-            _ => run_commands(attempt, job, script).await,
-        };
+        let (reply, waiting) = run_commands(attempt, job, script).await;
         if attempt.has_ready_keys() {
             Box::pin(attempt.serve_blocked()).await;
         }
@@ -324,7 +316,8 @@ impl Coordinator {
             return Ok(outcome);
         }
         attempt.origin.caller = job.caller;
-        let is_atomic = self.include_served_levels(attempt) || attempt.rounds.needs_atomic_commit();
+        let is_atomic = self.include_served_levels(attempt)
+            || attempt.rounds.needs_atomic_commit() && !attempt.rounds.reserve_entry().await;
         let failure = if is_atomic {
             Box::pin(self.commit_atomically(attempt, &outcome)).await?
         } else {
@@ -448,36 +441,9 @@ async fn run_commands(
             }
         }
         Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
-        Work::Resolve(_) | Work::Batch(_) => unreachable!("it has no commands of its own"),
+        Work::Resolve(_) => unreachable!("it has no commands of its own"),
     }
     (reply, None)
-}
-
-/// Runs the members of a batch until they have taken long or one has a long reply. Their results are
-/// left in the exchange, and the batch's own reply is empty.
-async fn run_batch(attempt: &mut Attempt, members: &[Member]) -> Reply {
-    let until_ns = attempt.exchange.get().now_ns + BATCH_NS_MAX;
-    for Member { id, job } in members {
-        let began_ns = attempt.exchange.get().now_ns;
-        attempt.act_for_member(job);
-        let (reply, _) = run_commands(attempt, job, None).await;
-        if attempt.has_ready_keys() && !Bug::ServingAfterBatch.is_planted() {
-            Box::pin(attempt.serve_blocked()).await;
-        }
-        let exchange = &mut *attempt.exchange.get();
-        let is_last = exchange.now_ns >= until_ns || reply.len_bytes() > REPLY_COPIED_BYTES_MAX;
-        exchange.members.push(MemberResult {
-            id: *id,
-            reply,
-            side_effects: std::mem::take(&mut attempt.side_effects),
-            reply_size: std::mem::take(&mut exchange.reply_size),
-            took_ns: exchange.now_ns.saturating_sub(began_ns),
-        });
-        if is_last {
-            break;
-        }
-    }
-    Reply::default()
 }
 
 /// The error if a command is refused for lack of memory.

@@ -56,6 +56,11 @@ pub(crate) enum Action {
     Commit(SideEffects),
     /// Writes the audit record of an administrative command of `EXEC` or of a script.
     Audit(Option<Arc<Client>>, &'static Spec, Source),
+    /// Reserves an entry of the shared log for an attempt that has run in this epoch.
+    Reserve {
+        epoch: u32,
+        stores: u16,
+    },
     /// Has another transaction finish an atomic commit.
     Resolve(Resolution),
     /// Lets other work run first.
@@ -186,14 +191,11 @@ pub(super) struct ParticipantStatus {
     pub(super) changed_groups: GroupSet,
 }
 
-/// What a member of a batch has come to, provided that the batch commits.
-#[derive(Debug)]
-pub(crate) struct MemberResult {
-    pub(crate) id: TransactionId,
-    pub(crate) reply: Reply,
-    pub(crate) side_effects: SideEffects,
-    pub(crate) reply_size: ReplySize,
-    pub(crate) took_ns: u64,
+impl ParticipantStatus {
+    /// Whether it has changes for replicas.
+    pub(super) fn has_written(&self) -> bool {
+        !self.changed_groups.is_empty()
+    }
 }
 
 /// The state that a transaction's future shares with the event loop.
@@ -212,8 +214,8 @@ pub(crate) struct Exchange {
     pub(crate) actions: VecDeque<Action>,
     pub(crate) script: Option<LongScript>,
     pub(crate) wake: Option<Wake>,
-    /// The members of a batch that have run in the current attempt.
-    pub(crate) members: Vec<MemberResult>,
+    /// The result of [`Action::Reserve`].
+    pub(crate) reserved: Option<u64>,
     /// The current attempt may park its client; see [`Action::AwaitAnnouncement`].
     pub(crate) may_park: bool,
     /// The client's state after a command about its connection.
@@ -258,7 +260,7 @@ impl Exchange {
             actions: VecDeque::new(),
             script: None,
             wake: None,
-            members: Vec::new(),
+            reserved: None,
             may_park: false,
             connection: None,
             written_groups: GroupSet::default(),
@@ -290,7 +292,6 @@ impl Exchange {
         assert!(self.participants.is_empty(), "the previous attempt has ended everywhere");
         (self.position, self.clock_ms, self.began_ns) = (None, None, None);
         (self.attempt, self.abort, self.script, self.open) = (self.next_attempt, None, None, 0);
-        self.members.clear();
         self.events.clear();
         self.ready_keys.clear();
         self.remote_shards.clear();

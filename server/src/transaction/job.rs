@@ -1,6 +1,5 @@
 //! What a transaction runs, and which locks it declares.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use velodrome_collections::steps;
@@ -16,7 +15,7 @@ use velodrome_ring::slot;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::{Caller, Scope, TransactionId};
+use crate::mail::batch::{Caller, Scope};
 use crate::mail::client::Client;
 use crate::mail::distributed::Commit;
 use crate::mail::routes::Routes;
@@ -45,15 +44,6 @@ pub(crate) enum Work {
     Serve(Vec<DbKey>),
     /// Finishes another transaction's atomic commit.
     Resolve(Box<Resolution>),
-    /// Runs other transactions one after the other, and commits them together (`runtime/batch.rs`).
-    Batch(Vec<Member>),
-}
-
-/// A transaction within a batch.
-#[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) id: TransactionId,
-    pub(crate) job: Rc<Job>,
 }
 
 /// An atomic commit that is not finished, and what is known of it.
@@ -122,12 +112,6 @@ impl Job {
                 declared.locks = keys.iter().map(|(_, key)| (slot(key), Mode::Exclusive)).collect();
             }
             Work::Resolve(_) => {}
-            Work::Batch(members) => {
-                for Member { job, .. } in members {
-                    declared.locks.merge(&Box::pin(job.declared()).await.locks);
-                }
-                declared.locks_first = true;
-            }
         }
         declared
     }
@@ -137,7 +121,7 @@ impl Job {
         match self.work {
             Work::Command { spec, .. } => Some(spec),
             Work::Exec { .. } => velodrome_protocol::command::find(b"exec"),
-            Work::Serve(_) | Work::Resolve(_) | Work::Batch(_) => None,
+            Work::Serve(_) | Work::Resolve(_) => None,
         }
     }
 
@@ -152,27 +136,8 @@ impl Job {
         match &self.work {
             Work::Command { spec, .. } => spec.flags.contains(flags::WRITE),
             Work::Exec { queued, .. } => queued.flags.contains(flags::WRITE),
-            Work::Serve(_) | Work::Resolve(_) | Work::Batch(_) => true,
+            Work::Serve(_) | Work::Resolve(_) => true,
         }
-    }
-
-    /// Whether the job is a short write that would not notice other clients' writes in its attempt.
-    /// `WATCH` and client tracking hear of those only at the commit.
-    pub(crate) fn may_share_attempt(&self) -> bool {
-        let is_short = match &self.work {
-            Work::Command { args, .. } => {
-                args.all().len() <= KEYS_PER_OP_MAX
-                    && self.command().is_some_and(|(_, command)| {
-                        matches!(command, Command::Eval { .. })
-                            || matches!(command.route(), Route::Keys(_))
-                                && command.block_ms().is_none()
-                                && !data::merges_or_sorts(&command)
-                    })
-            }
-            Work::Exec { queued, watched } => watched.is_empty() && queued.is_short(),
-            Work::Serve(_) | Work::Resolve(_) | Work::Batch(_) => false,
-        };
-        is_short && self.may_write() && self.caller.consistency.is_none() && !self.caller.tracks
     }
 
     /// Whether the job is a command that may wait for keys.

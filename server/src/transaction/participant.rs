@@ -395,6 +395,12 @@ impl Participants {
         self.by_id.values().any(|it| it.journal().decision(group) == Some(Ok(())))
     }
 
+    /// Whether a transaction has uncommitted changes for replicas.
+    #[inline]
+    pub(crate) fn has_any_changed(&self) -> bool {
+        self.by_id.values().any(|it| !it.journal().changed_groups.is_empty())
+    }
+
     /// The first slot from this one on that may have uncommitted changes.
     pub(crate) fn first_uncommitted_slot(&self, from: u16) -> Option<u16> {
         let journals = self.by_id.values().map(|it| it.journal()).filter(|it| it.has_written);

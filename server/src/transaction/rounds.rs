@@ -14,7 +14,9 @@ use crate::mail::batch::{
 };
 use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep};
+use crate::mail::step::{
+    Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep, Unit,
+};
 use crate::transaction::atomic_commit::AtomicCommit;
 use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, View};
 use crate::transaction::job::Watcher;
@@ -44,6 +46,8 @@ enum Stage {
     /// Its declared locks have not been requested.
     Unlocked,
     Locked,
+    /// It has this entry of the shared log, and must commit.
+    Reserved(u64),
     /// Its last round carried the commit.
     Committed,
 }
@@ -565,6 +569,23 @@ impl Rounds {
         is_open && (!self.is_in_one_group() || self.has_remote_participants())
     }
 
+    /// Reserves an entry of the shared log, which makes an atomic commit unnecessary. Returns false
+    /// unless this node has been its primary all along. A lock on all keys needs the validation.
+    pub(super) async fn reserve_entry(&mut self) -> bool {
+        let shared = self.view.routes.cluster.as_ref().filter(|it| it.shares_log());
+        let Some(epoch) = shared.map(|it| it.first_configuration().epoch) else { return false };
+        if self.has_remote_participants() || self.locks.whole_mode().is_some() {
+            return false;
+        }
+        let stores = self.exchange.get().participants.iter().filter(|it| it.has_written()).count();
+        self.exchange.perform(Action::Reserve { epoch, stores: stores as u16 }).await;
+        let exchange = &mut *self.exchange.get();
+        let Some(number) = exchange.reserved.take() else { return false };
+        exchange.begin_lone_round();
+        self.stage = Stage::Reserved(number);
+        true
+    }
+
     /// Commits atomically, without releasing the locks. Returns the commit, and whether it has
     /// succeeded; `None` if that is unknown.
     pub(super) async fn decide(&self, caller: Caller) -> Result<(Commit, Option<bool>), Abort> {
@@ -577,7 +598,7 @@ impl Rounds {
         let has_read = |shard: &u16| self.locks.whole_mode().is_some() || readers.contains(shard);
         let readers = participants.iter().map(|it| it.shard).filter(has_read);
         let readers = readers.map(|shard| (shard, GroupSet::default())).collect();
-        let writers = participants.iter().filter(|it| !it.changed_groups.is_empty());
+        let writers = participants.iter().filter(|it| it.has_written());
         let writers = writers.map(|it| (it.shard, groups)).collect();
 
         let coordinator = self.view.member.ok_or(Abort::Unserved)?;
@@ -604,16 +625,24 @@ impl Rounds {
 
     fn commit_locally(&mut self, participants: &[ParticipantStatus], caller: Caller) {
         let writers = participants.iter().filter(|it| it.has_changes).count() as u16;
-        for ParticipantStatus { shard, has_changes, .. } in participants {
+        let entry = if let Stage::Reserved(number) = self.stage { Some(number) } else { None };
+        // An entry follows all that its transaction has read, so one acknowledgement covers both.
+        let first_writer = entry.and(participants.iter().find(|it| it.has_written()));
+        for participant @ ParticipantStatus { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
-            let must_wait = self.view.is_replicated || self.view.awaits_log && *has_changes;
+            let must_wait = first_writer.is_none_or(|it| it.shard == *shard)
+                && (self.view.is_replicated || self.view.awaits_log && *has_changes);
             let acknowledgement = must_wait.then(|| {
                 let ticket =
                     Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
                 Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
             });
-            let aof_shards = if *has_changes && writers > 1 { writers } else { 0 };
-            let ending = Ending::Commit { aof_shards, acknowledgement };
+            let unit = match entry {
+                Some(number) if participant.has_written() => Unit::Entry(number),
+                None if *has_changes && writers > 1 => Unit::Frame { shards: writers },
+                _ => Unit::Store,
+            };
+            let ending = Ending::Commit { unit, acknowledgement };
             self.exchange.push(Action::End(*shard, self.attempt, ending));
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn count(
     routes: &Routes,
     now_ms: u64,
 ) {
-    if routes.batch_slot().is_some() || resolution.commits != Some(true) {
+    if routes.are_together() || resolution.commits != Some(true) {
         return;
     }
     let Some((name, keys)) = describe(job) else { return };

@@ -12,11 +12,11 @@ use velodrome_net::ConnId;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Position, Reply};
 
-use crate::limits::{BATCH_MEMBERS_MAX, BATCH_PATIENCE_MS, DRAIN_MS_MAX};
+use crate::limits::DRAIN_MS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::Parked;
 use crate::transaction::exchange::{Exchange, ExchangeHandle};
-use crate::transaction::job::{Job, Member};
+use crate::transaction::job::Job;
 
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
                           dataset. You can either wait the script termination or kill the server in \
@@ -36,10 +36,6 @@ pub(crate) struct Transactions {
     /// Those that are doing long work, oldest first. Only the first goes on, which bounds the memory
     /// of their unfinished results.
     long_work: VecDeque<TransactionId>,
-    /// Those that wait for the next batch, oldest first.
-    unbatched: VecDeque<TransactionId>,
-    /// The batch or lone transaction that they wait for, and when it began.
-    batch: Option<(TransactionId, u64)>,
     pause: PauseSignal,
     /// When blocked clients time out.
     deadlines: BTreeSet<(u64, TransactionId)>,
@@ -138,8 +134,6 @@ pub(crate) enum State {
     Queued,
     /// A key that becomes ready.
     Parked,
-    /// The next batch, or the end of the one that runs it.
-    Batched,
 }
 
 /// The state of a blocking command's client.
@@ -229,12 +223,7 @@ impl Transactions {
     }
 
     pub(crate) fn has_runnable(&self) -> bool {
-        !self.runnable.is_empty() || self.is_batch_due()
-    }
-
-    /// Whether the next batch has members, and no earlier one is under way.
-    pub(crate) fn is_batch_due(&self) -> bool {
-        self.batch.is_none() && !self.unbatched.is_empty()
+        !self.runnable.is_empty()
     }
 
     pub(crate) fn has_delayed(&self) -> bool {
@@ -313,7 +302,6 @@ impl Transactions {
         }
         self.reply_bytes -= transaction.counted_bytes;
         self.free.push(id.table_index);
-        self.batch.take_if(|(batch, _)| *batch == id);
         transaction
     }
 
@@ -335,9 +323,9 @@ impl Transactions {
         let transaction = self.get(id).expect("it is in progress");
         let before = std::mem::replace(&mut transaction.state, next);
         let is_valid = match next {
-            State::Running => matches!(before, State::Runnable | State::Batched),
+            State::Running => before == State::Runnable,
             State::Runnable => before != State::Runnable,
-            State::Awaiting | State::Delayed | State::Queued | State::Parked | State::Batched => {
+            State::Awaiting | State::Delayed | State::Queued | State::Parked => {
                 before == State::Running
             }
         };
@@ -347,7 +335,6 @@ impl Transactions {
         match next {
             State::Runnable => self.runnable.push_back(id),
             State::Delayed => self.delayed.push(id),
-            State::Batched => self.unbatched.push_back(id),
             State::Running | State::Awaiting | State::Queued | State::Parked => {}
         }
     }
@@ -373,30 +360,6 @@ impl Transactions {
         let id = self.runnable.pop_front()?;
         self.set_state(id, State::Running);
         Some(id)
-    }
-
-    /// Takes the members of the next batch, unless the previous one is still under way.
-    pub(crate) fn take_members(&mut self) -> Vec<Member> {
-        let len = if self.batch.is_none() { self.unbatched.len() } else { 0 };
-        let ids = self.unbatched.drain(..len.min(BATCH_MEMBERS_MAX));
-        let job_of =
-            |id: TransactionId| Some(self.entries[id.table_index as usize].as_ref()?.job.clone());
-        ids.map(|id| Member { id, job: job_of(id).expect("it is in progress") }).collect()
-    }
-
-    /// Gives back members that their batch has not reached.
-    pub(crate) fn return_members(&mut self, members: &[Member]) {
-        members.iter().rev().for_each(|member| self.unbatched.push_front(member.id));
-    }
-
-    /// Makes the next batch wait for this transaction.
-    pub(crate) fn begin_batch(&mut self, id: TransactionId, now_ms: u64) {
-        self.batch = Some((id, now_ms));
-    }
-
-    /// Stops waiting for a batch that is held up, e.g. by a long script.
-    pub(crate) fn pass_slow_batch(&mut self, now_ms: u64) {
-        self.batch.take_if(|(_, began_ms)| now_ms >= *began_ms + BATCH_PATIENCE_MS);
     }
 
     /// Makes the delayed transactions runnable.

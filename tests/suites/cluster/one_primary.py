@@ -56,6 +56,15 @@ def check_discovery(cluster: Cluster, index: int) -> None:
         equal(call(node, "CLUSTER", "SHARDS").count(b"\r\nreplica\r\n"), 2)
 
 
+def shares_log(cluster: Cluster) -> bool:
+    """Whether a write to several groups needs no atomic commit on the primary."""
+    with cluster[int(cluster.status()["primary"].removeprefix("node-")) - 1].client() as client:
+        before: int = client.info("stats")["atomic_commits"]
+        client.mset({"a": 1, "b": 2})
+        after: int = client.info("stats")["atomic_commits"]
+        return after == before
+
+
 def life_cycle(velodrome: str) -> None:
     names = ["node-1", "node-2", "node-3"]
     with Cluster(velodrome, primaries=None) as cluster:
@@ -63,6 +72,7 @@ def life_cycle(velodrome: str) -> None:
         values = {f"k{i}": str(i).encode() for i in range(300)}
         cluster[2].client().mset(values)
         check_discovery(cluster, 0)
+        assert shares_log(cluster)
         move_to(cluster, "node-2")
         check_discovery(cluster, 1)
 
@@ -76,6 +86,7 @@ def life_cycle(velodrome: str) -> None:
             wait_for_primaries(cluster, [*names, "node-4"])
             call(cluster[0], "CLUSTER", "LEAVE", "node-4")
             cluster.wait_until_healthy()
+        eventually(lambda: shares_log(cluster), WAIT_MAX_S, "the logs have merged")
         equal(len(primaries(cluster)), 1)
         equal(cluster[0].client().mget(list(values)), list(values.values()))
 

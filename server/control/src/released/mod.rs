@@ -31,8 +31,10 @@ fn formats_of_the_previous_release_are_unchanged() {
         check::<Change>("change"),
         // These fields follow the bytes, so an old snapshot has neither.
         check::check(RELEASED, "snapshot", |value: &(Cluster, BTreeMap<NodeId, u64>)| {
-            format!("{value:?}")
-                .replace(", weights: {}, primaries: None, settings: None, indexes: None", "")
+            format!("{value:?}").replace(
+                ", weights: {}, primaries: None, settings: None, indexes: None, logs: None",
+                "",
+            )
         }),
         check::<GossipId>("gossip"),
         check::<Programs>("programs"),

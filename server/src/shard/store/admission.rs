@@ -82,7 +82,7 @@ impl Store {
     #[inline]
     pub(crate) fn may_run(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         request: &Request,
         (spec, command): (&Spec, &Command<'_>),
     ) -> Result<(), Unavailable> {
@@ -129,7 +129,7 @@ impl Store {
     /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
     pub(crate) fn may_write_group(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         spec: &Spec,
         group: u16,
         level: Level,
@@ -143,7 +143,13 @@ impl Store {
 
     /// Whether any command could use a slot of a replicated store now. If not, [`Store::may_run`]
     /// decides for each.
-    pub(crate) fn may_use(&mut self, env: &Env, caller: &Caller, slot: u16, mode: Mode) -> bool {
+    pub(crate) fn may_use(
+        &mut self,
+        env: &mut Env,
+        caller: &Caller,
+        slot: u16,
+        mode: Mode,
+    ) -> bool {
         let group = group_of(slot);
         self.serves(env, slot)
             && match mode {
@@ -178,7 +184,7 @@ impl Store {
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
     pub(super) fn may_change_group(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         group: u16,
         level: Level,
     ) -> Result<(), Unavailable> {
@@ -194,23 +200,26 @@ impl Store {
 
     fn may_start_changing(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         group: u16,
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
-        let prepare = |replication: &Replication| {
-            let replica =
-                replication.replicas[usize::from(group)].as_ref().ok_or(Unavailable::Retry)?;
-            Ok(replica.prepare(now_ms, level))
+        let mut prepare = |replication: &Replication| match replication.shared {
+            Some(_) if replication.primary_epoch(group).is_some() => env.log.prepare(now_ms, level),
+            _ => replication
+                .replica(group)
+                .ok_or(Refusal::NotPrimary)?
+                .prepare(now_ms, level)
+                .map(drop),
         };
-        let mut prepared = prepare(&self.replication)?;
+        let mut prepared = prepare(&self.replication);
         if matches!(prepared, Err(Refusal::NoQuorum | Refusal::Isolated)) {
             self.update_liveness(group);
-            prepared = prepare(&self.replication)?;
+            prepared = prepare(&self.replication);
         }
         match prepared {
-            Ok(_) => Ok(()),
+            Ok(()) => Ok(()),
             Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),
             // The other replicas have not answered the new primary yet.
             Err(Refusal::NoQuorum | Refusal::Isolated)

@@ -1,7 +1,9 @@
 //! What this shard writes to the append-only log: its changes and its replication positions.
 
-use velodrome_ring::replication::Member;
+use velodrome_ring::replication::{Member, Standing};
 
+use crate::cluster::log::handle::SENDER;
+use crate::cluster::log::state::Log;
 use crate::durability::aof::{Backpressure, MultiShardTransaction};
 use crate::durability::handover::AofHandle;
 use crate::durability::positions::LoggedPosition;
@@ -9,6 +11,7 @@ use crate::durability::records::Records;
 use crate::limits::ACKS_WAITING_MAX;
 use crate::mail::batch::TransactionId;
 use crate::mail::replication::GroupMessage;
+use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -39,7 +42,7 @@ impl Store {
         let is_final_snapshot =
             env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
         let backpressure = match &self.aof {
-            _ if is_final_snapshot => Backpressure::Delay,
+            _ if is_final_snapshot || env.log.is_congested() => Backpressure::Delay,
             Some(handle) => handle.aof.backpressure(now_ns),
             None => Backpressure::Admit,
         };
@@ -65,17 +68,33 @@ impl Store {
     /// Marks the end of a transaction that changed several shards, so that the append-only log
     /// writes all its changes atomically.
     pub(crate) fn end_aof_transaction(&mut self, env: &Env, id: TransactionId, shards: u16) {
-        if shards > 0 && env.node_state.aof.is_some() {
+        if env.node_state.aof.is_some() {
             self.awaiting_fsync
                 .transactions
                 .push(MultiShardTransaction { transaction: id, shards });
         }
     }
 
+    /// Makes the current buffer a part of a frame of the shared replication log, which counts it.
+    /// Returns false if it is one already, or if nothing is logged.
+    #[inline]
+    pub(super) fn join_frame(&mut self, frame: &mut MultiShardTransaction) -> bool {
+        let part = MultiShardTransaction { shards: MultiShardTransaction::UNCOUNTED, ..*frame };
+        let parts = &mut self.awaiting_fsync.transactions;
+        let joins =
+            self.aof.is_some() && parts.last() != Some(&part) && !Bug::SeparateLogging.is_planted();
+        if joins {
+            parts.push(part);
+            frame.shards += 1;
+        }
+        joins
+    }
+
     /// The number of buffers that contain all of this shard's changes, including the current one.
     pub(super) fn logged_buffers(&self) -> u64 {
         let has_more =
-            self.engine.effects().aof_records.as_ref().is_some_and(|records| !records.is_empty());
+            self.engine.effects().aof_records.as_ref().is_some_and(|records| !records.is_empty())
+                || !self.awaiting_fsync.transactions.is_empty();
         self.aof.as_ref().map_or(0, |handle| handle.submitted + u64::from(has_more))
     }
 
@@ -91,6 +110,7 @@ impl Store {
             self.follow(env);
             self.log_positions(env);
         }
+        self.end_log_frames(env);
         let (mut empty, transactions) = (Records::default(), &mut self.awaiting_fsync.transactions);
         let records = self.engine.effects_mut().aof_records.as_mut().unwrap_or(&mut empty);
         if records.is_empty() && transactions.is_empty() {
@@ -108,29 +128,55 @@ impl Store {
         is_accepted
     }
 
-    fn push_position(&self, env: &Env, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
-        let Some(cluster) = &env.routes.cluster else { return };
-        let mut position = self.replication.replication_position(group);
-        position.is_mixed |= is_mixed;
-        LoggedPosition { cluster: cluster.id as u64, state: position }.push(group, records);
+    /// Appends the positions of groups with their own logs that have changed to the pending records.
+    fn log_positions(&mut self, env: &Env) {
+        let groups = std::mem::take(&mut self.replication.unlogged_positions).iter();
+        let positions = groups.filter_map(|it| Some((it, self.replication.own_position(it)?)));
+        if let Some(records) = &mut self.engine.effects_mut().aof_records {
+            push_positions(env, positions, false, records);
+        }
     }
 
-    /// Appends the replication positions that have changed to the pending records.
-    pub(crate) fn log_positions(&mut self, env: &Env) {
-        let Some(mut records) = self.engine.effects_mut().aof_records.take() else { return };
-        while let Some(group) = self.replication.unlogged_positions.take() {
-            self.push_position(env, group, false, records.bytes_mut());
+    /// Appends the shared log's positions, which complete the frames of its latest entries.
+    fn end_log_frames(&mut self, env: &mut Env) {
+        if self.id == SENDER && env.log.has_unlogged() {
+            let (positions, frames) = env.with_log(Log::take_unlogged);
+            self.awaiting_fsync.transactions.extend(frames);
+            // Another store may have stopped logging already.
+            let is_mixed = !self.aof.as_ref().is_some_and(|it| it.aof.is_on());
+            if let Some(records) = &mut self.engine.effects_mut().aof_records {
+                push_positions(env, positions, is_mixed, records);
+            }
         }
-        self.engine.effects_mut().aof_records = Some(records);
     }
 
     /// Appends all replication positions and commit records to a snapshot whose last items have been written.
-    pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
+    pub(super) fn save_positions(&mut self, env: &mut Env, records: &mut Records) {
+        let groups = self.replication.hosted.iter();
+        let mut positions: Vec<_> =
+            groups.filter_map(|it| Some((it, self.replication.own_position(it)?))).collect();
+        if self.id == SENDER && self.shares_log() {
+            positions = env.with_log(|log| log.all_positions());
+            // The snapshot waits for this store's buffers, and so for all entries up to these.
+            self.end_log_frames(env);
+        }
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
-        let is_mixed = self.aof.is_none();
+        push_positions(env, positions, self.aof.is_none(), records);
         for group in self.replication.hosted.iter() {
-            self.push_position(env, group, is_mixed, records.bytes_mut());
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }
+    }
+}
+
+fn push_positions(
+    env: &Env,
+    positions: impl IntoIterator<Item = (u16, Standing)>,
+    is_mixed: bool,
+    records: &mut Records,
+) {
+    let Some(cluster) = &env.routes.cluster else { return };
+    for (group, mut state) in positions {
+        state.is_mixed |= is_mixed;
+        LoggedPosition { cluster: cluster.id as u64, state }.push(group, records.bytes_mut());
     }
 }

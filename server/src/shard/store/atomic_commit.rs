@@ -1,7 +1,6 @@
 //! This shard's part in atomic commits: writes its groups' commit records, and answers for them.
 
 use velodrome_ring::cluster::group_of;
-use velodrome_ring::replication::Replica;
 
 use crate::cluster::ledger::{Record, State, Status};
 use crate::limits::SETTLED_MS_MAX;
@@ -116,7 +115,7 @@ impl Store {
 
     /// The transactions that this shard must resolve now.
     pub(crate) fn take_due_records(&mut self, env: &Env) -> Vec<(Commit, State)> {
-        let is_primary = |group| self.replication.replica(group).is_some_and(Replica::is_primary);
+        let is_primary = |group| self.replication.primary_epoch(group).is_some();
         self.engine.effects_mut().ledger.take_due(env.ctx.now_ms, is_primary)
     }
 }

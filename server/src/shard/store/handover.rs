@@ -66,7 +66,8 @@ impl Store {
     #[inline(never)]
     fn may_be_replicated_by(&self, env: &mut Env) -> bool {
         // A key's notifications keep their order only on one link.
-        let may_notify = !self.replication.lease_grantors.is_empty()
+        let may_notify = (!self.replication.lease_grantors.is_empty()
+            || self.replication.leads_log())
             && self.consumers().events.classes.is_enabled();
         self.handover.cluster == ClusterView::of(env)
             && env.ctx.now_ms >= self.replication.resyncs_until_ms
@@ -95,6 +96,8 @@ impl Store {
         let needs_upkeep = self.consumers().has_changed && self.follow_up_changes(env);
         if self.is_replicated() {
             self.follow(env);
+            self.add_to_entry(env);
+            env.log.append(env.ctx.now_ms);
         }
         let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();

@@ -7,10 +7,12 @@
 
 use velodrome_config::Consistency;
 use velodrome_ring::cluster::{Cluster, group_of};
-use velodrome_ring::replication::{Action, Promise};
+use velodrome_ring::replication::{Action, Member, Promise};
 
+use crate::cluster::log::handle::SENDER;
 use crate::cluster::replication::ReadLeases;
 use crate::mail::batch::Message;
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
 use crate::shard::env::Env;
@@ -26,13 +28,23 @@ impl Store {
     /// standalone node.
     #[inline]
     pub(crate) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
-        self.is_settled(env, group_of(slot)) || self.has_latest_of(env, slot, key)
+        self.is_settled(env, slot) || self.has_latest_of(env, slot, key)
     }
 
-    /// Like `has_latest`, for all keys of a group.
+    /// Like `has_latest`, for all keys of a slot.
     #[inline]
-    pub(crate) fn is_settled(&self, env: &Env, group: u16) -> bool {
+    pub(crate) fn is_settled(&self, env: &Env, slot: u16) -> bool {
+        let group = group_of(slot);
         env.ctx.now_ms < self.replication.read_leases.confirmed_until_ms[usize::from(group)]
+            || self.has_log_lease(env)
+                && (env.log.is_confirmed(slot) || env.config.consistency == Consistency::One)
+                && !self.ledger().is_in_doubt(slot)
+    }
+
+    #[inline]
+    fn has_log_lease(&self, env: &Env) -> bool {
+        self.shares_log()
+            && (env.log.is_leased(env.ctx.now_ms) || env.config.consistency == Consistency::One)
     }
 
     /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
@@ -49,13 +61,20 @@ impl Store {
     #[inline]
     pub(crate) fn is_leased(&self, env: &Env, group: u16) -> bool {
         env.ctx.now_ms < self.replication.read_leases.leased_until_ms[usize::from(group)]
+            || self.has_log_lease(env)
     }
 
     /// After a cluster change, collects the shards that replicate the groups of which this shard is
     /// primary.
     pub(crate) fn find_lease_grantors(&mut self, env: &mut Env, cluster: &Cluster) {
         let mut grantors = Vec::new();
-        for (group, _) in self.replication.primary_epochs() {
+        let log = cluster.first_configuration();
+        if self.shares_log() && self.id == SENDER && log.primary == self.replication.me {
+            let address_of = |it: &Member| env.routes.replica_address(SHARED_LOG, *it);
+            // A learner's lease counts from the moment that its admission is proposed.
+            grantors.extend(log.copies.iter().chain(&log.new_member()).filter_map(address_of));
+        }
+        for (group, _) in self.replication.primary_epochs().filter(|_| !self.shares_log()) {
             let replicas = cluster.groups[usize::from(group)].configuration.copies.iter();
             grantors.extend(replicas.filter_map(|it| env.routes.replica_address(group, *it)));
         }
@@ -79,12 +98,21 @@ impl Store {
     /// Grants a read lease to the primary at `from`.
     pub(crate) fn grant_lease(&mut self, env: &mut Env, from: u16, requested_ms: u64) {
         let Some(to) = env.routes.peer(from).map(|peer| peer.member) else { return };
-        let promise = self.replication.leases.promise(env.ctx.now_ms, to, requested_ms);
+        let mut promise = self.replication.leases.promise(env.ctx.now_ms, to, requested_ms);
+        if self.id == SENDER {
+            // It binds the shared log too, which the primary may have before this node does.
+            let of_log = env.with_log(|log| log.grant_lease(to, requested_ms));
+            promise.seals = promise.seals.max(of_log.seals);
+        }
         env.send(from, Message::LeaseGrant(promise));
     }
 
     /// Records a lease: the shard at `from` will not help elect another primary until it expires.
-    pub(crate) fn take_lease(&mut self, env: &Env, from: u16, promise: Promise) {
+    pub(crate) fn take_lease(&mut self, env: &mut Env, from: u16, promise: Promise) {
+        let sender = env.routes.peer(from).filter(|it| from == it.addresses.start + SENDER);
+        if let Some(member) = sender.map(|it| it.member).filter(|_| self.id == SENDER) {
+            env.with_log(|log| log.take_lease((member, from), promise));
+        }
         self.replication.leases.take(env.ctx.now_ms, from, promise);
         self.replication.read_leases.are_stale = true;
     }

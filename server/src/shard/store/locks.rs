@@ -3,8 +3,9 @@
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::ledger;
+use crate::durability::aof::MultiShardTransaction;
 use crate::mail::batch::{Request, TransactionId};
-use crate::mail::step::{Abort, TransactionStep};
+use crate::mail::step::{Abort, TransactionStep, Unit};
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -120,7 +121,7 @@ impl Store {
         env: &mut Env,
         id: TransactionId,
         participant: &mut Participant,
-        aof_shards: u16,
+        unit: Unit,
         request: Option<&Request>,
     ) -> Option<Acknowledgements> {
         if self.records_changes {
@@ -130,8 +131,17 @@ impl Store {
         }
         self.commit_changes(env, participant);
         self.commit_records(participant);
-        let aof_shards = if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards };
-        self.end_aof_transaction(env, id, aof_shards);
+        match unit {
+            Unit::Frame { shards } if !Bug::SeparateLogging.is_planted() => {
+                self.end_aof_transaction(env, id, shards);
+            }
+            Unit::Entry(number) => {
+                self.fill_entry(env, number);
+                let level = env.level_of(&request?.caller);
+                return Some(Acknowledgements::of_shared_log(level, false, self.awaits_log()));
+            }
+            Unit::Store | Unit::Frame { .. } => {}
+        }
         let doubtful = std::mem::take(&mut participant.doubtful);
         let acks =
             request.map(|request| self.acknowledgements(env, &request.caller, |_, _| doubtful));
@@ -140,6 +150,16 @@ impl Store {
             self.count_changes(env);
         }
         acks
+    }
+
+    /// Adds the latest changes to a reserved entry of the shared log.
+    fn fill_entry(&mut self, env: &mut Env, number: u64) {
+        let mut frame = MultiShardTransaction::of_log(None, number);
+        self.join_frame(&mut frame);
+        self.count_changes(env);
+        let recorded = self.engine.effects_mut().recorded.drain(..);
+        self.replication.effects += recorded.len() as u64;
+        env.log.fill(env.ctx.now_ms, (number, frame), recorded.map(|it| (it.0, it.1)));
     }
 
     /// The part of a commit that concerns no other shard. The caller replicates the changes.

@@ -6,7 +6,9 @@
 //! | `replies` | defers replies until the log and enough replicas have the changes |
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
-//! | `replication`, `leases`, `replica_memory` | its replicas |
+//! | `adoption` | its groups and roles in a cluster |
+//! | `replication`, `log` | replicates groups in their own logs; in the shared log |
+//! | `leases`, `replica_memory` | reads as a primary; memory as a replica |
 //! | `atomic_commit` | its part in atomic commits across groups |
 //! | `packed` | the settings of packed types |
 //! | `queues` | reports lists and streams |
@@ -14,12 +16,14 @@
 //! | `aof`, `snapshot` | its files |
 
 pub(crate) mod admission;
+mod adoption;
 mod aof;
 mod atomic_commit;
 pub(crate) mod handover;
 mod leases;
 mod listeners;
 mod locks;
+mod log;
 pub(crate) mod maintenance;
 mod memory_requests;
 pub(crate) mod operations;
@@ -158,6 +162,12 @@ impl Store {
     #[inline]
     pub(crate) fn is_replicated(&self) -> bool {
         self.replication.is_enabled()
+    }
+
+    /// Whether its groups are in the shared replication log.
+    #[inline]
+    pub(crate) fn shares_log(&self) -> bool {
+        self.replication.shared.is_some()
     }
 
     /// Whether it may fill up with items that must not be evicted.

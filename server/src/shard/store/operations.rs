@@ -8,7 +8,7 @@ use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::slot;
 
-use crate::cluster::replication::Unavailable;
+use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
     OVERDRAFT_BYTES_MIN, OVERDRAFT_SHARE, SCAN_STEP_ITEMS_MAX, SWEEP_STEPS_PER_TURN_MAX,
     UNCOMMITTED_BYTES_MAX, VALUE_BYTES_PER_OP_MAX,
@@ -166,7 +166,7 @@ impl Store {
     /// Whether a part of a multi-key command may read or change its key here and now.
     fn may_apply(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         request: &Request,
         spec: Option<&Spec>,
         writes: bool,
@@ -275,7 +275,8 @@ impl Store {
         let groups = epochs.iter().map(|(group, _)| *group);
         let needs_all = request.caller.consistency == Some(Consistency::All);
         let doubtful = |it: &Self, env: &Env| {
-            groups.filter(|group| needs_all || !it.is_settled(env, *group)).collect()
+            let is_settled = |group| slots_of(group).all(|slot| it.is_settled(env, slot));
+            groups.filter(|group| needs_all || !is_settled(*group)).collect()
         };
         let acks = self.acknowledgements(env, &request.caller, doubtful);
         self.reply_after(env, &acks, from, request, start, None);

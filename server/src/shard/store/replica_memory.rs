@@ -13,13 +13,13 @@
 
 use velodrome_data::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
-use velodrome_ring::replication::Message as ReplicationMessage;
+use velodrome_ring::replication::Weight;
 
-use crate::cluster::replication::Unavailable;
+use crate::cluster::log::round::Capacity;
+use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
-    REPLICA_OVERDRAFT_BYTES_MIN,
+    REPLICA_OVERDRAFT_BYTES_MIN, UNCONFIRMED_BYTES_MAX,
 };
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
@@ -32,42 +32,32 @@ use crate::shard::store::Store;
 const EVICTED_SHARE: u64 = 16;
 
 impl Store {
-    /// Whether this shard can store the changes of a primary's message.
-    pub(super) fn admits_replication(
+    /// Whether this store can take a primary's changes to a group. They may replace a range of it.
+    pub(super) fn admits_changes<'a>(
         &mut self,
         env: &Env,
         group: u16,
-        message: &ReplicationMessage<Change>,
+        changes: impl Iterator<Item = &'a Change> + Clone,
+        range: Option<(u64, Option<u64>)>,
     ) -> bool {
-        if !message.has_changes() {
-            return true;
-        }
-        let limit_bytes = self.engine.limits().memory_bytes_max;
-        let overdraft = (limit_bytes / REPLICA_HEADROOM_SHARE).max(REPLICA_OVERDRAFT_BYTES_MIN);
-        let (headroom, bytes) = (self.engine.replica_headroom(), message.bytes());
+        let bytes: usize = changes.clone().map(Weight::bytes).sum();
         // No key is longer than its message.
-        if bytes as i64 <= headroom
+        if bytes as i64 <= self.engine.replica_headroom()
             && self.engine.check(bytes, 0).is_ok()
-            && !message.changes().any(Change::may_amplify)
+            && !changes.clone().any(Change::may_amplify)
         {
             return true;
         }
-        let effects = || message.changes().flat_map(Change::effects);
+        let effects = || changes.clone().flat_map(Change::effects);
         let written: usize = effects().map(|effect| effect.added_len()).sum();
-        let (growth, overdraft) = match *message {
+        let fits = match range {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
-            ReplicationMessage::Range { after, until, .. } => {
-                let first = group * SLOTS_PER_GROUP as u16;
-                let slots = first..first + SLOTS_PER_GROUP as u16;
-                let replaced = self.engine.range_bytes(slots, after, until, written);
-                (written.saturating_sub(replaced) as u64, overdraft / 2)
+            Some((after, until)) => {
+                let replaced = self.engine.range_bytes(slots_of(group), after, until, written);
+                written.saturating_sub(replaced) as u64 <= self.capacity(self.overdraft() / 2)
             }
-            _ => (written as u64, overdraft),
+            None => written as u64 <= self.capacity(self.overdraft()),
         };
-        // As in Redis, one write may exceed the limit, however large it is.
-        let capacity = limit_bytes + self.engine.effects().memory.spare_bytes();
-        let fits = growth <= overdraft.saturating_add_signed(headroom)
-            || headroom >= 0 && growth <= capacity;
         let is_storable = |effect: Effect<'_>| match effect.change {
             EngineChange::Written { key, .. } | EngineChange::Spliced { key, .. } => {
                 self.engine.check(key.len(), 0).is_ok()
@@ -75,14 +65,43 @@ impl Store {
             _ => true,
         };
         let admits = fits && effects().all(is_storable);
-        if !admits && self.replication.shortages.may_warn(env.ctx.now_ms) {
-            tracing::warn!(
-                group,
-                "this replica has too little memory for a key of its primary, and stays out of sync \
-                 until it fits: raise --max-memory, or delete keys"
-            );
+        if !admits {
+            self.replication.shortages.warning.warn(env.ctx.now_ms);
         }
         admits
+    }
+
+    /// What this store can take of the shared log. Declining an entry would stop all groups, so the
+    /// overdraft also covers all that a primary may have in flight.
+    pub(super) fn log_capacity(&self, env: &Env) -> Capacity {
+        let in_flight = (UNCONFIRMED_BYTES_MAX / env.node_state.shard_count()) as u64;
+        let bytes = self.capacity(self.overdraft() + in_flight);
+        Capacity { bytes, key_len_max: self.engine.key_len_max() }
+    }
+
+    fn overdraft(&self) -> u64 {
+        let share = self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
+        share.max(REPLICA_OVERDRAFT_BYTES_MIN)
+    }
+
+    /// How many more bytes fit. As in Redis, one write may exceed the limit, however large it is.
+    fn capacity(&self, overdraft: u64) -> u64 {
+        let (engine, headroom) = (&self.engine, self.engine.replica_headroom());
+        let whole = engine.limits().memory_bytes_max + engine.effects().memory.spare_bytes();
+        overdraft.saturating_add_signed(headroom).max(if headroom >= 0 { whole } else { 0 })
+    }
+
+    /// Reports to the shared log's primary if this follower is low on memory.
+    pub(super) fn report_log_shortage(&mut self, env: &mut Env) {
+        if self.is_short_replica() {
+            let groups = self.replication.hosted.iter();
+            let mut primaries: Vec<_> =
+                groups.map(|it| env.routes.shard_of(slots_of(it).start)).collect();
+            primaries.sort_unstable();
+            primaries.dedup();
+            primaries.retain(|address| env.has_link(*address));
+            self.report_shortage(env, &primaries);
+        }
     }
 
     /// Whether this replica is low on memory, or its primaries think so.

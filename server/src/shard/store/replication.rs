@@ -9,25 +9,24 @@
 //!                └──► reply, deferred until the Replica has its quorum ─► client
 //! ```
 
-use std::ops::Range;
-
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
 use velodrome_engine::{Effect, EngineError, Item, Key};
-use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
+use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{
-    Action, BEAT_MS, Level, Member, Message as ReplicationMessage, Outcome, QUIET_BEAT_MS, Refusal,
-    Replica, Version, Weight,
+    Action, BEAT_MS, Level, Member, Message as ReplicationMessage, QUIET_BEAT_MS, Refusal, Replica,
+    Version, Weight,
 };
 
-use crate::cluster::replication::{Replication, prefetch_replicas};
+use crate::cluster::log::handle::SENDER;
+use crate::cluster::replication::{Replication, prefetch_replicas, slots_of};
 use crate::durability::aof::Backpressure;
 use crate::limits::{
     COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, RESYNC_QUIET_MS,
     UNCOMMITTED_BYTES_MAX,
 };
 use crate::mail::batch::Message;
-use crate::mail::groups::GroupSet;
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
@@ -39,78 +38,7 @@ const IDLE_HEARTBEAT_ROUNDS: u64 = 4;
 /// The initial capacity of a list of messages, beyond those that are known to follow.
 const MESSAGES_EXPECTED: usize = 8;
 
-fn slots_of(group: u16) -> Range<u16> {
-    let first = group * SLOTS_PER_GROUP as u16;
-    first..first + SLOTS_PER_GROUP as u16
-}
-
 impl Store {
-    /// Takes on the replicas that the cluster state assigns to this shard.
-    pub(crate) fn adopt_replicas(&mut self, env: &mut Env, cluster: &Cluster, me: Member) {
-        if self.replication.me != Some(me) {
-            // A state that contains this incarnation is newer than any that an earlier incarnation
-            // promised to obey.
-            if !cluster.is_member(me) {
-                return;
-            }
-            self.begin_incarnation(env, me, cluster);
-        }
-        let mut leases = std::mem::take(&mut self.replication.leases);
-        for (group, state) in (0..).zip(&cluster.groups) {
-            let is_assigned = state.core(me.node) == Some(env.id);
-            if !self.replication.hosted.contains(group.into()) {
-                if !is_assigned {
-                    continue;
-                }
-                let replica = Replica::new(me).with_pool(&env.node_state.backlog_pool);
-                self.replication.set_replica(group, Some(replica));
-                self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
-            }
-            self.step(env, group, |replica, _, actions| {
-                replica.configure(&state.configuration, &leases, actions);
-            });
-            if !is_assigned {
-                self.replication.set_replica(group, None);
-                self.clear_group(env, group);
-                self.replication.unlogged_positions.add(group);
-            }
-        }
-        leases.configure(cluster.groups.iter().map(|it| u64::from(it.configuration.epoch)).sum());
-        self.replication.leases = leases;
-    }
-
-    /// Starts a new incarnation. This shard's data and promises are void, except for what was
-    /// recovered from the append-only log.
-    fn begin_incarnation(&mut self, env: &mut Env, me: Member, cluster: &Cluster) {
-        self.send_decided_replies(env);
-        for id in self.deferred_replies.ids() {
-            while self.deferred_replies.get_mut(id).is_some() {
-                self.confirmed(env, id, Outcome::Uncertain);
-            }
-        }
-        self.replication.me = Some(me);
-        self.replication.read_leases.revoke_all();
-        self.records_changes = true;
-        let consumers = self.engine.effects_mut();
-        (consumers.is_recording, consumers.replicates) = (true, true);
-        let recovered = std::mem::take(&mut self.replication.recovered);
-        self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
-        self.replication.hosted = GroupSet::default();
-        for (group, state) in (0..).zip(&cluster.groups) {
-            let logged = recovered.get(&group).and_then(|logged| logged.within(cluster));
-            match logged.filter(|_| state.core(me.node) == Some(env.id)) {
-                Some(at) => {
-                    let replica = Replica::returned(me, at).with_pool(&env.node_state.backlog_pool);
-                    self.replication.set_replica(group, Some(replica));
-                }
-                None => self.clear_group(env, group),
-            }
-            if core_in_order(group, env.node_state.shard_count() as u16) == env.id {
-                self.replication.unlogged_positions.add(group);
-            }
-        }
-    }
-
     /// Runs `act` on a group's replica and executes the resulting actions, now and at the end of
     /// the turn.
     pub(crate) fn step(
@@ -154,19 +82,24 @@ impl Store {
         }
         self.replication.actions = actions;
         if is_primary != was_primary {
-            self.participants().void_locks(group);
-            self.update_doubt(env, group);
-            self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
-            if is_primary {
-                self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
-                self.replication.promoted_ms = env.ctx.now_ms;
-                self.replication.newly_promoted.push(group);
-            } else {
-                // Roll back uncommitted transactions, which the other replicas will never receive.
-                self.abort_changes_to(env, group);
-            }
+            self.set_role(env, group, is_primary);
+            self.replication.newly_promoted.extend(is_primary.then_some(group));
         }
         true
+    }
+
+    /// Follows a promotion or a demotion in a group.
+    pub(super) fn set_role(&mut self, env: &mut Env, group: u16, is_primary: bool) {
+        self.participants().void_locks(group);
+        self.update_doubt(env, group);
+        self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
+        if is_primary {
+            self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
+            self.replication.promoted_ms = env.ctx.now_ms;
+        } else {
+            // Roll back uncommitted transactions, which the other replicas will never receive.
+            self.abort_changes_to(env, group);
+        }
     }
 
     fn rewind(&mut self, group: u16, position: Version) {
@@ -175,7 +108,7 @@ impl Store {
     }
 
     /// Executes an action of a group's replica. Only storing a primary's changes can fail.
-    fn carry_out(
+    pub(super) fn carry_out(
         &mut self,
         env: &mut Env,
         group: u16,
@@ -189,17 +122,7 @@ impl Store {
             }
             Action::Send(to, message) => self.send_replication(env, to, group, message),
             Action::SendRange { to, epoch, seq, after } => {
-                let (mut items, mut scratch) = (Vec::new(), Vec::new());
-                let mut add = |key: &Key<'_>, item: &Item<'_>| {
-                    items.push((Default::default(), Change::of(&item.written(key), &mut scratch)));
-                };
-                // With expired items, whose TTL a running transaction may still extend.
-                let until =
-                    self.engine.export_range(slots_of(group), after, RANGE_BYTES_MAX, 0, &mut add);
-                if until.is_none() {
-                    let records = self.ledger().of_group(group);
-                    items.extend(records.map(|record| (Default::default(), record.encoded())));
-                }
+                let (items, until) = self.export_group(group, after);
                 let range = ReplicationMessage::Range { epoch, seq, after, until, items };
                 self.send_replication(env, to, group, range);
             }
@@ -235,7 +158,24 @@ impl Store {
         Ok(())
     }
 
-    fn clear_group(&mut self, env: &mut Env, group: u16) {
+    /// A message's worth of a group's items, and where the rest begins. The last has its records too.
+    pub(super) fn export_group(
+        &self,
+        group: u16,
+        from: u64,
+    ) -> (Vec<(Version, Change)>, Option<u64>) {
+        let (mut items, mut scratch) = (Vec::new(), Vec::new());
+        let mut add = |key: &Key<'_>, item: &Item<'_>| {
+            items.push((Version::default(), Change::of(&item.written(key), &mut scratch)));
+        };
+        // With expired items, whose TTL a running transaction may still extend.
+        let until = self.engine.export_range(slots_of(group), from, RANGE_BYTES_MAX, 0, &mut add);
+        let records = self.ledger().of_group(group).filter(|_| until.is_none());
+        items.extend(records.map(|record| (Version::default(), record.encoded())));
+        (items, until)
+    }
+
+    pub(super) fn clear_group(&mut self, env: &mut Env, group: u16) {
         self.engine.effects_mut().clear_records(group);
         self.update_doubt(env, group);
         self.engine.effects_mut().applying_group = Some(group);
@@ -248,7 +188,7 @@ impl Store {
     /// Applies a change from a group's primary. Its effects go only to the append-only log and to
     /// client tracking. The message was already admitted (`replica_memory.rs`), so it may exceed
     /// this shard's limits if eviction does not free enough.
-    fn repeat(
+    pub(super) fn repeat(
         &mut self,
         env: &mut Env,
         group: u16,
@@ -287,9 +227,14 @@ impl Store {
         &mut self,
         env: &mut Env,
         address: u16,
-        messages: Vec<GroupMessage>,
+        mut messages: Vec<GroupMessage>,
     ) {
         let Some(from) = env.routes.peer(address).map(|peer| peer.member) else { return };
+        if messages.iter().any(|(group, _)| *group == SHARED_LOG) {
+            let of_log = messages.extract_if(.., |(group, _)| *group == SHARED_LOG);
+            env.with_log(|log| of_log.for_each(|(_, message)| log.receive(from, message)));
+            env.log.request_send();
+        }
         let mut primaries = SmallVec::<[u16; 8]>::new();
         let mut messages = messages.into_iter();
         while !messages.as_slice().is_empty() {
@@ -301,7 +246,10 @@ impl Store {
                 {
                     primaries.push(primary);
                 }
-                if self.replication.replica(group).is_some_and(|it| it.is_early(&message)) {
+                // The log may be about to split.
+                if self.replication.shared.is_some()
+                    || self.replication.replica(group).is_some_and(|it| it.is_early(&message))
+                {
                     self.replication.window.push(env.ctx.now_ms, from, (group, message));
                 } else {
                     self.receive_message(env, from, group, message);
@@ -317,9 +265,10 @@ impl Store {
     /// Handles the early messages that are due.
     fn drain_window(&mut self, env: &mut Env) {
         loop {
-            let Replication { window, replicas, .. } = &mut self.replication;
+            let Replication { window, replicas, shared, .. } = &mut self.replication;
             let is_early = |(group, message): &GroupMessage| {
-                replicas[usize::from(*group)].as_ref().is_some_and(|it| it.is_early(message))
+                let replica = replicas.get(usize::from(*group)).and_then(Option::as_ref);
+                shared.is_some() || replica.is_some_and(|it| it.is_early(message))
             };
             let Some((from, (group, message))) = window.pop(env.ctx.now_ms, is_early) else {
                 return;
@@ -373,7 +322,12 @@ impl Store {
             return;
         }
         let mut has_to_send = false;
-        let is_admitted = self.admits_replication(env, group, &message);
+        let range = match message {
+            ReplicationMessage::Range { after, until, .. } => Some((after, until)),
+            _ => None,
+        };
+        let is_admitted =
+            !message.has_changes() || self.admits_changes(env, group, message.changes(), range);
         let has_group = self.act(env, group, |replica, now_ms, actions| {
             match is_admitted {
                 true => replica.receive(now_ms, from, message, actions),
@@ -390,19 +344,31 @@ impl Store {
     }
 
     /// Handles a new link to another node.
-    pub(crate) fn replica_reconnected(&mut self, env: &Env, to: Member) {
+    pub(crate) fn replica_reconnected(&mut self, env: &mut Env, to: Member) {
         self.record_liveness(env, to);
+        self.tell_log(env, |replica, _| replica.reconnected(to));
         self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
         self.replication.hosted.iter().for_each(|group| self.replication.active.add(group));
     }
 
     /// Records that another node is alive.
-    pub(crate) fn record_liveness(&mut self, env: &Env, from: Member) {
+    pub(crate) fn record_liveness(&mut self, env: &mut Env, from: Member) {
+        self.tell_log(env, |replica, now_ms| replica.heard(now_ms, from));
         let now_ms = env.ctx.now_ms;
         match self.replication.alive.iter_mut().find(|(member, _)| *member == from) {
             Some((_, last_seen_ms)) => *last_seen_ms = now_ms,
             None => self.replication.alive.push((from, now_ms)),
         }
+    }
+
+    /// Uses the shared log's replica, if this shard's links carry it.
+    pub(crate) fn tell_log<R>(
+        &self,
+        env: &mut Env,
+        tell: impl FnOnce(&mut Replica<Change>, u64) -> R,
+    ) -> Option<R> {
+        let (now_ms, is_sender) = (env.ctx.now_ms, env.id == SENDER && self.shares_log());
+        is_sender.then(|| env.with_log(|log| Some(tell(log.replica()?, now_ms))))?
     }
 
     /// Passes node liveness on to a group, because an idle group receives no messages of its own.
@@ -428,8 +394,23 @@ impl Store {
 
     /// Passes the latest changes to the replication state machines.
     pub(crate) fn follow(&mut self, env: &mut Env) {
-        let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
-        self.replication.effects += changes.len() as u64;
+        let recorded = &mut self.engine.effects_mut().recorded;
+        if recorded.is_empty() {
+            return;
+        }
+        self.replication.effects += recorded.len() as u64;
+        if self.replication.shared.is_some() {
+            recorded.retain(|(slot, ..)| self.replication.primary_epoch(group_of(*slot)).is_some());
+            if env.id == SENDER {
+                env.coalescing.count(recorded.len());
+            }
+            if !recorded.is_empty() {
+                recorded.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
+                self.join_frame(env.log.frame());
+            }
+            return;
+        }
+        let mut changes = std::mem::take(recorded);
         env.coalescing.count(changes.len());
         if changes.len() > 1 {
             self.replicate_compound(env, &mut changes);
@@ -438,6 +419,18 @@ impl Store {
             self.replicate_change(env, group_of(slot), change, is_requested);
         }
         self.engine.effects_mut().recorded = changes;
+    }
+
+    /// Adds the latest changes to this thread's entry of the shared log. A handover waits for
+    /// uncommitted ones.
+    #[inline]
+    pub(crate) fn add_to_entry(&mut self, env: &mut Env) {
+        let Some(shared) = &mut self.replication.shared else { return };
+        let has_uncommitted = self.engine.effects().transactions.has_any_changed();
+        if std::mem::replace(&mut shared.has_uncommitted, has_uncommitted) != has_uncommitted {
+            env.log.count_uncommitted(has_uncommitted);
+        }
+        self.follow(env);
     }
 
     /// Replicates what one request changed in each group as one compound change.
@@ -554,6 +547,6 @@ impl Store {
     }
 
     pub(crate) fn is_primary(&self, group: u16) -> bool {
-        self.replication.replica(group).is_some_and(Replica::is_primary)
+        self.replication.primary_epoch(group).is_some()
     }
 }

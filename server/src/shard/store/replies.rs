@@ -4,19 +4,20 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use velodrome_config::FsyncPolicy;
 use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Level, Outcome};
-use velodrome_transactions::Reply;
 
+use crate::cluster::log::waiters::{Condition, Waiting};
 use crate::cluster::replication::Groups;
 use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
-use crate::mail::batch::{Caller, Message, Request, Ticket};
+use crate::mail::batch::{Caller, Request};
 use crate::mail::deferred::{Counted, DeferredReply};
 use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
@@ -52,6 +53,12 @@ impl Acknowledgements {
     /// That of the append-only log, for all that the store has recorded.
     pub(crate) fn of_log() -> Self {
         Self { groups: Groups::new(), level: Level::One, only_reads: false, awaits_log: true }
+    }
+
+    /// Those of the shared log, for all its entries so far.
+    pub(crate) fn of_shared_log(level: Level, only_reads: bool, awaits_log: bool) -> Self {
+        let groups = if level == Level::One { Groups::new() } else { smallvec![FIRST_GROUP] };
+        Self { groups, level, only_reads, awaits_log }
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -104,11 +111,7 @@ impl Store {
         if only_reads && self.replication.is_enabled() {
             groups = doubtful(self, env);
         }
-        let level = match env.level_of(caller) {
-            // The primary alone answers reads, so a majority is enough to keep what they have found.
-            Level::All if only_reads && caller.consistency.is_none() => Level::Quorum,
-            level => level,
-        };
+        let level = env.level_for(caller, only_reads);
         if level == Level::One {
             groups.clear();
         }
@@ -148,6 +151,14 @@ impl Store {
         reply.pending_acks = acks.count();
         if only_reads && !awaits_log {
             reply.uncertain_error = UNREAD;
+        }
+        if self.shares_log() {
+            let is_sure = || caller.consistency.is_none() && self.is_leased(env, FIRST_GROUP);
+            let level = if groups.is_empty() { Level::One } else { level };
+            let needs_barrier = only_reads && level != Level::One && !is_sure();
+            return env
+                .log
+                .defer(Condition { level, needs_barrier, needs_fsync: awaits_log }, reply);
         }
         let number = self.deferred_replies.defer(self.id, reply);
         if awaits_log {
@@ -198,6 +209,11 @@ impl Store {
                 pending_acks += u32::from(replica.wait_for_copies(number, count, until_ms).is_ok());
             }
         }
+        if self.replication.leads_log() {
+            let replicas = usize::try_from(wait.replicas).unwrap_or(0);
+            env.log.wait(self.id, Waiting::Count { id: number, replicas, until_ms });
+            pending_acks += 1;
+        }
         // A shard that is the primary of nothing must not lower the count of the others.
         let replicas_max = replicas_max.unwrap_or_else(|| {
             let groups = env.routes.cluster.iter().flat_map(|cluster| &cluster.groups);
@@ -210,12 +226,22 @@ impl Store {
         self.confirmed(env, number, Outcome::Confirmed);
     }
 
+    /// Takes the number of replicas that the shared log has counted for a `WAIT`.
+    pub(crate) fn count_replicas(&mut self, env: &mut Env, id: u64, replicas: usize) {
+        if let Some(counted) = self.deferred_replies.get_mut(id).and_then(|it| it.counted.as_mut())
+        {
+            counted.replicas_max = replicas;
+            self.confirmed(env, id, Outcome::Confirmed);
+        }
+    }
+
     /// Ends the `WAIT` commands of these shards' clients, which may have no time limit.
     pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: &Range<u16>) {
         let ids = self.deferred_replies.waits_of(shards);
         if ids.is_empty() {
             return;
         }
+        env.with_log(|log| log.cancel_counts(self.id, &ids));
         let is_cancelled = |id| ids.binary_search(&id).is_ok();
         for group in 0..GROUP_COUNT as u16 {
             self.step(env, group, |replica, _, actions| replica.cancel(is_cancelled, actions));
@@ -261,22 +287,14 @@ impl Store {
     /// Someone for whom a reply waits has confirmed it, or never will.
     pub(super) fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
         let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
-        let DeferredReply { to, ticket, proto, bytes, tail, values, .. } = answer;
-        if let Some(counted) = answer.counted {
-            return env.answer(to, ticket, proto, |out| self.write_counts(&counted, out));
+        match &answer.counted {
+            Some(it) => {
+                env.answer(answer.to, answer.ticket, answer.proto, |out| {
+                    self.write_counts(it, out)
+                });
+            }
+            None => env.send_deferred(answer),
         }
-        if answer.uncertain {
-            return env.answer(to, ticket, proto, |out| out.error(answer.uncertain_error));
-        }
-        let batch = &mut env.mail.outbox[to];
-        if let Ticket::Reply { conn, reply_index } = ticket
-            && !values.is_empty()
-        {
-            let reply = Reply { bytes: bytes.into_vec(), values };
-            return batch.push_message(Message::LongReply { conn, reply_index, reply });
-        }
-        batch.reply_bytes.extend_from_slice(&bytes);
-        batch.push_reply(ticket, tail);
     }
 
     /// Whether replies to writes wait for the log.
@@ -340,14 +358,15 @@ impl Store {
 
     /// Whether nobody knows if what replies wait for will ever be durable.
     fn has_log_failed(&self) -> bool {
-        !self.awaiting_fsync.replies.is_empty()
+        !(self.awaiting_fsync.replies.is_empty() && self.awaiting_fsync.log_waiters.is_empty())
             && self.aof.as_ref().is_some_and(|end| end.aof.is_unwritable())
     }
 
     /// Whether replies can be sent that have waited.
     pub(crate) fn has_durable_replies(&self) -> bool {
-        let AwaitingFsync { replies, acks, waits, .. } = &self.awaiting_fsync;
-        let first = replies.front().map(|it| it.0).into_iter().chain(acks.front().map(|it| it.0));
+        let AwaitingFsync { replies, log_waiters, acks, waits, .. } = &self.awaiting_fsync;
+        let first = replies.front().into_iter().chain(log_waiters.front()).map(|it| it.0);
+        let first = first.chain(acks.front().map(|it| it.0));
         self.has_log_failed()
             || waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
             || first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
@@ -360,9 +379,11 @@ impl Store {
         }
         let durable = self.durable_buffers();
         loop {
-            let AwaitingFsync { replies, acks, .. } = &mut self.awaiting_fsync;
+            let AwaitingFsync { replies, log_waiters, acks, .. } = &mut self.awaiting_fsync;
             if let Some((_, number)) = replies.pop_front_if(|(buffer, _)| *buffer <= durable) {
                 self.confirmed(env, number, Outcome::Confirmed);
+            } else if let Some((_, ticket)) = log_waiters.pop_front_if(|(it, _)| *it <= durable) {
+                env.with_log(|log| log.synced(ticket, Ok(())));
             } else if let Some((_, to, ack)) = acks.pop_front_if(|(it, ..)| *it <= durable) {
                 self.send_replication(env, to, ack.0, ack.1);
             } else {
@@ -370,6 +391,9 @@ impl Store {
             }
         }
         if self.has_log_failed() {
+            for (_, ticket) in std::mem::take(&mut self.awaiting_fsync.log_waiters) {
+                env.with_log(|log| log.synced(ticket, Err(MAY_NOT_LAST)));
+            }
             for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
                 if let Some(reply) = self.deferred_replies.get_mut(number) {
                     reply.uncertain_error = MAY_NOT_LAST;

@@ -1,19 +1,15 @@
 //! Replicas that catch up from the primary's backlog.
 
-use super::batches::{Sim, cluster};
+use super::separate_logs::with_separate_logs;
+use super::shared_log::{changes, cluster};
 use crate::limits::LINK_SILENCE_MS_MAX;
-
-fn last_resync_ms(sim: &mut Sim, at: usize) -> Option<u64> {
-    sim.shards_of(at).map(|shard| shard.store.replication().resyncs_until_ms).max()
-}
 
 /// The stall outlasts its links, so what they had buffered is lost.
 #[test]
 fn a_replica_that_stalls_under_load_needs_no_resynchronisation() {
-    for (seed, shards) in (0..).zip([1, 3]) {
-        let (mut sim, primary) = cluster(seed, shards);
+    for (seed, shards) in (0..).zip([1, 3, 1, 3]) {
+        let (mut sim, primary) = if seed < 2 { with_separate_logs } else { cluster }(seed, shards);
         let (client, stalled) = (sim.connect_to(primary), (primary + 1) % 3);
-        let before = last_resync_ms(&mut sim, stalled);
         let resumes_ms = sim.now_ms + LINK_SILENCE_MS_MAX + 500;
         sim.nodes[stalled].as_mut().expect("the node is running").paused_until_ms = resumes_ms;
         while sim.now_ms < resumes_ms + 500 {
@@ -21,6 +17,7 @@ fn a_replica_that_stalls_under_load_needs_no_resynchronisation() {
             assert!(!sim.request(client, &write.repeat(10)).contains('-'));
         }
         sim.recover_and_check_replicas();
-        assert_eq!(last_resync_ms(&mut sim, stalled), before, "{shards} shards");
+        // A resynchronisation would bring only the key's last value.
+        assert_eq!(changes(&mut sim, stalled), changes(&mut sim, primary), "seed {seed}");
     }
 }

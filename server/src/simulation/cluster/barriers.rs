@@ -1,6 +1,6 @@
 //! Transactions and reads of several shards that clients of other nodes send to the sole primary.
 
-use super::batches::{Sim, cluster};
+use super::shared_log::{COUNT_TWICE, Sim, cluster};
 
 const SHARDS: usize = 4;
 
@@ -52,6 +52,19 @@ fn they_keep_the_order_of_their_pipelines_beside_other_clients() {
         let replies = |n| format!(" :{n} :{n} +OK +QUEUED *1 :{n} *3 $1 {n} $1 {n} $1 {n}");
         let expected = format!("+OK{}", (1..=9).map(replies).collect::<String>());
         clients.into_iter().for_each(|client| assert_eq!(sim.replies(client), expected));
+    }
+}
+
+/// A repeated request goes to the shard of its first key, whose store the link's end may borrow.
+#[test]
+fn they_may_be_for_another_shard_than_the_end_of_their_link() {
+    let (mut sim, primary) = cluster(0, SHARDS);
+    let client = sim.connect_to((primary + 1) % 3);
+    for count in 1..=9 {
+        let links = sim.shards_of(client.node_index).flat_map(|shard| &mut shard.env.links.all);
+        links.for_each(|link| link.number += 1);
+        let replies = sim.request(client, &format!("{COUNT_TWICE}\nMGET a b c d"));
+        assert!(replies.ends_with(&format!("*4 $1 {count} $1 {count} $-1 $-1")), "{replies}");
     }
 }
 

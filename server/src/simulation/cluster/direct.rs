@@ -6,8 +6,8 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::RESEND_MS;
 use velodrome_ring::slot;
 
-use super::batches::isolate;
-use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups};
+use super::shared_log::{isolate, send_in_vain};
+use super::{HistoryClient, SimCluster, Wakeups};
 use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
 use crate::planted::{Bug, PLANTED};
 
@@ -28,15 +28,6 @@ fn cluster(seed: u64) -> (Sim, [String; 2]) {
     let first = tags.next().expect("the node has groups");
     let second = tags.find(|tag| group(tag) != group(&first)).expect("it has two");
     (sim, [first, second])
-}
-
-/// Sends requests, and checks that the last is not answered while the replicas are out of reach.
-fn send_in_vain(sim: &mut Sim, client: TestConn, requests: &str) {
-    sim.send(client, requests);
-    sim.advance_time(CONTROL_MS / 3);
-    let bytes = sim.wire_of(client).take(client.conn, usize::MAX);
-    let early = String::from_utf8_lossy(&bytes);
-    assert!(early.lines().all(|it| ["+OK", "+QUEUED"].contains(&it)), "{requests}: {early}");
 }
 
 fn has_locks(sim: &mut Sim) -> bool {

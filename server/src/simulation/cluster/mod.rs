@@ -8,7 +8,7 @@
 mod acknowledgements;
 mod backlog;
 mod barriers;
-mod batches;
+mod data_dir;
 mod direct;
 mod forwarding;
 mod full_replicas;
@@ -18,6 +18,8 @@ mod order;
 mod patches;
 mod plain_clients;
 mod search;
+mod separate_logs;
+mod shared_log;
 mod size;
 mod tracking;
 mod transactions;
@@ -33,25 +35,23 @@ use rand::{Rng, SeedableRng};
 use velodrome_config::{Consistency, ReadPreference};
 use velodrome_control::features::Features;
 use velodrome_control::{self as control, ControlRequest};
-use velodrome_engine::aof;
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
 use velodrome_ring::cluster::{
     Change, Cluster, Layout, NodeInfo, Primaries, SLOTS_PER_GROUP, group_of,
 };
 use velodrome_ring::planner::Planner;
-use velodrome_ring::replication::{Configuration, Member};
+use velodrome_ring::replication::{Configuration, Member, Version};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
+use self::data_dir::DataDir;
 use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
 use super::node::{START_MS, Shards, SimConfig, turn_with_loans};
 use super::seeds::each_seed;
 use super::serial_order::{Event, Operation, is_serializable};
 use super::wire::SimulatedWire;
 use crate::cluster::lane::CHUNK;
-use crate::cluster::ledger::Record;
-use crate::durability::positions::{LoggedPosition, LoggedPositions};
-use crate::durability::records::Records;
+use crate::cluster::log::handle::LogHandle;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Scope;
 use crate::mail::event::ShardEvent;
@@ -79,6 +79,16 @@ pub(super) struct Node {
     free_conn_indexes: Vec<Vec<u32>>,
 }
 
+impl Node {
+    /// Its position in a group's log.
+    fn position(&self, group: u16) -> Version {
+        let shards = self.shards.turns.iter().map(|turn| &turn.shard);
+        let own = shards.map(|it| it.store.replication().replication_position(group).position);
+        let mut log = LogHandle::new(self.shards.turns[0].shard.env.node_state.log.clone(), 0);
+        own.chain(log.with(0, |log| log.replica().map(|it| it.position()))).max().unwrap()
+    }
+}
+
 /// A link between two nodes: its two ends, and the bytes in flight to each.
 struct Link {
     ends: [LinkEnd; 2],
@@ -99,9 +109,6 @@ struct TestConn {
     shard: usize,
     conn: ConnId,
 }
-
-/// A shard's append-only log records, one entry per turn.
-type AofTurns = Vec<Vec<u8>>;
 
 /// When shards run their turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,8 +143,10 @@ pub(super) struct SimCluster<A> {
     /// The consistency level that clients request; `None` for the node's default.
     consistency: Option<Consistency>,
     seed: u64,
-    /// The append-only log of each node, by shard; `None` if persistence is off.
-    aofs: Option<Vec<Vec<AofTurns>>>,
+    /// The append-only log of each node; `None` if persistence is off.
+    aofs: Option<Vec<DataDir>>,
+    /// Logs split and merge until this time.
+    regroups_until_ms: u64,
     /// Offset applied to all wall clocks.
     wall_offset_ms: i64,
     /// The node that runs the previous release, if any.
@@ -333,7 +342,8 @@ impl<A: Actor> SimCluster<A> {
             consistency: None,
             rng,
             seed,
-            aofs: is_durable.then(|| vec![Vec::new(); count]),
+            aofs: is_durable.then(|| (0..count).map(|_| DataDir::default()).collect()),
+            regroups_until_ms: 0,
             wall_offset_ms: 0,
             old_node: None,
             chunk_bytes,
@@ -364,37 +374,26 @@ impl<A: Actor> SimCluster<A> {
         Arc::new(routes)
     }
 
-    /// Replays a node's append-only log.
-    fn replay_aof(&mut self, at: usize) {
-        let (Some(aofs), Some(node)) = (&mut self.aofs, &mut self.nodes[at]) else { return };
-        aofs[at].resize(self.shard_count, AofTurns::new());
-        for (turn, aof) in node.shards.turns.iter_mut().zip(&aofs[at]) {
-            let Turn { shard, .. } = turn;
-            let positions = RefCell::new(LoggedPositions::new());
-            let mut commit_records = Vec::new();
-            shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
-            for records in aof {
-                let on_marker = |metadata: &[u8]| {
-                    positions.borrow_mut().extend(LoggedPosition::read(metadata));
-                    commit_records.extend(Record::read(metadata));
-                };
-                for effect in aof::effects(records, on_marker) {
-                    let effect = effect.expect("the record is valid");
-                    shard
-                        .store
-                        .engine_mut()
-                        .load(&effect, self.now_ms)
-                        .expect("the data fitted before the restart");
-                }
-            }
-            shard.store.replication_mut().recovered = positions.into_inner();
-            let consumers = shard.store.consumers_mut();
-            commit_records.into_iter().for_each(|record| consumers.ledger.apply(record));
-            (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
+    /// Makes one node the primary of all groups. They share a log, unless a node is too old for that.
+    fn bring_primaries_together(&mut self) {
+        self.commit(Change::Primaries(Primaries::Together));
+        if self.old_node.is_none() {
+            self.commit(Change::AllowSharedLog);
         }
     }
 
-    /// Cuts power to all nodes. Their append-only logs stay complete.
+    /// Now and then has a shared log split, and soon merged again.
+    fn regroup(&mut self) {
+        let (next, steps) = match self.cluster.shares_log() {
+            true => (Primaries::Spread, 300),
+            false => (Primaries::Together, 50),
+        };
+        if !self.cluster.needs_regrouping() && self.rng.random_ratio(1, steps) {
+            self.commit(Change::Primaries(next));
+        }
+    }
+
+    /// Cuts power to all nodes. Their append-only logs keep what was synced.
     fn power_off_all(&mut self) {
         for at in 0..self.nodes.len() {
             self.nodes[at] = None;
@@ -405,18 +404,20 @@ impl<A: Actor> SimCluster<A> {
     /// Starts a new incarnation of a node, with no state but its append-only log.
     fn start(&mut self, at: usize) {
         let Self { shard_count: shards, wall_offset_ms, .. } = *self;
-        let sim_config = SimConfig { shards, wall_offset_ms, ..SimConfig::default() };
+        let has_aof = self.aofs.is_some();
+        let sim_config = SimConfig { shards, has_aof, wall_offset_ms, ..SimConfig::default() };
         let mut shards = Shards::new(self.seed, &sim_config);
         let unserved = self.unserved_routes();
         for Turn { shard, .. } in &mut shards.turns {
             (shard.env.routes, shard.env.links.chunk_bytes) = (unserved.clone(), self.chunk_bytes);
+            shard.env.ctx.now_ms += self.now_ms;
         }
+        self.aofs.iter_mut().for_each(|aofs| aofs[at].open(&mut shards));
         let member = Member { node: NodeId(at as u64 + 1), incarnation: self.cluster.revision + 1 };
         let free_conn_indexes = (0..self.shard_count).map(|_| (0..64).rev().collect()).collect();
         let cluster_updates = VecDeque::new();
         self.nodes[at] =
             Some(Node { member, shards, paused_until_ms: 0, cluster_updates, free_conn_indexes });
-        self.replay_aof(at);
         self.commit(Change::Join(NodeInfo {
             name: format!("node-{at}"),
             member,
@@ -618,6 +619,9 @@ impl<A: Actor> SimCluster<A> {
                 node.shards.turns[usize::from(shard)].wire.events.push_back(WireEvent::Mailbox);
             }
         }
+        if let Some(aofs) = self.aofs.as_mut().filter(|_| self.rng.random()) {
+            aofs[at].write_frame(&mut node.shards, now_ms);
+        }
         let turn = &mut node.shards.turns[shard];
         turn.wire.report_sent();
         let now_ns = now_ms * 1_000_000;
@@ -634,15 +638,6 @@ impl<A: Actor> SimCluster<A> {
             }
         }
         turn_with_loans(&mut node.shards.turns, shard, &mut self.rng);
-        for (turn, aof) in
-            node.shards.turns.iter_mut().zip(self.aofs.iter_mut().flat_map(|aofs| &mut aofs[at]))
-        {
-            turn.shard.store.follow(&mut turn.shard.env);
-            turn.shard.store.log_positions(&turn.shard.env);
-            let aof_records =
-                turn.shard.store.consumers_mut().aof_records.replace(Records::default());
-            aof.extend(aof_records.map(Records::into_bytes).filter(|records| !records.is_empty()));
-        }
         let turn = &mut node.shards.turns[shard];
         for request in std::mem::take(&mut turn.shard.env.control_requests) {
             if let ControlRequest::Propose(commands) = request
@@ -665,6 +660,9 @@ impl<A: Actor> SimCluster<A> {
         }
         if self.faults_enabled && self.rng.random_ratio(1, 150) {
             self.inject_fault();
+        }
+        if self.now_ms < self.regroups_until_ms {
+            self.regroup();
         }
         for at in 0..self.nodes.len() {
             if self.nodes[at].is_none() && self.now_ms >= self.restart_at_ms[at] {
@@ -797,10 +795,8 @@ impl<A: Actor> SimCluster<A> {
             0 | 1 if self.can_crash_safely(at) => {
                 self.nodes[at] = None;
                 self.restart_at_ms[at] = self.now_ms + self.rng.random_range(1..2_000);
-                for aof in self.aofs.iter_mut().flat_map(|aofs| &mut aofs[at]) {
-                    // The last turns, or all of them, never reached the disk.
-                    let lost = [0, 1, 3, usize::MAX][self.rng.random_range(0..4)];
-                    aof.truncate(aof.len().saturating_sub(lost));
+                if let Some(aofs) = &mut self.aofs {
+                    aofs[at].close([0, 1, 3, usize::MAX][self.rng.random_range(0..4)]);
                 }
             }
             2 => {
@@ -827,13 +823,7 @@ impl<A: Actor> SimCluster<A> {
             let (replicas, epoch) = (&group.configuration.copies, group.configuration.epoch);
             let is_intact = |replica: &&Member| {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
-                node.is_some_and(|node| {
-                    let mut shards = node.shards.turns.iter().map(|turn| &turn.shard);
-                    shards.any(|shard| {
-                        let replica = shard.store.replication().replica(number);
-                        replica.is_some_and(|replica| replica.position().epoch() == epoch)
-                    })
-                })
+                node.is_some_and(|node| node.position(number).epoch() == epoch)
             };
             let intact = replicas.iter().filter(is_intact).count();
             !replicas.contains(&node.member) || intact > replicas.len() / 2 + 1
@@ -1037,7 +1027,7 @@ fn history_is_serializable_under_faults() {
 fn history_is_serializable_with_one_primary() {
     each_seed("one primary", 8, |seed| {
         let mut sim = SimCluster::with_size(seed, seed % 4 == 3, CHUNK_BYTES, 3..=3, 1..=2);
-        sim.commit(Change::Primaries(Primaries::Together));
+        sim.bring_primaries_together();
         assert!(run_history(sim), "no serial order explains the replies");
     });
 }
@@ -1200,7 +1190,7 @@ fn ttls_loaded_before_clock_synchronisation_are_not_extended() {
         sim.run_until("replication", |sim| sim.now_ms >= saved_ms);
         sim.power_off_all();
         // One node has lost its disk, so it resynchronises from what the others have loaded.
-        sim.aofs.as_mut().expect("persistence is on")[2].clear();
+        sim.aofs.as_mut().expect("persistence is on")[2].close(usize::MAX);
         sim.set_clocks(60_000 - START_MS as i64);
         sim.run_until("the restart", SimCluster::is_fully_replicated);
         sim.exchange(1, false, "SET new 1 PX 5000000\r\n", "+OK\r\n");

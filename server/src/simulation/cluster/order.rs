@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
-use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::cluster::Change;
 use velodrome_ring::replication::Leases;
 
 use super::{HistoryClient, SimCluster};
@@ -157,7 +157,7 @@ fn run_pipelines(seed: u64) {
     let mut sim = SimCluster::formed(seed);
     if seed % 4 == 3 {
         // With three nodes, all primaries move to one while the first requests run.
-        sim.commit(Change::Primaries(Primaries::Together));
+        sim.bring_primaries_together();
     }
     let until_ms = sim.now_ms + FAULTS * FAULT_MS;
     for name in 0..CLIENTS {

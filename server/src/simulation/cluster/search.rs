@@ -1,7 +1,7 @@
 //! The clients of `simulation/search.rs` on a cluster, under crashes, pauses and partitions.
 
 use rand::Rng;
-use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::cluster::Change;
 
 use super::{SimCluster, Wakeups};
 use crate::limits::CHUNK_BYTES;
@@ -15,7 +15,7 @@ fn searches_through_every_node_equal_a_scan_after_failovers() {
         let mut sim = SimCluster::with_size(seed, seed % 4 == 3, CHUNK_BYTES, 3..=4, 1..=2);
         (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
         if seed % 2 == 0 {
-            sim.commit(Change::Primaries(Primaries::Together));
+            sim.bring_primaries_together();
         }
         sim.commit(Change::Indexes(create_index()));
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);

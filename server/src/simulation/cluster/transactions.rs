@@ -7,7 +7,6 @@ use std::rc::Rc;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_config::Consistency;
-use velodrome_ring::cluster::{Change, Primaries};
 
 use super::{CLIENTS, SimCluster, Wakeups, chunk_bytes_for};
 use crate::limits::{FORGET_MS, SETTLED_MS_MAX};
@@ -26,27 +25,37 @@ const TRANSFER: &str = "redis.call('DECRBY',ARGV[1],ARGV[3]);redis.call('INCRBY'
                         return{redis.call('INCR',ARGV[4])}";
 
 /// A cluster of the current release. Every other one has append-only logs, and three in seven have
-/// one primary, which commits in batches.
+/// one primary, whose groups share a log.
 ///
 /// Replicating the groups without keys costs several times as much as everything else. So they exist
-/// for only a few seeds, in which the planner's limits spread migrations over many rounds.
+/// for only a few seeds, in which the planner's limits spread migrations over many rounds, or
+/// logs split and merge.
 fn cluster<A: Actor>(seed: u64, keys: &[String]) -> SimCluster<A> {
     let has_one_primary = seed % 7 < 3;
     let (nodes, shards) = if has_one_primary { (3..=3, 1..=3) } else { (3..=5, 1..=2) };
     let chunk_bytes = chunk_bytes_for(seed).max(200);
     let mut sim = SimCluster::with_size(seed, seed % 2 == 1, chunk_bytes, nodes, shards);
-    if has_one_primary {
-        sim.commit(Change::Primaries(Primaries::Together));
-    }
     sim.old_node = None;
+    if has_one_primary {
+        sim.bring_primaries_together();
+    }
     sim.wakeups = Wakeups::OnDemand;
-    if !seed.is_multiple_of(ALL_GROUPS_EVERY) {
+    let has_all_groups = seed.is_multiple_of(ALL_GROUPS_EVERY);
+    if !has_all_groups {
         sim.serve_only(keys);
     }
     // These clients get `UNCERTAIN`, and their reads are confirmed without leases.
     sim.consistency = (seed % 5 == 4).then_some(Consistency::Quorum);
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    if has_one_primary && has_all_groups {
+        sim.regroups_until_ms = sim.now_ms + FAULTY_MS;
+    }
     sim
+}
+
+/// The `n`th seed whose groups share a log.
+fn seed_with_shared_log(n: u64) -> u64 {
+    n / 3 * 7 + n % 3
 }
 
 /// A key of a seed. Depending on that, each key has its own group, or they share two, or one.
@@ -199,6 +208,16 @@ fn run_bank(seed: u64) -> SimCluster<Teller> {
 #[test]
 fn transfers_happen_wholly_and_once() {
     each_seed("transfers", 12, |seed| _ = run_bank(seed));
+}
+
+#[test]
+fn transfers_survive_failovers_of_a_shared_log() {
+    each_seed("shared log", 24, |n| _ = run_bank(seed_with_shared_log(n)));
+}
+
+#[test]
+fn transfers_survive_logs_that_split_and_merge() {
+    each_seed("regrouping", 6, |n| _ = run_bank(n * 7 * ALL_GROUPS_EVERY));
 }
 
 #[test]

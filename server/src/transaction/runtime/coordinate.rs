@@ -57,12 +57,11 @@ impl Shard {
             (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
         let job = Job { work, caller, client_shard: self.env.id, client };
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
-        let is_new = script.is_none();
         let (id, start) =
             self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
         self.worker.transaction(id).exchange.get().written_groups =
             session.pipeline().write_order.written_groups();
-        let Some(reply) = self.begin(id, (start, is_new), wire) else {
+        let Some(reply) = self.drive(id, start, wire) else {
             let reply_index = Some(session.reserve_reply(self.env.id, false));
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
             session.wait_for_transaction(id, self.worker.transaction(id).blocking.is_some());
@@ -93,22 +92,11 @@ impl Shard {
         start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
-        let is_new = start.1.is_none();
         let (id, start) = self.create(job, recipient, start);
-        match self.begin(id, (start, is_new), wire) {
+        match self.drive(id, start, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
             None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
         }
-    }
-
-    /// Polls a transaction for the first time, unless it joins a batch. A continued script does not.
-    fn begin(
-        &mut self,
-        id: TransactionId,
-        (start, is_new): (Start, bool),
-        wire: &mut impl Wire,
-    ) -> Option<Reply> {
-        if is_new && self.join_batch(id) { None } else { self.drive(id, start, wire) }
     }
 
     /// Resolves the commit records that their coordinators have left.
@@ -125,7 +113,7 @@ impl Shard {
     }
 
     /// Returns the transaction's id, and where its first new attempt starts.
-    pub(super) fn create(
+    fn create(
         &mut self,
         job: Job,
         recipient: Recipient,
@@ -146,11 +134,6 @@ impl Shard {
         });
         let future: Pin<Box<dyn Future<Output = Reply>>> = match blocking {
             Some(_) => Box::pin(coordinator.block(job.clone())),
-            // The future is large, and a member of a batch never polls its own.
-            None if self.env.commits_in_batches() => {
-                let job = job.clone();
-                Box::pin(async move { Box::pin(coordinator.run(job, continuation)).await })
-            }
             None => Box::pin(coordinator.run(job.clone(), continuation)),
         };
         let mut transaction = Transaction::new(id, job, exchange, recipient, future);
@@ -193,12 +176,12 @@ impl Shard {
     /// Continues the transactions that have their answers, as far as the time slice allows.
     pub(crate) fn run_transactions(&mut self, wire: &mut impl Wire) {
         while !self.env.budget.slice_expired()
-            && let Some((id, start)) = self.next_to_poll()
+            && let Some(id) = self.worker.transactions_mut().next_runnable()
         {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
                 self.prepare_next_attempt(id);
             }
-            let now_ns = match self.drive(id, start, wire) {
+            let now_ns = match self.drive(id, Start::Later, wire) {
                 Some(reply) => {
                     let now_ns = wire.now_ns();
                     self.time_transaction(id, now_ns, reply.len_bytes());
@@ -212,11 +195,6 @@ impl Shard {
             };
             self.env.budget.check_time(now_ns);
         }
-    }
-
-    fn next_to_poll(&mut self) -> Option<(TransactionId, Start)> {
-        let runnable = self.worker.transactions_mut().next_runnable();
-        runnable.map(|id| (id, Start::Later)).or_else(|| self.next_batch())
     }
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
@@ -248,8 +226,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Option<Reply> {
         let exchange = self.worker.transaction(id).exchange.clone();
-        let is_timed =
-            matches!(self.worker.transaction(id).job.work, Work::Exec { .. } | Work::Batch(_));
+        let is_timed = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
         (exchange.get().now_ms, exchange.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
             self.store.publish_fullness(&self.env);
@@ -337,12 +314,11 @@ impl Shard {
                 client.iter().for_each(|it| self.audit(it, spec, source))
             }
             Action::Park(parked) => self.park(id, parked),
-            Action::Commit(mut side_effects) => {
-                self.record_commit(id, &mut side_effects);
-                let exchange = self.worker.transaction(id).exchange.clone();
-                let mut members = std::mem::take(&mut exchange.get().members);
-                members.iter_mut().for_each(|it| self.record_commit(it.id, &mut it.side_effects));
-                exchange.get().members = members;
+            Action::Commit(mut side_effects) => self.record_commit(id, &mut side_effects),
+            Action::Reserve { epoch, stores } => {
+                self.collect_entry();
+                let reserved = self.env.log.reserve(self.env.ctx.now_ms, epoch, stores);
+                self.worker.transaction(id).exchange.get().reserved = reserved;
             }
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);
@@ -657,7 +633,7 @@ impl Shard {
 
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
-    pub(super) fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
+    fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
         let Transaction { job, exchange, recipient, since_ns, blocking, .. } =
             self.worker.transaction(id);
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
@@ -750,9 +726,6 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let job = self.worker.transaction(id).job.clone();
-        if let Work::Batch(members) = &job.work {
-            self.end_batch((id, members), &reply, wire);
-        }
         let only_reads =
             matches!(job.work, Work::Command { spec, .. } if spec.flags.contains(flags::READONLY));
         let has_lost_result = self.has_lost_result(id);

@@ -4,7 +4,7 @@
 //! until it ends. If it has to wait, a script *continues*: it fixes its position, enters its locks,
 //! and goes on with a coordinator at the call where it stopped. Any other command is rolled back
 //! unnoticed, and starts again there. A short `EXEC` is checked beforehand (`request/multi.rs`), so it
-//! never waits and keeps no undo log. In a cluster, a second group is a reason to wait
+//! never waits and keeps no undo log. In a cluster, a second replication log is a reason to wait
 //! (`request/confirm.rs`).
 
 use std::sync::Arc;
@@ -206,7 +206,7 @@ impl Shard {
         let db = written_database(&call.command, origin.caller.db);
         if !self.env.allowed_routes.direct
             || needs_memory && self.store.is_tight(Some(db), 0)
-            || mode == Mode::Exclusive && self.spans_groups(keys_of(&call.command).map(slot))
+            || mode == Mode::Exclusive && self.spans_logs(keys_of(&call.command).map(slot))
         {
             return Err(Obstacle::Other);
         }

@@ -9,10 +9,9 @@
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command`, `swap` | operations on thousands of elements or keys, which must not stall the shard |
 //! | `distributed`, `remote` | steps from a coordinator on another node, which spells them as commands |
-//! | `atomic_commit`, `batch` | commit across groups; one such commit for many transactions |
+//! | `atomic_commit` | commits across replication logs |
 
 mod atomic_commit;
-mod batch;
 mod blocked;
 mod coordinate;
 pub(crate) mod direct;

@@ -239,7 +239,7 @@ impl Shard {
         }
         if self.store.is_replicated() {
             self.store.participants().activate(participant);
-            let admitted = self.store.may_run(&self.env, &op.request, (spec, command));
+            let admitted = self.store.may_run(&mut self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
             // Finding that out may search a group's unacknowledged changes.

@@ -1,0 +1,352 @@
+//! A shard's access to the shared log.
+//!
+//! A shard collects its changes and the replies that wait for them, and takes the log's mutex a few
+//! times in a turn that writes. Reads take none.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
+use velodrome_ring::SLOT_COUNT;
+use velodrome_ring::replication::{BacklogPool, Level, Message, Refusal, Version};
+use velodrome_sync::ShardSet;
+
+use crate::cluster::log::round::RangeRequest;
+use crate::cluster::log::sequencer::{Entry, Item};
+use crate::cluster::log::state::{FIRST_ITEM, LEVELS, Log, Output};
+use crate::cluster::log::waiters::{Condition, Waiting};
+use crate::durability::aof::MultiShardTransaction;
+use crate::mail::deferred::DeferredReply;
+use crate::mail::replication::Change;
+use crate::planted::Bug;
+
+/// The shard whose links carry the log, and whose store writes its positions.
+pub(crate) const SENDER: u16 = 0;
+/// In place of the number of an entry that is still open.
+const OPEN: u64 = u64::MAX;
+/// The initial capacity for a turn's replies.
+const REPLIES_EXPECTED: usize = 32;
+
+/// The log, with what its shards read without the mutex.
+#[derive(Default)]
+pub(crate) struct SharedLog {
+    log: Mutex<Log>,
+    leased_until_ms: CachePadded<AtomicU64>,
+    confirmed: CachePadded<AtomicU64>,
+    /// The number of each slot's last entry. Only the thread that has its store uses it.
+    last_entries: Box<[AtomicU64]>,
+    is_congested: AtomicBool,
+    has_unlogged: CachePadded<AtomicBool>,
+    has_output: CachePadded<AtomicBool>,
+    /// By shard: the log has notices or tasks for it.
+    has_work: Vec<CachePadded<AtomicBool>>,
+}
+
+impl SharedLog {
+    pub(crate) fn new(shards: usize, pool: BacklogPool) -> Self {
+        Self {
+            log: Mutex::new(Log::new(shards, pool)),
+            last_entries: (0..SLOT_COUNT).map(|_| AtomicU64::new(0)).collect(),
+            has_work: (0..shards).map(|_| CachePadded::default()).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+/// One shard's side of the log.
+pub(crate) struct LogHandle {
+    shared: Arc<SharedLog>,
+    shard: u16,
+    /// The changes that have no number yet, their slots, and how many entries came before them.
+    open: Entry,
+    slots: Vec<u16>,
+    entries: u64,
+    /// What follows them in the order.
+    items: Vec<Item>,
+    /// The levels at which this thread may write until it next sends.
+    permit: Option<[bool; LEVELS.len()]>,
+    /// The change in the number of writers that the log has yet to learn.
+    writers: isize,
+    /// The replies to this shard's own clients that wait.
+    local_replies: usize,
+    to_wake: ShardSet,
+    /// Stores whose tasks this thread should do, or else leave to their owners.
+    assigned: ShardSet,
+    /// When the sender must next end the log's turn.
+    due_ms: Option<u64>,
+}
+
+impl LogHandle {
+    pub(crate) fn new(shared: Arc<SharedLog>, shard: u16) -> Self {
+        Self {
+            shared,
+            shard,
+            open: Entry::new(MultiShardTransaction::of_log(Some(shard), 0)),
+            slots: Vec::new(),
+            entries: 0,
+            items: Vec::new(),
+            permit: None,
+            writers: 0,
+            local_replies: 0,
+            to_wake: ShardSet::default(),
+            assigned: ShardSet::default(),
+            due_ms: None,
+        }
+    }
+
+    /// Whether this node is the primary, and no other can be.
+    #[inline]
+    pub(crate) fn is_leased(&self, now_ms: u64) -> bool {
+        now_ms < self.shared.leased_until_ms.load(Acquire)
+    }
+
+    /// Whether a quorum has all changes to a slot.
+    #[inline]
+    pub(crate) fn is_confirmed(&self, slot: u16) -> bool {
+        self.last_entry(slot).load(Relaxed) <= self.shared.confirmed.load(Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn last_entry(&self, slot: u16) -> &AtomicU64 {
+        &self.shared.last_entries[usize::from(slot)]
+    }
+
+    /// Whether writes must wait for the replicas to catch up.
+    #[inline]
+    pub(crate) fn is_congested(&self) -> bool {
+        self.shared.is_congested.load(Relaxed)
+    }
+
+    /// Checks that a write may begin. A handover then waits for [`LogHandle::end_writes`].
+    #[inline]
+    pub(crate) fn prepare(&mut self, now_ms: u64, level: Level) -> Result<(), Refusal> {
+        let at = LEVELS.iter().position(|it| *it == level).expect("a write has one of these");
+        if self.permit.is_some_and(|levels| levels[at]) {
+            return Ok(());
+        }
+        let is_new = self.permit.is_none();
+        self.permit = Some(self.with(now_ms, |log| {
+            log.prepare(level)?;
+            log.add_writers(is_new.into());
+            Ok(LEVELS.map(|level| log.prepare(level).is_ok()))
+        })?);
+        Ok(())
+    }
+
+    /// Counts a store that has got uncommitted changes, or no longer has any.
+    pub(crate) fn count_uncommitted(&mut self, has_uncommitted: bool) {
+        self.writers += if has_uncommitted { 1 } else { -1 };
+    }
+
+    /// Adds a change to the open entry.
+    #[inline]
+    pub(crate) fn record(&mut self, slot: u16, change: Change) {
+        self.last_entry(slot).store(OPEN, Relaxed);
+        self.slots.push(slot);
+        self.open.push(slot, change);
+    }
+
+    /// Whether the open entry has any.
+    #[inline]
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    /// The frame of the append-only log that the open entry belongs to.
+    pub(crate) fn frame(&mut self) -> &mut MultiShardTransaction {
+        &mut self.open.frame
+    }
+
+    /// Sends a reply once the condition holds for all changes so far.
+    #[inline]
+    pub(crate) fn defer(&mut self, condition: Condition, reply: DeferredReply) {
+        self.local_replies += usize::from(reply.is_for_client_of(self.shard));
+        for item in &mut self.items {
+            if let Item::Waiter(_, Waiting::Replies(other, replies)) = item
+                && *other == condition
+            {
+                return replies.push(reply);
+            }
+        }
+        let mut replies = Vec::with_capacity(REPLIES_EXPECTED);
+        replies.push(reply);
+        self.wait(self.shard, Waiting::Replies(condition, replies));
+    }
+
+    /// Has a shard notified at the end of a wait for all changes so far.
+    pub(crate) fn wait(&mut self, shard: u16, waiting: Waiting) {
+        self.items.push(Item::Waiter(shard, waiting));
+    }
+
+    /// Notes that a deferred reply has ended its wait.
+    #[inline]
+    pub(crate) fn release(&mut self, reply: &DeferredReply) {
+        self.local_replies -= usize::from(reply.is_for_client_of(self.shard));
+    }
+
+    pub(crate) fn local_replies(&self) -> usize {
+        self.local_replies
+    }
+
+    /// Sends items that have just been exported, up to position `until`.
+    pub(crate) fn send_range(
+        &mut self,
+        now_ms: u64,
+        (request, until): (RangeRequest, Option<u64>),
+        items: Vec<(Version, Change)>,
+    ) {
+        let (after, until) = (request.from + FIRST_ITEM, until.map(|it| it + FIRST_ITEM));
+        let range = Message::Range { epoch: request.epoch, seq: 0, after, until, items };
+        self.items.push(Item::Range(request.to, range));
+        self.append(now_ms);
+    }
+
+    /// Appends the open entry, and gives up the permission to write.
+    #[inline]
+    pub(crate) fn end_writes(&mut self, now_ms: u64) {
+        self.writers -= isize::from(self.permit.take().is_some());
+        self.append(now_ms);
+    }
+
+    /// Gives the open entry its number. No transaction may be in it in part.
+    #[inline]
+    pub(crate) fn append(&mut self, now_ms: u64) {
+        if self.has_changes() || !self.items.is_empty() || self.writers != 0 {
+            self.append_all(now_ms);
+        }
+    }
+
+    fn append_all(&mut self, now_ms: u64) {
+        self.entries += 1;
+        let next = Entry::new(MultiShardTransaction::of_log(Some(self.shard), self.entries));
+        let mut entry = std::mem::replace(&mut self.open, next);
+        entry.join();
+        let (items, writers) = (std::mem::take(&mut self.items), std::mem::take(&mut self.writers));
+        let number = self.with(now_ms, |log| {
+            log.add_writers(writers);
+            let number = log.sequencer().next_number();
+            if !entry.changes.is_empty() {
+                log.sequencer().push(Item::Entry { number, entry, missing: 0 });
+            }
+            items.into_iter().for_each(|item| log.sequencer().push(item));
+            if Bug::UnconfirmedSlot.is_planted() { 0 } else { number }
+        });
+        self.slots.iter().for_each(|slot| self.last_entry(*slot).store(number, Relaxed));
+        self.slots.clear();
+        self.request_send();
+    }
+
+    /// Reserves an entry for a transaction that has run in `epoch`, and has changed this many stores.
+    pub(crate) fn reserve(&mut self, now_ms: u64, epoch: u32, stores: u16) -> Option<u64> {
+        self.append(now_ms);
+        self.with(now_ms, |log| log.reserve(epoch, stores))
+    }
+
+    /// Adds one store's changes to a reserved entry.
+    pub(crate) fn fill(
+        &mut self,
+        now_ms: u64,
+        (number, frame): (u64, MultiShardTransaction),
+        changes: impl Iterator<Item = (u16, Change)>,
+    ) {
+        let mut part = Entry::new(frame);
+        for (slot, change) in changes {
+            self.last_entry(slot).fetch_max(number, Relaxed);
+            part.push(slot, change);
+        }
+        self.with(now_ms, |log| log.sequencer().fill(number, part));
+        self.request_send();
+    }
+
+    /// Uses the log, and then lets it go on. The caller must wake [`LogHandle::take_to_wake`].
+    pub(crate) fn with<R>(&mut self, now_ms: u64, change: impl FnOnce(&mut Log) -> R) -> R {
+        let shared = &*self.shared;
+        let mut log = shared.log.lock();
+        log.see_time(now_ms);
+        let result = change(&mut log);
+        let (status, notified, assigned) = log.advance();
+        // All shards read these, so they are written only when they change.
+        for (cell, value) in [
+            (&shared.confirmed, status.confirmed),
+            (&shared.leased_until_ms, status.leased_until_ms),
+        ] {
+            if cell.load(Relaxed) != value {
+                cell.store(value, Release);
+            }
+        }
+        if self.is_congested() != status.is_congested {
+            shared.is_congested.store(status.is_congested, Relaxed);
+        }
+        shared.has_unlogged.store(log.has_unlogged(), Release);
+        let has_output = log.has_output();
+        drop(log);
+        self.assigned.merge(assigned);
+        notified.for_each(|shard| self.notify(shard));
+        if has_output {
+            self.request_send();
+        }
+        result
+    }
+
+    /// Makes a shard look for notices and tasks.
+    pub(crate) fn notify(&mut self, shard: u16) {
+        if !self.shared.has_work[usize::from(shard)].swap(true, SeqCst) && shard != self.shard {
+            self.to_wake.insert(shard);
+        }
+    }
+
+    /// Makes the sender end the log's turn.
+    pub(crate) fn request_send(&mut self) {
+        if !self.shared.has_output.swap(true, SeqCst) && self.shard != SENDER {
+            self.to_wake.insert(SENDER);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn take_to_wake(&mut self) -> ShardSet {
+        std::mem::take(&mut self.to_wake)
+    }
+
+    pub(crate) fn take_assigned(&mut self) -> ShardSet {
+        std::mem::take(&mut self.assigned)
+    }
+
+    /// Whether this shard was notified since the last call.
+    pub(crate) fn take_notified(&self) -> bool {
+        take(&self.shared.has_work[usize::from(self.shard)])
+    }
+
+    /// Whether the log needs another turn of this shard.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        self.shared.has_work[usize::from(self.shard)].load(Acquire)
+            || self.shard == SENDER && self.shared.has_output.load(Acquire)
+            || !(self.assigned.is_empty() && self.to_wake.is_empty())
+    }
+
+    /// Whether the append-only log lacks positions.
+    pub(crate) fn has_unlogged(&self) -> bool {
+        self.shared.has_unlogged.load(Acquire)
+    }
+
+    /// What the sender has to send, if anything.
+    pub(crate) fn end_turn(&mut self, now_ms: u64, is_disk_behind: bool) -> Option<Output> {
+        let is_due = self.due_ms.is_some_and(|due_ms| now_ms >= due_ms);
+        (self.shard == SENDER && (take(&self.shared.has_output) || is_due)).then(|| {
+            let (output, due_ms) = self.with(now_ms, |log| log.end_turn(is_disk_behind));
+            self.due_ms = due_ms;
+            output
+        })
+    }
+
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        self.due_ms
+    }
+}
+
+/// Clears a flag, and returns whether it was set.
+fn take(flag: &AtomicBool) -> bool {
+    flag.load(Acquire) && flag.swap(false, SeqCst)
+}

@@ -1,0 +1,172 @@
+//! The last entry of the shared log that has changed each group.
+//!
+//! Two replicas with the same such position have the same data in that group. So the first range of
+//! a resynchronisation has the primary's positions instead of items, and the follower then requests
+//! only the groups that differ. Those are *mixed* until they have been copied.
+
+use velodrome_engine::{export_position, export_slot};
+use velodrome_ring::cluster::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
+use velodrome_ring::replication::{Standing, Version};
+
+use crate::mail::groups::{GroupSet, SHARED_LOG};
+use crate::planted::Bug;
+
+/// The position of a group that has never had data. The default position means unknown data.
+const EMPTY: Version = Version(1);
+
+#[derive(Debug)]
+pub(super) struct Positions {
+    current: Vec<Standing>,
+    /// The groups that have changed since the last entry or round was complete.
+    changed: GroupSet,
+    /// As they were then, and last that of the log. Only these go to disk.
+    complete: Vec<Standing>,
+    /// The groups that the append-only log lacks; `None` if it has the position of the log too.
+    unlogged: Option<GroupSet>,
+}
+
+impl Default for Positions {
+    fn default() -> Self {
+        Self {
+            current: vec![Standing::default(); GROUP_COUNT],
+            changed: GroupSet::default(),
+            complete: vec![Standing::default(); GROUP_COUNT + 1],
+            unlogged: None,
+        }
+    }
+}
+
+impl Positions {
+    /// Forgets all groups.
+    pub(super) fn clear(&mut self) {
+        GroupSet::ALL.iter().for_each(|group| self.set(group, Standing::default()));
+    }
+
+    pub(super) fn set(&mut self, group: u16, position: Standing) {
+        self.current[usize::from(group)] = position;
+        self.changed.add(group);
+    }
+
+    /// Records that an entry changes these groups.
+    pub(super) fn advance(&mut self, groups: GroupSet, entry: Version) {
+        groups.iter().for_each(|group| self.current[usize::from(group)].position = entry);
+        self.changed.merge(groups);
+    }
+
+    pub(super) fn set_mixed(&mut self, group: u16, is_mixed: bool) {
+        self.set(group, Standing { is_mixed, ..self.current[usize::from(group)] });
+    }
+
+    /// The position of one of the log's first replicas, which has all that the groups' own logs had.
+    pub(super) fn begin_log(&mut self, first_epoch: u32) -> Standing {
+        self.current.iter_mut().for_each(|it| it.position = it.position.max(EMPTY));
+        let is_mixed = self.current.iter().any(|it| it.is_mixed);
+        Standing { position: Version::new(first_epoch, 0), is_mixed }
+    }
+
+    /// The position of a replica that has had no part in the log. Any data ranks it above an empty one.
+    pub(super) fn outside_log(&self) -> Standing {
+        let highest = self.current.iter().map(|it| it.position).max().unwrap_or_default();
+        Standing { position: highest.min(EMPTY), is_mixed: true }
+    }
+
+    /// Makes whatever a new primary has in unknown groups their data as of its `first` position.
+    pub(super) fn promote(&mut self, first: Version) {
+        for group in GroupSet::ALL.iter() {
+            if !is_known(self.current[usize::from(group)]) {
+                self.set(group, Standing { position: first, is_mixed: false });
+            }
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Version> {
+        self.current.iter().map(|it| it.position)
+    }
+
+    /// The groups whose data may differ from that of a primary with these positions.
+    pub(super) fn differing(&self, primary: impl Iterator<Item = Version>) -> GroupSet {
+        let is_equal = |own: Standing, other: Version| match Bug::SkippedGroup.is_planted() {
+            true => own.position >= other,
+            false => is_known(own) && own.position == other,
+        };
+        let pairs = (0..).zip(self.current.iter().zip(primary));
+        let equal = pairs.filter(|(_, (own, other))| is_equal(**own, *other));
+        GroupSet::ALL.without(equal.map(|(group, _)| group).collect())
+    }
+
+    /// Begins a resynchronisation from a primary with these positions.
+    pub(super) fn compare_with(&mut self, primary: impl Iterator<Item = Version> + Clone) {
+        let differing = self.differing(primary.clone());
+        for (group, position) in GroupSet::ALL.iter().zip(primary) {
+            self.set(group, Standing { position, is_mixed: differing.contains(group.into()) });
+        }
+    }
+
+    pub(super) fn mixed(&self) -> GroupSet {
+        (0..).zip(&self.current).filter(|(_, it)| it.is_mixed).map(|(group, _)| group).collect()
+    }
+
+    /// Records that all stores have reached this position of the log.
+    pub(super) fn complete(&mut self, log: Standing) {
+        let changed = std::mem::take(&mut self.changed);
+        changed.iter().map(usize::from).for_each(|at| self.complete[at] = self.current[at]);
+        if std::mem::replace(&mut self.complete[GROUP_COUNT], log) != log || !changed.is_empty() {
+            self.unlogged.get_or_insert_default().merge(changed);
+        }
+    }
+
+    /// Leaves the groups' positions on disk to their own logs.
+    pub(super) fn end_log(&mut self) {
+        self.unlogged = self.unlogged.map(|_| GroupSet::default());
+    }
+
+    pub(super) fn has_unlogged(&self) -> bool {
+        self.unlogged.is_some()
+    }
+
+    /// The positions that the append-only log lacks.
+    pub(super) fn take_unlogged(&mut self) -> Vec<(u16, Standing)> {
+        self.unlogged.take().map(|groups| self.of(groups)).unwrap_or_default()
+    }
+
+    /// The complete positions of these groups and of the log.
+    pub(super) fn of(&self, groups: GroupSet) -> Vec<(u16, Standing)> {
+        groups.iter().chain([SHARED_LOG]).map(|it| (it, self.complete[usize::from(it)])).collect()
+    }
+}
+
+fn is_known(group: Standing) -> bool {
+    !group.is_mixed && group.position != Version::default()
+}
+
+/// The group of a position of an export.
+pub(super) fn group_at(position: u64) -> u16 {
+    group_of(export_slot(position))
+}
+
+/// The first position of an export, from this one on, that is in one of these groups.
+pub(super) fn skip_to(groups: GroupSet, from: u64) -> Option<u64> {
+    let group = groups.iter().find(|group| *group >= group_at(from))?;
+    Some(export_position(group * SLOTS_PER_GROUP as u16).max(from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_and_equal_groups_are_skipped() {
+        let [mut primary, mut follower] = [(); 2].map(|()| Positions::default());
+        assert_eq!(follower.differing(primary.iter()), GroupSet::ALL);
+        assert_eq!(primary.begin_log(1), follower.begin_log(1));
+        primary.advance([1, 2].into_iter().collect(), Version::new(2, 1));
+        follower.advance([2, 3].into_iter().collect(), Version::new(2, 1));
+        follower.set_mixed(7, true);
+        let differing = follower.differing(primary.iter());
+        assert!(differing.iter().eq([1, 3, 7]));
+
+        let start = |group: u16| export_position(group * SLOTS_PER_GROUP as u16);
+        let next = [0, start(3) + 5, start(4), start(8)].map(|from| skip_to(differing, from));
+        assert_eq!(next, [Some(start(1)), Some(start(3) + 5), Some(start(7)), None]);
+    }
+}

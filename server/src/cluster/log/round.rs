@@ -1,0 +1,178 @@
+//! Rounds: work that the stores do for the shared log, each in its own time.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ring::replication::{Member, Standing, Version};
+use velodrome_sync::ShardSet;
+
+use crate::cluster::ledger::Record;
+use crate::cluster::log::positions::group_at;
+use crate::cluster::log::updates::Update;
+use crate::limits::BORROWED_ROUND_BYTES_MAX;
+use crate::mail::groups::GroupSet;
+use crate::mail::replication::Change;
+
+/// What a store does in a round.
+#[derive(Clone, Debug)]
+pub(crate) enum Task {
+    /// Adopts a cluster state. If that has split the log, its groups continue from this position.
+    Adopt(Update, Standing),
+    /// Becomes the primary in this epoch.
+    Promote(u32),
+    /// Rolls back its transactions, and stops being the primary.
+    Demote,
+    /// Applies the parts of an entry that are in its groups. The list has the group of each part.
+    Apply(Change, Arc<[u16]>),
+    /// Replaces a range of a group's items.
+    Replace { group: u16, after: u64, until: Option<u64>, items: Vec<(Version, Change)> },
+}
+
+/// What has become of a store's tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// It has given changes to the append-only log.
+    pub(crate) has_logged: bool,
+    /// The groups that it has brought into the log or has cleared, with their positions.
+    pub(crate) groups: Vec<(u16, Standing)>,
+    /// The log's position on disk, if those have come from there.
+    pub(crate) recovered: Option<Standing>,
+    /// The groups in which it could not store something.
+    pub(crate) failed: GroupSet,
+    /// A range has failed halfway, and has removed data that this replica had acknowledged.
+    pub(crate) has_lost_data: bool,
+}
+
+/// A request for the primary's items from a position of its export on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RangeRequest {
+    pub(crate) to: Member,
+    pub(crate) epoch: u32,
+    pub(crate) from: u64,
+}
+
+/// What a store could take when it last said so.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Capacity {
+    pub(crate) bytes: u64,
+    pub(crate) key_len_max: usize,
+}
+
+/// The group of each part of an entry, and all of them.
+pub(super) type Layout = (Arc<[u16]>, GroupSet);
+
+/// The node's stores, with their tasks in the current round.
+#[derive(Debug, Default)]
+pub(super) struct Stores {
+    /// The store of each group; empty unless this node has a replica.
+    by_group: Vec<u16>,
+    tasks: Vec<Vec<Task>>,
+    capacities: Vec<Capacity>,
+    /// How many have yet to report.
+    pending: usize,
+    /// The stores that have tasks and do not know it.
+    assigned: ShardSet,
+    /// How much the round adds to the data.
+    added_bytes: usize,
+}
+
+impl Stores {
+    pub(super) fn new(count: usize) -> Self {
+        let (tasks, capacities) = (vec![Vec::new(); count], vec![Capacity::default(); count]);
+        Self { tasks, capacities, ..Self::default() }
+    }
+
+    pub(super) fn place_groups(&mut self, Update { cluster, me }: &Update) {
+        let stores = cluster.groups.iter().map(|group| group.core(me.node));
+        self.by_group = stores.collect::<Option<_>>().unwrap_or_default();
+    }
+
+    pub(super) fn of(&self, group: u16) -> Option<u16> {
+        self.by_group.get(usize::from(group)).copied()
+    }
+
+    pub(super) fn set_capacity(&mut self, store: u16, capacity: Capacity) {
+        self.capacities[usize::from(store)] = capacity;
+    }
+
+    /// Reserves memory for an entry in all its stores, so that none refuses its part.
+    pub(super) fn admit(&mut self, entry: &Change) -> Option<Layout> {
+        let (mut groups, mut all) = (SmallVec::<[u16; 256]>::new(), GroupSet::default());
+        for part in entry.parts() {
+            let (group, bytes, key_len) = match part.effect() {
+                Some(it) => (group_of(it.slot), it.added_len(), it.key().map_or(0, <[u8]>::len)),
+                None => (Record::decode(part.to_change())?.group(), 0, 0),
+            };
+            let store = usize::from(self.of(group)?);
+            let capacity = &mut self.capacities[store];
+            let is_storable = bytes == 0 || key_len <= capacity.key_len_max;
+            capacity.bytes = capacity.bytes.checked_sub(bytes as u64).filter(|_| is_storable)?;
+            self.added_bytes += bytes;
+            groups.push(group);
+            all.add(group);
+        }
+        Some((groups[..].into(), all))
+    }
+
+    pub(super) fn assign_entry(&mut self, entry: &Change, (groups, all): &Layout) {
+        for store in all.iter().filter_map(|group| self.of(group)).collect::<ShardSet>() {
+            self.assign(store, Task::Apply(entry.clone(), groups.clone()));
+        }
+    }
+
+    /// Assigns a range group by group. Returns the groups that end within it.
+    pub(super) fn assign_range(
+        &mut self,
+        (after, until): (u64, Option<u64>),
+        items: Vec<(Version, Change)>,
+    ) -> GroupSet {
+        let (first, end) = (group_at(after), until.map_or(GROUP_COUNT as u16, group_at));
+        let mut items = items.into_iter().peekable();
+        for group in first..=end {
+            let Some(store) = self.of(group) else { break };
+            // An item has its group in place of a version.
+            let next = || items.next_if(|(tag, _)| tag.0 == u64::from(group));
+            let (items, until) =
+                (std::iter::from_fn(next).collect(), until.filter(|_| group == end));
+            self.assign(store, Task::Replace { group, after, until, items });
+        }
+        // Only owners free memory for it.
+        self.added_bytes += BORROWED_ROUND_BYTES_MAX;
+        (first..end).collect()
+    }
+
+    pub(super) fn assign_all(&mut self, task: &Task) {
+        (0..self.tasks.len() as u16).for_each(|store| self.assign(store, task.clone()));
+        self.added_bytes += BORROWED_ROUND_BYTES_MAX;
+    }
+
+    fn assign(&mut self, store: u16, task: Task) {
+        let tasks = &mut self.tasks[usize::from(store)];
+        self.pending += usize::from(tasks.is_empty());
+        self.assigned.insert(store);
+        tasks.push(task);
+    }
+
+    /// The stores that have just got tasks, and whether one thread should do them all.
+    pub(super) fn take_assigned(&mut self) -> (ShardSet, bool) {
+        let is_light = std::mem::take(&mut self.added_bytes) < BORROWED_ROUND_BYTES_MAX;
+        (std::mem::take(&mut self.assigned), is_light)
+    }
+
+    /// A store's tasks. A borrower only applies entries.
+    pub(super) fn take_tasks(&mut self, store: u16, is_owner: bool) -> Vec<Task> {
+        let tasks = &mut self.tasks[usize::from(store)];
+        let may_take = is_owner || tasks.iter().all(|it| matches!(it, Task::Apply(..)));
+        if may_take { std::mem::take(tasks) } else { Vec::new() }
+    }
+
+    /// Notes that a store has done its tasks.
+    pub(super) fn finish(&mut self) {
+        self.pending -= 1;
+    }
+
+    pub(super) fn are_done(&self) -> bool {
+        self.pending == 0
+    }
+}

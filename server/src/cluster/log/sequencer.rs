@@ -1,0 +1,138 @@
+//! Puts the entries of all threads into one order.
+//!
+//! Most entries are complete when they get their number. A coordinator reserves one instead, while it
+//! has all its locks, and each participant fills in its changes as it commits. Later entries wait for
+//! that. The numbers are this node's own, and go on through all epochs.
+
+use std::collections::VecDeque;
+
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::replication::{Member, Message};
+
+use crate::cluster::log::waiters::Waiting;
+use crate::durability::aof::MultiShardTransaction;
+use crate::limits::{ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
+use crate::mail::groups::GroupSet;
+use crate::mail::replication::Change;
+use crate::planted::Bug;
+
+/// Changes that replicas apply together.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) changes: Vec<Change>,
+    pub(super) groups: GroupSet,
+    /// Counts the buffers of the append-only log that have parts of it.
+    pub(super) frame: MultiShardTransaction,
+}
+
+impl Entry {
+    pub(super) fn new(frame: MultiShardTransaction) -> Self {
+        Self { changes: Vec::new(), groups: GroupSet::default(), frame }
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, slot: u16, change: Change) {
+        self.groups.add(group_of(slot));
+        self.changes.push(change);
+    }
+
+    /// Joins its changes into one, or into several if no message could take that.
+    pub(super) fn join(&mut self) {
+        let (changes, mut bytes) = (std::mem::take(&mut self.changes), 0);
+        let fits = |earlier: &Change, next: &Change| {
+            bytes += earlier.copied_len();
+            let fits =
+                bytes + next.copied_len() <= ENTRY_BYTES_MAX && !Bug::SplitEntry.is_planted();
+            bytes *= usize::from(fits);
+            fits
+        };
+        self.changes.extend(changes.chunk_by(fits).map(|changes| match changes {
+            [only] => only.clone(),
+            _ => Change::compound(changes.iter()),
+        }));
+    }
+}
+
+/// What has a place in the order.
+#[derive(Debug)]
+pub(super) enum Item {
+    /// `missing` participants have yet to fill it.
+    Entry { number: u64, entry: Entry, missing: u16 },
+    /// A shard's replies, which wait for all entries before them.
+    Waiter(u16, Waiting),
+    /// A range of a resynchronisation, which includes exactly the entries before it.
+    Range(Member, Message<Change>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sequencer {
+    queue: VecDeque<Item>,
+    last: u64,
+    /// The entries that no quorum has: sequence number in the log, own number, and size.
+    unconfirmed: VecDeque<(u64, u64, usize)>,
+    unconfirmed_bytes: usize,
+    /// A quorum has all entries up to this number.
+    confirmed: u64,
+}
+
+impl Sequencer {
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    pub(super) fn push(&mut self, item: Item) {
+        self.queue.push_back(item);
+    }
+
+    /// Adds a participant's changes to a reserved entry.
+    pub(super) fn fill(&mut self, reserved: u64, mut part: Entry) {
+        let found = self.queue.iter_mut().find_map(|item| match item {
+            Item::Entry { number, entry, missing } if *number == reserved => Some((entry, missing)),
+            _ => None,
+        });
+        let (entry, missing) = found.expect("an entry stays until it is complete");
+        entry.changes.append(&mut part.changes);
+        entry.groups.merge(part.groups);
+        entry.frame.shards += part.frame.shards;
+        *missing -= 1;
+        if *missing == 0 {
+            entry.join();
+        }
+    }
+
+    /// The next item, unless it is incomplete.
+    pub(super) fn pop(&mut self) -> Option<Item> {
+        let is_complete = |item: &Item| !matches!(item, Item::Entry { missing: 1.., .. });
+        if Bug::OvertakenEntry.is_planted() {
+            return self.queue.remove(self.queue.iter().position(is_complete)?);
+        }
+        self.queue.pop_front_if(|item| is_complete(item))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Records that an entry has been appended to the log as `seq`.
+    pub(super) fn appended(&mut self, seq: u64, number: u64, bytes: usize) {
+        self.unconfirmed.push_back((seq, number, bytes));
+        self.unconfirmed_bytes += bytes;
+    }
+
+    /// Takes the log's commit index.
+    pub(super) fn confirm(&mut self, seq: u64) {
+        while let Some((_, number, bytes)) = self.unconfirmed.pop_front_if(|it| it.0 <= seq) {
+            (self.confirmed, self.unconfirmed_bytes) = (number, self.unconfirmed_bytes - bytes);
+        }
+    }
+
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    /// Whether writes must wait, or the backlog would drop entries that no quorum has.
+    pub(super) fn is_congested(&self) -> bool {
+        self.unconfirmed_bytes > UNCONFIRMED_BYTES_MAX
+    }
+}

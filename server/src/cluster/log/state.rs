@@ -1,0 +1,562 @@
+//! This node's replica of the shared log. Any thread drives it, under the mutex of `handle.rs`.
+//!
+//! ```text
+//!   Follower ── round: Promote ──► Primary ── its epoch has ended ──► Closing
+//!      ▲                                                                 │ reserved entries complete
+//!      └──────────────────────────── round: Demote ◄─────────────────────┘
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+
+use velodrome_ring::logs::{FIRST_GROUP, Logs};
+use velodrome_ring::replication::{
+    Action, BEAT_MS, BacklogPool, Leases, Level, Member, Message, Promise, Proposal, Refusal,
+    Replica, Standing, Version, Weight,
+};
+use velodrome_sync::ShardSet;
+
+use crate::cluster::log::outbox::{Addressed, Outbox};
+use crate::cluster::log::positions::{Positions, group_at, skip_to};
+use crate::cluster::log::round::{Capacity, RangeRequest, Report, Stores, Task};
+use crate::cluster::log::sequencer::{Entry, Item, Sequencer};
+use crate::cluster::log::updates::{Update, Updates};
+use crate::cluster::log::waiters::{Waiters, Waiting};
+use crate::cluster::shortages::DeclineWarning;
+use crate::durability::aof::MultiShardTransaction;
+use crate::limits::{LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
+use crate::mail::groups::GroupSet;
+use crate::mail::replication::Change;
+use crate::planted::Bug;
+
+/// The consistency levels of writes.
+pub(super) const LEVELS: [Level; 3] = [Level::One, Level::Quorum, Level::All];
+/// In a message, a position of an export has this added. The range at 0 has the groups' positions.
+pub(super) const FIRST_ITEM: u64 = 1;
+/// How often a follower whose disk is behind looks whether it can go on.
+const DISK_POLL_MS: u64 = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    now_ms: u64,
+    pool: BacklogPool,
+    updates: Updates,
+    /// The incarnation that the stores have adopted through the log.
+    me: Option<Member>,
+    /// `None` while each group has a log of its own.
+    replica: Option<Replica<Change>>,
+    actions: Vec<Action<Change>>,
+    role: Role,
+    round: Option<Round>,
+    stores: Stores,
+    positions: Positions,
+    /// Entries and rounds that are complete, and that the append-only log waits for.
+    frames: Vec<MultiShardTransaction>,
+    sequencer: Sequencer,
+    waiters: Waiters,
+    /// The threads that may write, and the stores that have uncommitted changes.
+    writers: usize,
+    leases: Leases,
+    /// The address from which each replica grants its lease.
+    grantors: BTreeMap<Member, u16>,
+    /// The primary's messages that wait for the next round, and their size.
+    inbox: (VecDeque<Addressed>, usize),
+    is_disk_behind: bool,
+    /// A heartbeat that may be for the next configuration.
+    early: Option<Addressed>,
+    decline_warning: DeclineWarning,
+    outbox: Outbox,
+    proposals: Vec<(u16, Proposal)>,
+    /// By shard.
+    notices: Vec<Notices>,
+    notified: ShardSet,
+    status: Status,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Follower,
+    Primary,
+    Closing,
+}
+
+#[derive(Debug)]
+struct Round {
+    purpose: Purpose,
+    frame: MultiShardTransaction,
+    /// What all stores have reported so far.
+    report: Report,
+}
+
+#[derive(Debug)]
+enum Purpose {
+    Adopt(Update),
+    Become(Role),
+    /// The position before it, and the acknowledgements that wait for it.
+    Apply(Version, Vec<Addressed>),
+}
+
+/// What shard 0 sends for the log.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pub(crate) messages: Vec<Addressed>,
+    pub(crate) proposals: Vec<(u16, Proposal)>,
+    /// The waiters that need an fsync of all entries so far.
+    pub(crate) unsynced: Vec<u64>,
+}
+
+/// What the log has for one shard, apart from tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    pub(crate) ended: Vec<Waiting>,
+    pub(crate) ranges: Vec<RangeRequest>,
+    /// Requests that could not be served are worth another try.
+    pub(crate) has_resumed: bool,
+}
+
+/// What requests depend on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Status {
+    pub(super) leased_until_ms: u64,
+    /// The number of the last entry that a quorum has.
+    pub(super) confirmed: u64,
+    pub(super) is_congested: bool,
+    /// By level.
+    takes_writes: [bool; LEVELS.len()],
+}
+
+impl Log {
+    pub(super) fn new(shards: usize, pool: BacklogPool) -> Self {
+        let notices = (0..shards).map(|_| Notices::default()).collect();
+        let (updates, stores) = (Updates::new(shards), Stores::new(shards));
+        Self { pool, updates, stores, notices, ..Self::default() }
+    }
+
+    pub(super) fn see_time(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+    }
+
+    pub(crate) fn replica(&mut self) -> Option<&mut Replica<Change>> {
+        self.replica.as_mut()
+    }
+
+    /// Takes a cluster state from a shard. Returns false if its store adopts that by itself.
+    pub(crate) fn take_update(&mut self, shard: u16, update: Update) -> bool {
+        self.updates.receive(shard, update, self.replica.is_some() || self.round.is_some())
+    }
+
+    /// Whether a write may begin at this level.
+    pub(super) fn prepare(&self, level: Level) -> Result<Version, Refusal> {
+        let primary = self.replica.as_ref().filter(|_| self.role == Role::Primary);
+        primary.ok_or(Refusal::NotPrimary)?.prepare(self.now_ms, level)
+    }
+
+    pub(super) fn add_writers(&mut self, count: isize) {
+        self.writers = self.writers.checked_add_signed(count).expect("each was added first");
+    }
+
+    pub(super) fn sequencer(&mut self) -> &mut Sequencer {
+        &mut self.sequencer
+    }
+
+    /// Reserves an entry for a transaction that has run in `epoch`, if that is certain to last.
+    pub(super) fn reserve(&mut self, epoch: u32, missing: u16) -> Option<u64> {
+        let is_current = self.replica.as_ref()?.position().epoch() == epoch
+            && self.now_ms < self.status.leased_until_ms;
+        let number = is_current.then(|| self.sequencer.next_number())?;
+        let entry = Entry::new(MultiShardTransaction::of_log(None, number));
+        self.sequencer.push(Item::Entry { number, entry, missing });
+        Some(number)
+    }
+
+    /// Ends a shard's `WAIT` commands with these ids.
+    pub(crate) fn cancel_counts(&mut self, shard: u16, ids: &[u64]) {
+        let is_cancelled = |ticket| self.waiters.is_count_of(ticket, shard, ids);
+        self.replica.iter_mut().for_each(|it| it.cancel(is_cancelled, &mut self.actions));
+    }
+
+    /// Takes the outcome of the fsync for a waiter.
+    pub(crate) fn synced(&mut self, ticket: u64, result: Result<(), &'static str>) {
+        self.waiters.decide_fsync(ticket, result);
+    }
+
+    pub(crate) fn grant_lease(&mut self, to: Member, requested_ms: u64) -> Promise {
+        self.leases.promise(self.now_ms, to, requested_ms)
+    }
+
+    pub(crate) fn take_lease(&mut self, (from, address): (Member, u16), promise: Promise) {
+        self.grantors.retain(|member, _| !from.follows(*member));
+        self.grantors.insert(from, address);
+        self.leases.take(self.now_ms, address, promise);
+    }
+
+    /// Takes a message from another node. One that is dropped will be retransmitted.
+    pub(crate) fn receive(&mut self, from: Member, message: Message<Change>) {
+        let (inbox, bytes) = &mut self.inbox;
+        match (&mut self.replica, &message) {
+            (Some(replica), Message::Ack { .. }) => {
+                replica.receive(self.now_ms, from, message, &mut self.actions);
+            }
+            (None, Message::Ack { .. }) => {}
+            _ if *bytes > LOG_INBOX_BYTES_MAX => {}
+            _ => {
+                *bytes += message.bytes() + size_of::<Addressed>();
+                inbox.push_back((from, message));
+            }
+        }
+    }
+
+    /// Sends new entries and heartbeats. Returns when it is next due, unless it is idle.
+    pub(super) fn end_turn(&mut self, is_disk_behind: bool) -> (Output, Option<u64>) {
+        self.is_disk_behind = is_disk_behind;
+        self.send_entries();
+        let ranked = self.replica.iter().filter(|_| !self.waiters.need_all_replicas());
+        let messages = self.outbox.take(self.now_ms, ranked.flat_map(Replica::lags));
+        let due_in_ms = match &self.replica {
+            _ if is_disk_behind && !self.inbox.0.is_empty() => Some(DISK_POLL_MS),
+            replica => replica.as_ref().filter(|it| !it.is_quiet()).map(|_| BEAT_MS),
+        };
+        let (proposals, unsynced) =
+            (std::mem::take(&mut self.proposals), self.waiters.take_unsynced());
+        let due_ms = self.outbox.due_ms().or(due_in_ms.map(|ms| self.now_ms + ms));
+        (Output { messages, proposals, unsynced }, due_ms)
+    }
+
+    pub(crate) fn take_notices(&mut self, shard: u16) -> Notices {
+        std::mem::take(&mut self.notices[usize::from(shard)])
+    }
+
+    /// A store's tasks in the current round, and the frame that their changes belong to.
+    pub(crate) fn take_tasks(
+        &mut self,
+        store: u16,
+        is_owner: bool,
+    ) -> Option<(Vec<Task>, MultiShardTransaction)> {
+        let (frame, tasks) = (self.round.as_ref()?.frame, self.stores.take_tasks(store, is_owner));
+        (!tasks.is_empty()).then_some((tasks, frame))
+    }
+
+    /// Takes the report of a store that has done its tasks.
+    pub(crate) fn finish_tasks(&mut self, mut part: Report) {
+        let Round { frame, report, .. } = self.round.as_mut().expect("it has had tasks");
+        frame.shards += u16::from(part.has_logged);
+        report.groups.append(&mut part.groups);
+        report.recovered = report.recovered.or(part.recovered);
+        report.failed.merge(part.failed);
+        report.has_lost_data |= part.has_lost_data;
+        self.stores.finish();
+    }
+
+    pub(crate) fn set_capacity(&mut self, store: u16, capacity: Capacity) {
+        self.stores.set_capacity(store, capacity);
+    }
+
+    pub(super) fn has_unlogged(&self) -> bool {
+        self.positions.has_unlogged() || !self.frames.is_empty()
+    }
+
+    /// The positions that the append-only log lacks, and the frames that end with them.
+    pub(crate) fn take_unlogged(&mut self) -> (Vec<(u16, Standing)>, Vec<MultiShardTransaction>) {
+        (self.positions.take_unlogged(), std::mem::take(&mut self.frames))
+    }
+
+    /// The positions for a snapshot.
+    pub(crate) fn all_positions(&self) -> Vec<(u16, Standing)> {
+        self.replica.as_ref().map(|_| self.positions.of(GroupSet::ALL)).unwrap_or_default()
+    }
+
+    /// Does all that has become possible. Returns the shards to wake, and the stores whose tasks the
+    /// caller should try to do itself.
+    pub(super) fn advance(&mut self) -> (Status, ShardSet, ShardSet) {
+        while let Some(item) = self.sequencer.pop() {
+            self.sequence(item);
+        }
+        self.carry_out_actions();
+        while self.stores.are_done() {
+            match self.round.take() {
+                Some(round) => self.end_round(round),
+                None if self.begin_round() => {}
+                None => break,
+            }
+        }
+        for (shard, waiting) in self.waiters.take_ended() {
+            self.notices[usize::from(shard)].ended.push(waiting);
+            self.notified.insert(shard);
+        }
+        self.update_status();
+        let (mut assigned, is_light) = self.stores.take_assigned();
+        if !is_light {
+            self.notified.merge(std::mem::take(&mut assigned));
+        }
+        (self.status, std::mem::take(&mut self.notified), assigned)
+    }
+
+    /// Whether shard 0 has something to send, apart from new entries.
+    pub(super) fn has_output(&self) -> bool {
+        self.outbox.has_new()
+            || !self.proposals.is_empty()
+            || !self.frames.is_empty()
+            || self.replica.as_ref().is_some_and(|it| it.is_beat_due(self.now_ms))
+    }
+
+    fn sequence(&mut self, item: Item) {
+        match item {
+            Item::Entry { number, entry, .. } => {
+                let primary = self.replica.as_mut().filter(|it| it.is_primary());
+                let primary = primary.expect("only promoted stores make changes");
+                let bytes = entry.changes.iter().map(Weight::bytes).sum();
+                for change in entry.changes {
+                    primary.follow(self.now_ms, change, &mut self.actions);
+                }
+                self.sequencer.appended(primary.position().seq(), number, bytes);
+                self.positions.advance(entry.groups, primary.position());
+                self.complete(entry.frame);
+            }
+            Item::Waiter(shard, waiting) => {
+                self.waiters.add(self.now_ms, (shard, waiting), self.replica.as_mut());
+            }
+            Item::Range(to, mut range) => {
+                self.send_entries();
+                let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
+                if let Message::Range { epoch, seq, .. } = &mut range
+                    && (*epoch, self.role) == (last.epoch(), Role::Primary)
+                {
+                    *seq = last.seq();
+                    self.outbox.push(to, range);
+                }
+            }
+        }
+    }
+
+    /// Records that all stores have reached the replica's position.
+    fn complete(&mut self, frame: MultiShardTransaction) {
+        self.replica.iter().for_each(|it| self.positions.complete(it.standing()));
+        if frame.shards > 0 {
+            // The positions are its last part.
+            self.frames.push(MultiShardTransaction { shards: frame.shards + 1, ..frame });
+        }
+    }
+
+    fn send_entries(&mut self) {
+        if let Some(replica) = &mut self.replica {
+            replica.await_writers(self.writers > 0 || !self.sequencer.is_empty());
+            replica.end_turn(self.now_ms, &mut self.actions);
+        }
+        self.carry_out_actions();
+    }
+
+    fn carry_out_actions(&mut self) {
+        for action in self.actions.drain(..) {
+            match action {
+                Action::Send(to, message) => self.outbox.push(to, message),
+                Action::SendRange { to, epoch, seq, after: after @ 0 } => {
+                    let nothing = Change::Bytes([].into());
+                    let items = self.positions.iter().map(|it| (it, nothing.clone())).collect();
+                    let range = Message::Range { epoch, seq, after, until: None, items };
+                    self.outbox.push(to, range);
+                }
+                Action::SendRange { to, epoch, after, .. } => {
+                    let from = after - FIRST_ITEM;
+                    let Some(store) = self.stores.of(group_at(from)) else { continue };
+                    self.notices[usize::from(store)].ranges.push(RangeRequest { to, epoch, from });
+                    self.notified.insert(store);
+                }
+                Action::Answer(ticket, outcome) => {
+                    self.waiters.decide(ticket, outcome, self.replica.as_ref());
+                }
+                Action::Propose(proposal) => self.proposals.push((FIRST_GROUP, proposal)),
+                // The stores clear their groups as they adopt the same state.
+                Action::Clear => {}
+                Action::Apply(..) | Action::Replace { .. } => unreachable!("a round takes them"),
+            }
+        }
+    }
+
+    /// Returns false if there is nothing to do for now.
+    fn begin_round(&mut self) -> bool {
+        if self.role != Role::Follower && self.updates.due().is_some_and(|it| self.deposes(it)) {
+            self.role = Role::Closing;
+            if self.sequencer.is_empty() {
+                self.stores.assign_all(&Task::Demote);
+                self.open_round(Purpose::Become(Role::Follower));
+            }
+            return self.round.is_some();
+        }
+        let standing = self.replica.as_ref().map(Replica::standing).unwrap_or_default();
+        if let Some(update) = self.updates.take_due() {
+            // An older state could break the promises of an earlier incarnation.
+            if self.me == Some(update.me) || update.cluster.is_member(update.me) {
+                if !update.cluster.shares_log() {
+                    self.positions.end_log();
+                }
+                self.stores.assign_all(&Task::Adopt(update.clone(), standing));
+                self.open_round(Purpose::Adopt(update));
+            }
+            return true;
+        }
+        let (mut acks, mut bytes) = (Vec::new(), 0);
+        while bytes < ROUND_BYTES_MAX
+            && let Some((from, message)) =
+                self.inbox.0.pop_front_if(|(_, it)| !(self.is_disk_behind && it.has_changes()))
+        {
+            bytes += message.bytes() + size_of::<Addressed>();
+            self.follow(from, message, &mut acks);
+        }
+        if Bug::EarlyLogAck.is_planted() {
+            acks.drain(..).for_each(|(to, ack)| self.outbox.push(to, ack));
+        }
+        if bytes > 0 {
+            self.inbox.1 -= bytes;
+            self.open_round(Purpose::Apply(standing.position, acks));
+        }
+        bytes > 0
+    }
+
+    fn open_round(&mut self, purpose: Purpose) {
+        let frame = MultiShardTransaction::of_log(None, self.sequencer.next_number());
+        self.round = Some(Round { purpose, frame, report: Report::default() });
+    }
+
+    /// Whether an update ends this primary's epoch.
+    fn deposes(&self, Update { cluster, me }: &Update) -> bool {
+        let epoch = self.replica.as_ref().map(|it| it.position().epoch());
+        (self.me, epoch) != (Some(*me), Some(cluster.first_configuration().epoch))
+            || !cluster.is_member(*me)
+    }
+
+    /// Passes a primary's message to the replica, and assigns its changes to the stores.
+    fn follow(&mut self, from: Member, mut message: Message<Change>, acks: &mut Vec<Addressed>) {
+        let has_groups = self.stores.of(FIRST_GROUP).is_some();
+        // A primary steps down only for a configuration, which a later epoch's message foretells.
+        let Some(replica) = self.replica.as_mut().filter(|it| has_groups && !it.is_primary())
+        else {
+            self.early = Some((from, message)).filter(|(_, it)| !it.has_changes());
+            return;
+        };
+        let (mut layouts, mut range_end) = (Some(Vec::new()), None);
+        match &mut message {
+            Message::Append { effects, .. } => {
+                layouts =
+                    effects.iter().map(|(at, it)| Some((*at, self.stores.admit(it)?))).collect();
+            }
+            // The replica requests whatever follows the end that it is told.
+            Message::Range { after: 0, until, items, .. } => {
+                let differing = self.positions.differing(items.iter().map(|(it, _)| *it));
+                *until = skip_to(differing, 0).map(|it| it + FIRST_ITEM);
+            }
+            Message::Range { until, .. } => {
+                range_end = until.map(|it| it.saturating_sub(FIRST_ITEM));
+                let next = range_end.and_then(|end| skip_to(self.positions.mixed(), end));
+                *until = next.map(|it| it + FIRST_ITEM);
+            }
+            Message::Ack { .. } => unreachable!("acknowledgements wait for no round"),
+        }
+        if layouts.is_some() {
+            replica.receive(self.now_ms, from, message, &mut self.actions);
+        } else {
+            self.decline_warning.warn(self.now_ms);
+            replica.decline(self.now_ms, from, message, &mut self.actions);
+        }
+        let mut layouts = layouts.iter().flatten();
+        for action in self.actions.drain(..) {
+            match action {
+                Action::Send(to, ack) => acks.push((to, ack)),
+                Action::Apply(version, entry) => {
+                    let (_, layout) = layouts.find(|it| it.0 == version).expect("it was admitted");
+                    self.positions.advance(layout.1, version);
+                    self.stores.assign_entry(&entry, layout);
+                }
+                Action::Replace { after: 0, items, .. } => {
+                    self.positions.compare_with(items.iter().map(|(it, _)| *it));
+                }
+                Action::Replace { after, items, .. } => {
+                    let copied = self.stores.assign_range((after - FIRST_ITEM, range_end), items);
+                    copied.iter().for_each(|group| self.positions.set_mixed(group, false));
+                }
+                other => unreachable!("a follower does not answer a message with {other:?}"),
+            }
+        }
+    }
+
+    fn end_round(&mut self, Round { purpose, frame, report }: Round) {
+        match purpose {
+            Purpose::Adopt(update) => self.adopt(&update, &report),
+            Purpose::Become(role) => self.role = role,
+            Purpose::Apply(_, acks) if report.failed.is_empty() => {
+                acks.into_iter().for_each(|(to, ack)| self.outbox.push(to, ack));
+            }
+            Purpose::Apply(before, _) => {
+                report.failed.iter().for_each(|group| self.positions.set_mixed(group, true));
+                let kept = if report.has_lost_data { Version::default() } else { before };
+                self.replica.iter_mut().for_each(|it| it.rewind(kept));
+            }
+        }
+        self.complete(frame);
+    }
+
+    /// Adopts a cluster state that all stores have.
+    fn adopt(&mut self, update: &Update, report: &Report) {
+        let (Update { cluster, me }, configuration) =
+            (update, update.cluster.first_configuration());
+        let is_first = self.me.replace(*me) != Some(*me) || self.replica.is_none();
+        self.leases.configure(cluster.seals());
+        self.stores.place_groups(update);
+        if is_first || !report.groups.is_empty() || !cluster.shares_log() {
+            self.replica.iter_mut().for_each(|it| it.cancel(|_| true, &mut self.actions));
+            self.carry_out_actions();
+            self.replica = None;
+        }
+        let Some(Logs::Shared { first_epoch }) = cluster.logs else { return };
+        if is_first {
+            self.positions.clear();
+        }
+        report.groups.iter().for_each(|(group, position)| self.positions.set(*group, *position));
+        let replica = self.replica.get_or_insert_with(|| {
+            let standing = match report.recovered {
+                Some(logged) if logged.position.epoch() >= first_epoch => logged,
+                None if is_first && configuration.copies.contains(me) => {
+                    self.positions.begin_log(first_epoch)
+                }
+                _ => self.positions.outside_log(),
+            };
+            Replica::returned(*me, standing).with_pool(&self.pool).with_whole_backlog()
+        });
+        if cluster.is_member(*me) {
+            replica.configure(configuration, &self.leases, &mut self.actions);
+        }
+        if replica.is_primary() && self.role == Role::Follower {
+            // It gets its lease only once a quorum has all that it has now.
+            self.sequencer.confirm(u64::MAX);
+            self.positions.promote(replica.position());
+            self.stores.assign_all(&Task::Promote(configuration.epoch));
+            self.open_round(Purpose::Become(Role::Primary));
+        }
+        self.carry_out_actions();
+        self.early.take().into_iter().for_each(|(from, message)| self.receive(from, message));
+    }
+
+    fn update_status(&mut self) {
+        let Some(primary) = self.replica.as_ref().filter(|_| self.role == Role::Primary) else {
+            self.status = Status::default();
+            return;
+        };
+        primary.commit_index().into_iter().for_each(|seq| self.sequencer.confirm(seq));
+        let lease_of = |it| self.grantors.get(&it).map_or(0, |it| self.leases.lasts_until_ms(*it));
+        let takes_writes = LEVELS.map(|level| self.prepare(level).is_ok());
+        let now = Status {
+            leased_until_ms: primary.leased_until_ms(lease_of),
+            confirmed: self.sequencer.confirmed(),
+            // Writes that will be refused need not wait for that.
+            is_congested: self.sequencer.is_congested() && takes_writes.contains(&true),
+            takes_writes,
+        };
+        let before = std::mem::replace(&mut self.status, now);
+        if (before.leased_until_ms..now.leased_until_ms).contains(&self.now_ms)
+            || before.is_congested && !now.is_congested
+            || before.takes_writes.into_iter().zip(takes_writes).any(|it| it == (false, true))
+        {
+            self.notices.iter_mut().for_each(|it| it.has_resumed = true);
+            self.notified = (0..self.notices.len() as u16).collect();
+        }
+    }
+}

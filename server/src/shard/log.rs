@@ -1,0 +1,71 @@
+//! A shard's part in the shared replication log (`cluster/log/`) during a turn.
+
+use crate::cluster::log::waiters::Waiting;
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+
+impl Shard {
+    /// Releases the replies that the log has confirmed, and does the tasks of a round.
+    pub(crate) fn serve_log(&mut self) {
+        for shard in self.env.log.take_assigned() {
+            // Only its owner can report a store's lack of memory.
+            let is_borrowed = shard != self.env.id
+                && !self.env.has_undelivered()
+                && self.acquire_store(shard).is_ok()
+                && !self.acquired_store(shard).is_short_replica();
+            match is_borrowed {
+                true => self.loans.store(&mut self.store, shard).run_log_tasks(&mut self.env),
+                false => self.env.log.notify(shard),
+            }
+        }
+        if self.env.log.take_notified() {
+            self.take_log_notices();
+            self.store.run_log_tasks(&mut self.env);
+        }
+        self.store.send_log_ranges(&mut self.env);
+    }
+
+    fn take_log_notices(&mut self) {
+        let id = self.env.id;
+        let notices = self.env.with_log(|log| log.take_notices(id));
+        for waiting in notices.ended {
+            match waiting {
+                Waiting::Replies(_, replies) => {
+                    for reply in replies {
+                        self.env.log.release(&reply);
+                        self.env.send_deferred(reply);
+                    }
+                }
+                Waiting::Count { id, replicas, .. } => {
+                    self.store.count_replicas(&mut self.env, id, replicas);
+                }
+            }
+        }
+        self.store.request_log_ranges(notices.ranges);
+        if notices.has_resumed {
+            self.worker.retry_requests(&mut self.env);
+        }
+    }
+
+    /// Adds all changes in the stores that this shard has acquired to its open entry.
+    pub(crate) fn collect_entry(&mut self) {
+        self.store.add_to_entry(&mut self.env);
+        self.loans.for_each(|store| store.add_to_entry(&mut self.env));
+    }
+
+    /// Appends those changes to the log. That precedes all that could tell another thread of them.
+    #[inline]
+    pub(crate) fn append_entry(&mut self) {
+        if self.store.is_replicated() {
+            self.collect_entry();
+            self.env.log.end_writes(self.env.ctx.now_ms);
+        }
+    }
+
+    /// Wakes the shards for which the log has work.
+    #[inline]
+    pub(crate) fn wake_for_log(&mut self, wire: &mut impl Wire) {
+        let shards = self.env.log.take_to_wake();
+        self.nudge(shards, wire);
+    }
+}

@@ -1,0 +1,165 @@
+//! A store's part in the shared replication log (`cluster/log/`): its tasks, ranges and messages.
+
+use smallvec::SmallVec;
+use velodrome_control::ControlRequest;
+use velodrome_engine::{export_position, export_slot};
+use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ring::replication::{Action, Version, Weight};
+
+use crate::cluster::log::handle::SENDER;
+use crate::cluster::log::round::{RangeRequest, Report, Task};
+use crate::cluster::replication::slots_of;
+use crate::durability::aof::Backpressure;
+use crate::limits::{COMMANDS_PER_BATCH_MAX, RANGE_BYTES_MAX, RANGE_GROUPS_MAX};
+use crate::mail::groups::SHARED_LOG;
+use crate::mail::replication::Change;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+
+impl Store {
+    /// Does this store's tasks in the current round, if it has any.
+    pub(crate) fn run_log_tasks(&mut self, env: &mut Env) {
+        let (id, is_owner) = (self.id, self.id == env.id);
+        let Some((tasks, mut frame)) = env.with_log(|log| log.take_tasks(id, is_owner)) else {
+            return;
+        };
+        // A buffer with parts of two rounds would tie their frames together, and so on for ever.
+        self.submit_to_aof(env);
+        let mut report = Report::default();
+        tasks.into_iter().for_each(|task| self.run_log_task(env, task, &mut report));
+        report.has_logged = self.join_frame(&mut frame);
+        // The log's role may change as soon as it has the report.
+        self.add_to_entry(env);
+        env.log.append(env.ctx.now_ms);
+        let capacity = self.log_capacity(env);
+        env.with_log(|log| {
+            log.set_capacity(id, capacity);
+            log.finish_tasks(report);
+        });
+        if is_owner {
+            self.report_log_shortage(env);
+        }
+    }
+
+    fn run_log_task(&mut self, env: &mut Env, task: Task, report: &mut Report) {
+        match task {
+            Task::Adopt(update, position) => self.adopt_from_log(env, &update, position, report),
+            Task::Promote(epoch) => self.set_log_role(env, Some(epoch)),
+            Task::Demote => self.set_log_role(env, None),
+            Task::Apply(entry, groups) => self.apply_entry(env, &entry, &groups, report),
+            Task::Replace { group, after, until, items } => {
+                let changes = items.iter().map(|(_, change)| change);
+                if !self.admits_changes(env, group, changes, Some((after, until))) {
+                    return report.failed.add(group);
+                }
+                if let Err(error) =
+                    self.carry_out(env, group, Action::Replace { after, until, items })
+                {
+                    tracing::error!(group, refused = %error, "cannot store a primary's items");
+                    report.failed.add(group);
+                    report.has_lost_data = true;
+                }
+            }
+        }
+    }
+
+    /// Applies the parts of an entry that are in this store. `groups` has the group of each part.
+    fn apply_entry(&mut self, env: &mut Env, entry: &Change, groups: &[u16], report: &mut Report) {
+        let (hosted, now_ms) = (self.replication.hosted, env.ctx.now_ms);
+        let parts = groups.iter().copied().zip(entry.parts());
+        let mut own = parts.filter(|(group, _)| hosted.contains(usize::from(*group))).peekable();
+        while own.peek().is_some() {
+            let mut effects = SmallVec::<[_; COMMANDS_PER_BATCH_MAX / 2]>::new();
+            for (group, part) in own.by_ref().take(effects.inline_size()) {
+                match part.effect() {
+                    Some(effect) => effects.push(effect),
+                    None => self.engine.effects_mut().take_records(group, &part.to_change()),
+                }
+            }
+            let hasher = self.engine.hasher();
+            let keys: SmallVec<[_; COMMANDS_PER_BATCH_MAX / 2]> = effects
+                .iter()
+                .filter_map(|it| Some(hasher.key(it.db, it.slot, it.key()?)))
+                .collect();
+            keys.iter().for_each(|key| self.engine.prefetch_version(key.slot));
+            self.engine.prefetch(keys.iter());
+            for effect in &effects {
+                let group = group_of(effect.slot);
+                if let Err(error) = self.repeat(env, group, |engine| engine.apply(effect, now_ms)) {
+                    tracing::error!(group, refused = %error, "cannot store a replicated write");
+                    report.failed.add(group);
+                }
+            }
+        }
+    }
+
+    /// Queues requests for items. Each replaces its replica's earlier one.
+    pub(crate) fn request_log_ranges(&mut self, requests: Vec<RangeRequest>) {
+        let Some(shared) = &mut self.replication.shared else { return };
+        for request in requests {
+            shared.ranges.retain(|it| it.to != request.to);
+            shared.ranges.push(request);
+        }
+    }
+
+    /// Answers those requests. One for a group with uncommitted changes waits.
+    #[inline]
+    pub(crate) fn send_log_ranges(&mut self, env: &mut Env) {
+        let shared = self.replication.shared.as_mut();
+        for request in shared.map(|it| std::mem::take(&mut it.ranges)).unwrap_or_default() {
+            if self.participants().has_changed(group_of(export_slot(request.from))) {
+                self.watch_locks(self.id);
+                self.request_log_ranges(vec![request]);
+            } else {
+                self.send_log_range(env, request);
+            }
+        }
+    }
+
+    /// Exports adjacent groups of this store. An item has its group in place of a version.
+    fn send_log_range(&mut self, env: &mut Env, request: RangeRequest) {
+        let (mut all, mut bytes, mut until) = (Vec::new(), 0, Some(request.from));
+        for _ in 0..RANGE_GROUPS_MAX {
+            let Some(from) = until.filter(|_| bytes < RANGE_BYTES_MAX) else { break };
+            let group = group_of(export_slot(from));
+            if !self.is_primary(group) || self.participants().has_changed(group) {
+                break;
+            }
+            let (items, rest) = self.export_group(group, from);
+            bytes += items.iter().map(|(_, item)| item.bytes()).sum::<usize>();
+            all.extend(items.into_iter().map(|(_, item)| (Version(group.into()), item)));
+            let is_last = usize::from(group) + 1 == GROUP_COUNT;
+            until = rest.or((!is_last).then(|| export_position(slots_of(group).end)));
+        }
+        self.follow(env);
+        env.log.send_range(env.ctx.now_ms, (request, until), all);
+    }
+
+    /// Sends the log's messages and proposals, if this is its sender.
+    pub(crate) fn send_log(&mut self, env: &mut Env) {
+        if env.coalescing.delayed().contains(SENDER) {
+            return;
+        }
+        let is_disk_behind = self.aof_backpressure != Backpressure::Admit;
+        let Some(output) = env.log.end_turn(env.ctx.now_ms, is_disk_behind) else { return };
+        // What waits for an fsync needs the positions that complete its frame.
+        self.submit_to_aof(env);
+        let buffer = self.logged_buffers();
+        self.awaiting_fsync.log_waiters.extend(output.unsynced.into_iter().map(|it| (buffer, it)));
+        for (to, message) in output.messages {
+            self.carry_out(env, SHARED_LOG, Action::Send(to, message)).expect("it stores nothing");
+        }
+        if !output.proposals.is_empty() {
+            env.control_requests.push(ControlRequest::Propose(output.proposals));
+        }
+    }
+
+    /// Repeats what a follower's memory allows, which changes without entries too.
+    pub(crate) fn tick_log(&mut self, env: &mut Env) {
+        if self.replication.shared.is_some() {
+            let (id, capacity) = (self.id, self.log_capacity(env));
+            env.with_log(|log| log.set_capacity(id, capacity));
+            self.report_log_shortage(env);
+        }
+    }
+}

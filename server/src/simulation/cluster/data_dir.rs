@@ -1,0 +1,74 @@
+//! A node's append-only log through its restarts, with `appendfsync always`.
+
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+
+use velodrome_net::Event as WireEvent;
+use velodrome_ring::SLOT_COUNT;
+use velodrome_ring::cluster::{core_in_order, group_of};
+use velodrome_storage::recovery::{FrameChunk, recover};
+use velodrome_storage::writer::Writer;
+
+use crate::durability::aof::AofThread;
+use crate::node::replay::{Replay, ReplayEvent};
+use crate::node::turn::Turn;
+use crate::simulation::disk::SimulatedDisk;
+use crate::simulation::node::Shards;
+
+/// Files are small, because recovery reads all that is preallocated.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Default)]
+pub(super) struct DataDir {
+    /// What earlier incarnations have written.
+    chunks: Vec<Arc<FrameChunk>>,
+    current: Option<(SimulatedDisk, AofThread<SimulatedDisk>)>,
+}
+
+impl DataDir {
+    /// Loads the data into a node, and begins its log.
+    pub(super) fn open(&mut self, shards: &mut Shards) {
+        self.close(0);
+        let count = shards.turns.len() as u16;
+        for Turn { shard, .. } in &mut shards.turns {
+            let (sender, events) = sync_channel(self.chunks.len() + 1);
+            let chunks = self.chunks.iter().cloned().map(ReplayEvent::Chunk);
+            for event in chunks.chain([ReplayEvent::End { is_intact: true }]) {
+                assert!(sender.send(event).is_ok());
+            }
+            let (id, now_ms) = (shard.env.id, shard.env.ctx.now_ms);
+            let engine = shard.store.engine_mut();
+            engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
+            let owns_slot = Box::new(move |slot| core_in_order(group_of(slot), count) == id);
+            let mut replay = Replay::begin(engine, events, owns_slot, true);
+            let step = |_| replay.step(engine, now_ms).expect("the data fitted before the restart");
+            let positions = (0..=self.chunks.len()).find_map(step);
+            shard.store.replication_mut().recovered = positions.expect("the log has ended");
+        }
+        let aof = shards.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
+        let disk = SimulatedDisk::default();
+        let thread = AofThread::new(aof, Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX));
+        self.current = Some((disk, thread));
+    }
+
+    /// Writes and syncs a frame, and wakes the shards whose changes have become durable.
+    pub(super) fn write_frame(&mut self, shards: &mut Shards, now_ms: u64) {
+        let (_, thread) = self.current.as_mut().expect("the node is running");
+        thread.work(now_ms * 1_000_000).expect("the disk works");
+        for turn in shards.turns.iter_mut().filter(|it| it.shard.store.has_durable_replies()) {
+            turn.wire.events.push_back(WireEvent::Mailbox);
+        }
+    }
+
+    /// Ends an incarnation, and loses the last chunks of the log as a disk without fsync would.
+    pub(super) fn close(&mut self, lost_chunks: usize) {
+        if let Some((disk, _)) = self.current.take() {
+            let recovered = recover(&disk, &mut |chunk, _| {
+                self.chunks.push(Arc::new(chunk));
+                Ok(())
+            });
+            assert!(recovered.expect("the disk works").damage.is_none());
+        }
+        self.chunks.truncate(self.chunks.len().saturating_sub(lost_chunks));
+    }
+}
