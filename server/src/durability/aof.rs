@@ -65,6 +65,8 @@ pub(crate) struct Aof {
     fsync_policy: AtomicU8,
     /// The buffers that all shards have handed over.
     buffers: AtomicU64,
+    /// How many of them precede the latest `CONFIG SET appendonly yes`.
+    buffers_before_era: AtomicU64,
     /// Bytes that were handed over and are not in the file yet.
     queued_bytes: AtomicU64,
     /// A shard has a large buffer that it cannot hand over.
@@ -259,6 +261,9 @@ impl Aof {
 
     /// Records that a shard has applied `CONFIG SET appendonly yes`.
     pub(crate) fn record_enabled(&self) {
+        if self.enable_count.load(Ordering::SeqCst).is_multiple_of(self.queues.len() as u64) {
+            self.buffers_before_era.store(self.buffers.load(Ordering::SeqCst), Ordering::SeqCst);
+        }
         self.enable_count.fetch_add(1, Ordering::SeqCst);
         self.request_sync();
     }
@@ -371,6 +376,9 @@ pub(crate) struct AofThread<D: Disk> {
     eras: u64,
     /// An fsync was requested for buffers that wait for the rest of their frame.
     owes_sync: bool,
+    /// The batch has changes of an earlier era. Replaying them could restore keys that were deleted
+    /// while logging was off, so a snapshot must begin after them.
+    is_batch_outdated: bool,
 }
 
 impl<D: Disk> AofThread<D> {
@@ -389,6 +397,7 @@ impl<D: Disk> AofThread<D> {
             synced_ns: 0,
             eras: 0,
             owes_sync: false,
+            is_batch_outdated: false,
         }
     }
 
@@ -504,6 +513,9 @@ impl<D: Disk> AofThread<D> {
                 }
                 Err(error) => return Err(error),
             }
+            if std::mem::take(&mut self.is_batch_outdated) {
+                self.aof.gaps.fetch_add(1, Ordering::SeqCst);
+            }
         }
         let every_ns = SYNC_EVERY.as_nanos() as u64;
         let left_ns = (self.synced_ns + every_ns).saturating_sub(now_ns);
@@ -571,7 +583,9 @@ impl<D: Disk> AofThread<D> {
             writable.extend(self.pending[shard].drain(..count).map(|buffer| (shard, buffer)));
         }
         writable.sort_by_key(|(_, buffer)| buffer.number);
-        for (shard, Buffer { records, .. }) in writable {
+        let before_era = self.aof.buffers_before_era.load(Ordering::SeqCst);
+        for (shard, Buffer { number, records, .. }) in writable {
+            self.is_batch_outdated |= number < before_era && !records.is_empty();
             self.batch.push(records);
             self.batch_shards.push(shard);
         }
