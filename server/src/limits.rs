@@ -267,7 +267,10 @@ pub(crate) const SLICED_VALUE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 25
 pub(crate) const PREPARED_VALUES_MAX: usize = 256;
 
 /// A turn with at least this many changes replicates them together with those of the next turn.
-pub(crate) const COALESCE_CHANGES_MIN: u64 = 8;
+pub(crate) const COALESCE_CHANGES_MIN: u64 = 16;
+/// How many changes one of the shared log counts for. Separate logs wait less readily: primaries
+/// evict for a full replica once per acknowledgement, and that replica has writes of its own.
+pub(crate) const COALESCE_SHARED_LOG_WEIGHT: usize = 2;
 /// A change is delayed by at most this many further turns.
 ///
 /// Most of the cost of replication is per group and round, largely in cache misses, so batching

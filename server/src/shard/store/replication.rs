@@ -22,8 +22,8 @@ use crate::cluster::log::handle::SENDER;
 use crate::cluster::replication::{Replication, prefetch_replicas, slots_of};
 use crate::durability::aof::Backpressure;
 use crate::limits::{
-    COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, RESYNC_QUIET_MS,
-    UNCOMMITTED_BYTES_MAX,
+    COALESCE_SHARED_LOG_WEIGHT, COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX,
+    RESYNC_QUIET_MS, UNCOMMITTED_BYTES_MAX,
 };
 use crate::mail::batch::Message;
 use crate::mail::groups::SHARED_LOG;
@@ -402,7 +402,7 @@ impl Store {
         if self.replication.shared.is_some() {
             recorded.retain(|(slot, ..)| self.replication.primary_epoch(group_of(*slot)).is_some());
             if env.id == SENDER {
-                env.coalescing.count(recorded.len());
+                env.coalescing.count(recorded.len() * COALESCE_SHARED_LOG_WEIGHT);
             }
             if !recorded.is_empty() {
                 recorded.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
