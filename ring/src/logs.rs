@@ -17,6 +17,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::replication::fault::{Fault, planted};
 use crate::replication::{Configuration, Proposal};
 
 /// The group that stands for the shared log in proposals.
@@ -47,13 +48,15 @@ impl Logs {
         (next.revision, next.epoch) = (first.revision, first.epoch);
         let logs = match self {
             Logs::Shared { .. } => {
-                (first.replicas_at_end() > count / 2).then_some(Logs::Separate)?
+                let needed = if planted(Fault::UncommittedSplit) { 1 } else { count / 2 + 1 };
+                (first.replicas_at_end() >= needed).then_some(Logs::Separate)?
             }
             Logs::Separate => {
+                let needed = if planted(Fault::MajorityMerge) { count / 2 + 1 } else { count };
                 for group in groups.chain([first]) {
                     let is_alike = group.copies.len() == count
                         && group.copies.iter().all(|it| first.copies.contains(it));
-                    (is_alike && group.replicas_at_end() == count).then_some(())?;
+                    (is_alike && group.replicas_at_end() >= needed).then_some(())?;
                     next.revision = next.revision.max(group.revision);
                     next.epoch = next.epoch.max(group.epoch);
                 }

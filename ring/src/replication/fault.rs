@@ -48,6 +48,12 @@ pub enum Fault {
     MixedPrimary,
     /// A full resynchronisation begins while no other replica could replace its receiver.
     EagerResync,
+    /// A new primary serves lease reads before a quorum has what it has inherited.
+    UnjoinedLease,
+    /// Logs merge once each has a majority at its end, which may be different ones.
+    MajorityMerge,
+    /// A log splits although writes have resumed, and no majority has the last of them.
+    UncommittedSplit,
 }
 
 #[cfg(test)]
@@ -62,11 +68,11 @@ pub fn plant(fault: Option<Fault>) {
 }
 
 #[cfg(test)]
-pub(super) fn planted(fault: Fault) -> bool {
+pub(crate) fn planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
 #[cfg(not(test))]
-pub(super) const fn planted(_: Fault) -> bool {
+pub(crate) const fn planted(_: Fault) -> bool {
     false
 }

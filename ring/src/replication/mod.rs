@@ -36,7 +36,7 @@ use crate::limits::EPOCH_MAX;
 
 mod backlog;
 mod configuration;
-mod fault;
+pub(crate) mod fault;
 mod follower;
 mod lease;
 mod primary;

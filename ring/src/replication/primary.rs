@@ -309,7 +309,8 @@ impl<E: Clone + Weight> Primary<E> {
             return;
         };
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.to == from) else { return };
-        if epoch != self.epoch || revision < peer.revision && !planted(Fault::StaleLearner) {
+        let is_stale = revision < peer.revision && !planted(Fault::StaleLearner);
+        if epoch != self.epoch || is_stale || seq > self.backlog.last() {
             return;
         }
         peer.last_seen_ms = Some(now_ms);
@@ -360,7 +361,8 @@ impl<E: Clone + Weight> Primary<E> {
     /// `promised`. Only members that have followed this primary count, since only they know whose
     /// lease to honour.
     pub(super) fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
-        let until_ms = |peer: &Peer| peer.acked.map_or(0, |_| promised(peer.to));
+        let has_joined = |peer: &Peer| peer.acked.is_some() || planted(Fault::UnjoinedLease);
+        let until_ms = |peer: &Peer| if has_joined(peer) { promised(peer.to) } else { 0 };
         let has_quorum_until =
             |ms: u64| self.is_level_met(Level::Quorum, |peer| until_ms(peer) >= ms);
         match has_quorum_until(u64::MAX) {

@@ -3,6 +3,7 @@
 //! `VELODROME_SEED=n` replays one seed and prints its events. `VELODROME_SEEDS=n` runs that many, from
 //! the given one on.
 
+use std::ops::Range;
 use std::panic::{RefUnwindSafe, catch_unwind};
 
 // The real source, compiled with fault injection enabled.
@@ -10,8 +11,13 @@ use std::panic::{RefUnwindSafe, catch_unwind};
 #[path = "../../src/replication/mod.rs"]
 mod replication;
 
+#[allow(dead_code, unreachable_pub)]
+#[path = "../../src/logs.rs"]
+mod logs;
+
 mod cluster;
 mod history;
+mod regrouping;
 mod scenarios;
 
 use cluster::Cluster;
@@ -69,15 +75,18 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number")))
 }
 
-/// Runs all seeds, each on a cluster customised by `prepare`.
-fn run_all(name: &str, prepare: impl Fn(u64, &mut Cluster) + RefUnwindSafe) {
+fn seeds() -> Range<u64> {
     let first = number("VELODROME_SEED");
     let count = number("VELODROME_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
-    let seeds = first.unwrap_or(0)..first.unwrap_or(0) + count;
-    let mut operations = 0;
+    first.unwrap_or(0)..first.unwrap_or(0) + count
+}
+
+/// Runs all seeds, each on a cluster customised by `prepare`.
+fn run_all(name: &str, prepare: impl Fn(u64, &mut Cluster) + RefUnwindSafe) {
+    let (seeds, mut operations) = (seeds(), 0);
     for seed in seeds.clone() {
         let prepare = |cluster: &mut Cluster| {
-            cluster.trace = count == 1;
+            cluster.trace = seeds.end == seeds.start + 1;
             prepare(seed, cluster);
         };
         match catch_unwind(|| run(seed, prepare)) {
