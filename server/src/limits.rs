@@ -321,6 +321,11 @@ pub(crate) const RANGE_GROUPS_MAX: usize = 32;
 pub(crate) const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 * 3;
 /// Writes wait while no quorum has this much of the shared log.
 pub(crate) const UNCONFIRMED_BYTES_MAX: usize = BACKLOG_POOL_BYTES / 2;
+/// Writes from this size on wait while a node has so many bytes of them without a reply.
+pub(crate) const LARGE_WRITE_BYTES: usize = 16 << 10;
+pub(crate) const LARGE_WRITES_BYTES_MAX: u64 = if cfg!(test) { 32 << 10 } else { 1 << 20 };
+/// Pub/sub messages that wait for a quorum at one shard. Beyond it, the oldest leave without one.
+pub(crate) const DEFERRED_MESSAGES_BYTES_MAX: usize = PUBLISHED_BYTES_MAX;
 /// How long its messages wait for a replica that the quorum does not need, and up to what size. If
 /// another replica stalls, writes wait that long once.
 pub(crate) const SPARE_REPLICA_MS_MAX: u64 = 4;

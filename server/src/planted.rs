@@ -43,6 +43,10 @@ pub(crate) enum Bug {
     SplitEntry,
     /// Entries overtake a reserved one.
     OvertakenEntry,
+    /// A borrowed store is given back before its entry has a number.
+    LateNumber,
+    /// A primary steps down while a transaction is committed on only some shards.
+    EarlyDemotion,
     /// A read does not wait for the last entry of its slot.
     UnconfirmedSlot,
     /// A follower acknowledges entries before its stores have them.

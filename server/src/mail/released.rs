@@ -14,7 +14,10 @@ use super::batch::{BatchEntry, Message, MessageBatch, OpKind};
 const RELEASED: &str = include_str!("released.txt");
 
 fn check<T: Serialize + for<'a> Deserialize<'a> + Debug>(name: &str) -> usize {
-    check::check(RELEASED, name, |value: &T| format!("{value:?}"))
+    // That field is never encoded.
+    check::check(RELEASED, name, |value: &T| {
+        format!("{value:?}").replace(", confirmation: None", "")
+    })
 }
 
 #[test]

@@ -13,11 +13,12 @@
 //! order of publication. Delivery is at most once: a message is lost if the link to a node is down
 //! or full, or if the subscriber has disconnected.
 
+pub(crate) mod deferred;
 pub(crate) mod events;
 pub(crate) mod interest;
 mod subscriptions;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use velodrome_protocol::command::Topic;
@@ -39,12 +40,33 @@ pub(crate) struct Publication {
     /// A keyspace notification from another node. Cluster-aware clients subscribe there too, so
     /// they must not receive it here.
     pub(crate) is_foreign_event: bool,
+    #[serde(skip)]
+    pub(crate) confirmation: Option<Confirmation>,
 }
+
+/// What has caused a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MessageOrigin {
+    /// A client's `PUBLISH`, whose receivers are counted under this id.
+    Client { count: u32 },
+    /// `PUBLISH` in a script or in `EXEC`.
+    Transaction,
+    /// A keyspace notification.
+    Event,
+}
+
+/// Set by the shared log: true once a quorum has a message's writes, false if its epoch ends first.
+pub(crate) type Confirmation = Arc<OnceLock<bool>>;
 
 impl Publication {
     pub(crate) fn new(topic: Topic, channel: &[u8], text: &[u8]) -> Self {
         let (channel, text) = (channel.into(), text.into());
-        Self { topic, channel, text, is_foreign_event: false }
+        Self { topic, channel, text, is_foreign_event: false, confirmation: None }
+    }
+
+    /// `None` while that is open.
+    fn is_confirmed(&self) -> Option<bool> {
+        self.confirmation.as_ref().map_or(Some(true), |it| it.get().copied())
     }
 
     pub(crate) fn len(&self) -> usize {

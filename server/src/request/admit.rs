@@ -12,6 +12,7 @@ use velodrome_ring::slot;
 
 use crate::durability::aof::Backpressure;
 use crate::durability::handover::AOF_WRITE_ERROR;
+use crate::limits::LARGE_WRITE_BYTES;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
@@ -104,9 +105,8 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
     ) -> Verdict {
         if self.env.routes.cluster.is_some()
-            && spec.is_some_and(|spec| !keeps_write_order(session, spec, args, key))
+            && spec.is_some_and(|spec| self.waits_in_cluster(session, spec, args, key))
         {
-            session.wait_for_replies();
             return Verdict::Waits;
         }
         let is_unchecked = session.is_unrestricted()
@@ -117,6 +117,36 @@ impl Shard {
             Some(spec) if is_unchecked => Verdict::Runs(spec),
             _ => self.check(session, spec, args),
         }
+    }
+
+    /// Makes a request wait for its connection's earlier ones, or for other large writes.
+    #[inline(never)]
+    fn waits_in_cluster(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: Args<'_>,
+        key: Option<&LocatedKey<'_>>,
+    ) -> bool {
+        let (does, len) = match session.queued() {
+            Some(queued) if spec.name == "exec" => (queued.flags, queued.args.len_bytes()),
+            Some(_) => (Flags::NONE, 0),
+            None => (spec.flags, args.total_len_max()),
+        };
+        let (now_ms, id) = (self.env.ctx.now_ms, (session.conn(), session.replies().next_index()));
+        if len >= LARGE_WRITE_BYTES
+            && does.contains(flags::WRITE)
+            && self.store.shares_log()
+            && !self.env.large_writes.admit(now_ms, id, len as u64)
+        {
+            session.delay();
+            return true;
+        }
+        let waits = !keeps_write_order(session, spec, args, key);
+        if waits {
+            session.wait_for_replies();
+        }
+        waits
     }
 
     #[inline(never)]
@@ -273,7 +303,7 @@ impl Shard {
 }
 
 /// Whether a command in a cluster may run before its connection's earlier ones have their replies.
-#[inline(never)]
+#[inline]
 fn keeps_write_order(
     session: &mut Session,
     spec: &'static Spec,

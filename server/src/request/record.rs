@@ -22,6 +22,7 @@ use velodrome_transactions::{Reply, Source};
 use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
 use crate::mail::client::{Client, Report};
 use crate::mail::step::Op;
+use crate::pubsub::MessageOrigin;
 use crate::pubsub::events::{Side, put_sources_first};
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -164,7 +165,7 @@ impl Shard {
             match message {
                 Announcement::Event(event) => self.store.publish_event(&mut self.env, event),
                 Announcement::Publication(it) => {
-                    _ = self.env.broadcast_publication(it, false, None)
+                    self.store.announce(&mut self.env, it.clone(), MessageOrigin::Transaction)
                 }
             }
         }

@@ -66,9 +66,20 @@ impl ReplyQueue {
     /// Reserves a position in the reply order for a later reply from shard `from`, and returns its
     /// index.
     pub(crate) fn reserve(&mut self, silent: bool, from: u16, writes: bool) -> u32 {
-        let index = self.front.wrapping_add(self.entries.len() as u32);
+        let index = self.next_index();
         self.entries.push_back(Entry::Waiting { silent, from, writes });
         index
+    }
+
+    #[inline]
+    pub(crate) fn next_index(&self) -> u32 {
+        self.front.wrapping_add(self.entries.len() as u32)
+    }
+
+    /// Whether a reply is reserved, and has not arrived.
+    pub(crate) fn awaits(&self, index: u32) -> bool {
+        let entry = self.entries.get(index.wrapping_sub(self.front) as usize);
+        matches!(entry, Some(Entry::Waiting { .. }))
     }
 
     /// The outstanding replies of the `lost` shards: their indexes, and whether their requests may have

@@ -61,6 +61,7 @@ impl Shard {
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
         // Nothing published or pushed after a permission was revoked may reach the user.
         self.worker.sync_users(&mut self.env, wire);
+        self.release_messages(wire);
         if !self.deliver_all(wire) {
             return;
         }
@@ -510,7 +511,7 @@ impl Shard {
             }
             Message::Monitor(lines) => self.worker.receive_monitor_lines(&self.env, &lines, wire),
             Message::Publish { publication, count } => {
-                self.worker.take_publication(&mut self.env, from, &publication, count, wire);
+                self.worker.take_publication(&mut self.env, from, publication, count, wire);
                 self.env.budget.check_time(wire.now_ns());
             }
             Message::HasSubscribers { asked_ms } => self.env.answer_interest(from, asked_ms),

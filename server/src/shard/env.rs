@@ -16,10 +16,12 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
 use velodrome_ring::settings::Settings;
+use velodrome_sync::ShardSet;
 use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
+use crate::cluster::log::flow::LargeWrites;
 use crate::cluster::log::handle::LogHandle;
 use crate::cluster::log::state::Log;
 use crate::limits::{
@@ -30,7 +32,8 @@ use crate::mail::batch::{Caller, Message, MessageBatch, Ticket};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
-use crate::pubsub::Publication;
+use crate::pubsub::deferred::{Audience, DeferredMessages};
+use crate::pubsub::{MessageOrigin, Publication};
 use crate::shard::budget::TurnBudget;
 use crate::shard::client_budget::ClientBudget;
 use crate::shard::node_state::NodeState;
@@ -57,6 +60,8 @@ pub(crate) struct Env {
     pub(crate) links: Links,
     pub(crate) coalescing: Coalescing,
     pub(crate) log: LogHandle,
+    pub(crate) large_writes: LargeWrites,
+    pub(crate) deferred_messages: DeferredMessages,
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
@@ -99,6 +104,8 @@ impl Env {
             links: Links::default(),
             coalescing: Coalescing::default(),
             log: LogHandle::new(node_state.log.clone(), id),
+            large_writes: LargeWrites::new(node_state.write_flow.clone()),
+            deferred_messages: DeferredMessages::default(),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),
             metrics: Metrics::default(),
@@ -292,26 +299,40 @@ impl Env {
     }
 
     /// Sends a message to all local shards with subscribers and to the other nodes that may have some. Returns how
-    /// many shards will report their receivers.
+    /// many shards will report their receivers. With `awaits_log`, it is deferred until a quorum has all
+    /// changes so far.
     pub(crate) fn broadcast_publication(
         &mut self,
-        publication: &Publication,
-        is_event: bool,
-        count: Option<u32>,
+        mut publication: Publication,
+        origin: MessageOrigin,
+        awaits_log: bool,
     ) -> usize {
-        for address in self.interested_shards() {
-            let publication = Publication { is_foreign_event: is_event, ..publication.clone() };
-            self.metrics.published_to_nodes += 1;
-            self.send(address, Message::Publish { publication, count: None });
-        }
+        let (is_event, addresses) = (origin == MessageOrigin::Event, self.interested_shards());
         // Publishers are delayed when too much is in transit. Writes are not, so their
         // notifications are dropped.
         let is_dropped =
             is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
-        let shards =
-            if is_dropped { Vec::new() } else { self.node_state.subscribers.nonzero().collect() };
-        shards.iter().for_each(|shard| self.send_publication(*shard, publication.clone(), count));
-        shards.len()
+        let shards: ShardSet =
+            self.node_state.subscribers.nonzero().filter(|_| !is_dropped).collect();
+        if awaits_log && !(shards.is_empty() && addresses.is_empty()) {
+            publication.confirmation = Some(self.log.confirmation(shards));
+        }
+        for address in addresses {
+            let publication = Publication { is_foreign_event: is_event, ..publication.clone() };
+            let due =
+                self.deferred_messages.defer(self.ctx.now_ms, Audience::Node(address), publication);
+            due.into_iter().for_each(|it| self.publish_to_node(address, it));
+        }
+        let count = if let MessageOrigin::Client { count } = origin { Some(count) } else { None };
+        shards.for_each(|shard| self.send_publication(shard, publication.clone(), count));
+        shards.count()
+    }
+
+    pub(crate) fn publish_to_node(&mut self, address: u16, publication: Publication) {
+        if self.reaches(address) {
+            self.metrics.published_to_nodes += 1;
+            self.send(address, Message::Publish { publication, count: None });
+        }
     }
 
     /// Whether a message could reach any subscriber.

@@ -184,7 +184,7 @@ impl Shard {
     /// Sends the changes that this shard has made to their replicas, and releases acknowledged
     /// replies.
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
-        self.serve_log();
+        self.serve_log(wire);
         let (due, id) = (self.env.coalescing.take_due(), self.env.id);
         let is_out_of_reach = |shard: &u16| {
             *shard != id && (self.env.has_undelivered() || self.acquire_store(*shard).is_err())

@@ -1,12 +1,13 @@
 //! A shard's part in the shared replication log (`cluster/log/`) during a turn.
 
 use crate::cluster::log::waiters::Waiting;
+use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
 impl Shard {
     /// Releases the replies that the log has confirmed, and does the tasks of a round.
-    pub(crate) fn serve_log(&mut self) {
+    pub(crate) fn serve_log(&mut self, wire: &mut impl Wire) {
         for shard in self.env.log.take_assigned() {
             // Only its owner can report a store's lack of memory.
             let is_borrowed = shard != self.env.id
@@ -19,15 +20,25 @@ impl Shard {
             }
         }
         if self.env.log.take_notified() {
-            self.take_log_notices();
+            self.take_log_notices(wire);
             self.store.run_log_tasks(&mut self.env);
         }
+        self.release_messages(wire);
         self.store.send_log_ranges(&mut self.env);
     }
 
-    fn take_log_notices(&mut self) {
+    /// Sends confirmed pub/sub messages. That precedes their writers' replies and all later commands.
+    #[inline]
+    pub(crate) fn release_messages(&mut self, wire: &mut impl Wire) {
+        if !self.env.deferred_messages.is_empty() {
+            self.worker.release_messages(&mut self.env, wire);
+        }
+    }
+
+    fn take_log_notices(&mut self, wire: &mut impl Wire) {
         let id = self.env.id;
         let notices = self.env.with_log(|log| log.take_notices(id));
+        self.release_messages(wire);
         for waiting in notices.ended {
             match waiting {
                 Waiting::Replies(_, replies) => {
@@ -58,14 +69,36 @@ impl Shard {
     pub(crate) fn append_entry(&mut self) {
         if self.store.is_replicated() {
             self.collect_entry();
-            self.env.log.end_writes(self.env.ctx.now_ms);
+            if !(Bug::LateNumber.is_planted() && self.loans.has_any()) {
+                self.env.log.end_writes(self.env.ctx.now_ms);
+            }
         }
     }
 
-    /// Wakes the shards for which the log has work.
+    /// Wakes the shards for which the log has work, and the clients whose large writes may run.
     #[inline]
     pub(crate) fn wake_for_log(&mut self, wire: &mut impl Wire) {
         let shards = self.env.log.take_to_wake();
         self.nudge(shards, wire);
+        if !self.env.large_writes.is_empty() {
+            self.advance_large_writes(wire);
+        }
+    }
+
+    #[inline(never)]
+    fn advance_large_writes(&mut self, wire: &mut impl Wire) {
+        let now_ms = self.env.ctx.now_ms;
+        let is_answered = |(conn, index)| {
+            let session = self.worker.session(conn)?;
+            let is_retried = session.must_retry() && session.replies().next_index() == index;
+            Some(!is_retried && !session.replies().awaits(index))
+        };
+        if self.env.large_writes.end(now_ms, is_answered) {
+            let with_clients = self.env.node_state.connections.nonzero();
+            self.nudge(with_clients.filter(|it| *it != self.env.id).collect(), wire);
+        }
+        for conn in self.env.large_writes.take_allowed(now_ms) {
+            self.worker.resume_delayed(conn);
+        }
     }
 }

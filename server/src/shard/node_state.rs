@@ -25,6 +25,7 @@ use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
+use crate::cluster::log::flow::Flow;
 use crate::cluster::log::handle::SharedLog;
 use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
@@ -106,6 +107,7 @@ pub(crate) struct NodeState {
     pub(crate) memory_pool: Arc<Pool>,
     pub(crate) backlog_pool: BacklogPool,
     pub(crate) log: Arc<SharedLog>,
+    pub(crate) write_flow: Arc<Flow>,
     /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
     /// What the flags, the environment and the file gave.

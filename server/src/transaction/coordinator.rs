@@ -318,6 +318,10 @@ impl Coordinator {
         attempt.origin.caller = job.caller;
         let is_atomic = self.include_served_levels(attempt)
             || attempt.rounds.needs_atomic_commit() && !attempt.rounds.reserve_entry().await;
+        if !is_atomic && attempt.side_effects.has_messages() && attempt.rounds.is_open() {
+            // Messages wait only for the entries that have their numbers when they are published.
+            attempt.rounds.reserve_entry().await;
+        }
         let failure = if is_atomic {
             Box::pin(self.commit_atomically(attempt, &outcome)).await?
         } else {

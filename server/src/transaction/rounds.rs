@@ -564,9 +564,12 @@ impl Rounds {
 
     /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].
     pub(super) fn needs_atomic_commit(&self) -> bool {
-        let is_open =
-            matches!(self.isolation, Isolation::Cluster(_)) && self.stage == Stage::Locked;
-        is_open && (!self.is_in_one_group() || self.has_remote_participants())
+        self.is_open() && (!self.is_in_one_group() || self.has_remote_participants())
+    }
+
+    /// Whether it has its locks in a cluster, and has not begun to commit.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.isolation, Isolation::Cluster(_)) && self.stage == Stage::Locked
     }
 
     /// Reserves an entry of the shared log, which makes an atomic commit unnecessary. Returns false

@@ -118,6 +118,10 @@ impl SideEffects {
         fits
     }
 
+    pub(crate) fn has_messages(&self) -> bool {
+        self.rare.as_ref().is_some_and(|it| !it.messages.is_empty())
+    }
+
     /// Shows a command to monitors, unless they have seen it arrive.
     pub(crate) fn monitor(&mut self, call: &Call<'_>, db: u8) {
         if !(matches!(call.source, Source::Multi | Source::Script) || call.is_script()) {

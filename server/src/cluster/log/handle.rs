@@ -21,6 +21,7 @@ use crate::durability::aof::MultiShardTransaction;
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
+use crate::pubsub::Confirmation;
 
 /// The shard whose links carry the log, and whose store writes its positions.
 pub(crate) const SENDER: u16 = 0;
@@ -175,6 +176,20 @@ impl LogHandle {
         self.wait(self.shard, Waiting::Replies(condition, replies));
     }
 
+    /// The confirmation of all changes so far. These shards and this one are notified of it.
+    pub(crate) fn confirmation(&mut self, mut shards: ShardSet) -> Confirmation {
+        shards.insert(self.shard);
+        for item in &mut self.items {
+            if let Item::Messages(confirmation, notified) = item {
+                notified.merge(shards);
+                return confirmation.clone();
+            }
+        }
+        let confirmation = Confirmation::default();
+        self.items.push(Item::Messages(confirmation.clone(), shards));
+        confirmation
+    }
+
     /// Has a shard notified at the end of a wait for all changes so far.
     pub(crate) fn wait(&mut self, shard: u16, waiting: Waiting) {
         self.items.push(Item::Waiter(shard, waiting));
@@ -323,7 +338,7 @@ impl LogHandle {
     pub(crate) fn has_work(&self) -> bool {
         self.shared.has_work[usize::from(self.shard)].load(Acquire)
             || self.shard == SENDER && self.shared.has_output.load(Acquire)
-            || !(self.assigned.is_empty() && self.to_wake.is_empty())
+            || !(self.assigned.is_empty() && self.to_wake.is_empty() && self.items.is_empty())
     }
 
     /// Whether the append-only log lacks positions.

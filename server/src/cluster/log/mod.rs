@@ -14,6 +14,7 @@
 //! | `handle` | a shard's access: its open entry, the mutex, and what can be read without that |
 //! | `state` | the log itself: roles, configurations and messages |
 //! | `sequencer`, `waiters` | primary: the order of entries; replies that wait for them |
+//! | `flow` | limits the large writes that small ones can get behind |
 //! | `outbox` | batches the messages for replicas that the quorum does not need |
 //! | `round` | work that stores do for the log |
 //! | `positions` | each group's last entry, so that a resynchronisation copies only what differs |
@@ -23,10 +24,12 @@
 //! - An entry has its number before its stores are given back, its locks released or a message sent.
 //!   The log is therefore a serial order, and a failover drops only a suffix of whole transactions.
 //! - A reply waits until a quorum has the last entry of each slot that its request has used.
+//!   Keyspace notifications and the messages of a transaction wait for all entries before them.
 //! - One round runs at a time. Only between rounds does the node acknowledge, report its position or
 //!   change its role.
 //! - The append-only log gets an entry in one frame with its position, so recovery yields a prefix.
 
+pub(crate) mod flow;
 pub(crate) mod handle;
 mod outbox;
 mod positions;

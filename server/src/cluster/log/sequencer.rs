@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Member, Message};
+use velodrome_sync::ShardSet;
 
 use crate::cluster::log::waiters::Waiting;
 use crate::durability::aof::MultiShardTransaction;
@@ -15,6 +16,7 @@ use crate::limits::{ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
+use crate::pubsub::Confirmation;
 
 /// Changes that replicas apply together.
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub(super) enum Item {
     Entry { number: u64, entry: Entry, missing: u16 },
     /// A shard's replies, which wait for all entries before them.
     Waiter(u16, Waiting),
+    /// Pub/sub messages at these shards, which wait likewise.
+    Messages(Confirmation, ShardSet),
     /// A range of a resynchronisation, which includes exactly the entries before it.
     Range(Member, Message<Change>),
 }

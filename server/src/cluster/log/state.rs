@@ -279,6 +279,7 @@ impl Log {
                 None => break,
             }
         }
+        self.notified.merge(self.waiters.decide_messages(self.replica.as_ref()));
         for (shard, waiting) in self.waiters.take_ended() {
             self.notices[usize::from(shard)].ended.push(waiting);
             self.notified.insert(shard);
@@ -300,6 +301,7 @@ impl Log {
     }
 
     fn sequence(&mut self, item: Item) {
+        let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
         match item {
             Item::Entry { number, entry, .. } => {
                 let primary = self.replica.as_mut().filter(|it| it.is_primary());
@@ -315,9 +317,11 @@ impl Log {
             Item::Waiter(shard, waiting) => {
                 self.waiters.add(self.now_ms, (shard, waiting), self.replica.as_mut());
             }
+            Item::Messages(confirmation, shards) => {
+                self.waiters.add_messages(last, confirmation, shards);
+            }
             Item::Range(to, mut range) => {
                 self.send_entries();
-                let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
                 if let Message::Range { epoch, seq, .. } = &mut range
                     && (*epoch, self.role) == (last.epoch(), Role::Primary)
                 {
@@ -376,6 +380,12 @@ impl Log {
     fn begin_round(&mut self) -> bool {
         if self.role != Role::Follower && self.updates.due().is_some_and(|it| self.deposes(it)) {
             self.role = Role::Closing;
+            if Bug::EarlyDemotion.is_planted()
+                && let Some((replica, update)) = self.replica.as_mut().zip(self.updates.due())
+            {
+                let configuration = update.cluster.first_configuration();
+                replica.configure(configuration, &self.leases, &mut self.actions);
+            }
             if self.sequencer.is_empty() {
                 self.stores.assign_all(&Task::Demote);
                 self.open_round(Purpose::Become(Role::Follower));

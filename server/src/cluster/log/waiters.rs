@@ -1,11 +1,13 @@
-//! Replies that wait until replicas, and perhaps the append-only log, have the shared log's entries.
+//! Replies and pub/sub messages that wait for the shared log's replicas, or for the append-only log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use velodrome_ring::replication::{Level, Outcome, Replica, Version};
+use velodrome_ring::replication::{Level, Outcome, Replica, Version, WAITING_MAX};
+use velodrome_sync::ShardSet;
 
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::Change;
+use crate::pubsub::Confirmation;
 
 /// What must have happened to all earlier entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub(super) struct Waiters {
     unsynced: Vec<u64>,
     /// Those that are over, each with its shard.
     ended: Vec<(u16, Waiting)>,
+    /// Pub/sub messages, each with its last entry. They have no time limit, as their writes may last.
+    messages: VecDeque<(Version, Confirmation, ShardSet)>,
 }
 
 impl Waiters {
@@ -102,6 +106,34 @@ impl Waiters {
             replies.iter_mut().for_each(|it| it.uncertain_error = error);
         }
         self.decide(ticket, Outcome::Uncertain, None);
+    }
+
+    pub(super) fn add_messages(
+        &mut self,
+        last: Version,
+        confirmation: Confirmation,
+        shards: ShardSet,
+    ) {
+        self.messages.push_back((last, confirmation, shards));
+    }
+
+    /// Confirms the messages whose entries a quorum has, and gives up those of an epoch that has
+    /// ended. If too many wait, the oldest leave without a quorum. Returns the shards that have them.
+    pub(super) fn decide_messages(&mut self, replica: Option<&Replica<Change>>) -> ShardSet {
+        let mut notified = ShardSet::default();
+        while let Some((last, confirmation, shards)) = self.messages.front() {
+            let primary =
+                replica.filter(|it| it.is_primary() && it.position().epoch() == last.epoch());
+            if primary.is_some_and(|it| it.commit_index() < Some(last.seq()))
+                && self.messages.len() <= WAITING_MAX
+            {
+                break;
+            }
+            confirmation.set(primary.is_some()).expect("it is in the queue once");
+            notified.merge(*shards);
+            self.messages.pop_front();
+        }
+        notified
     }
 
     /// Whether a ticket is that of a shard's `WAIT` with one of these ids.

@@ -4,6 +4,7 @@ use velodrome_sync::ShardSet;
 use velodrome_transactions::Position;
 
 use crate::limits::MAINTENANCE_STEPS_PER_LOAN_MAX;
+use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::search;
 use crate::shard::store::Store;
@@ -97,7 +98,9 @@ impl Store {
         if self.is_replicated() {
             self.follow(env);
             self.add_to_entry(env);
-            env.log.append(env.ctx.now_ms);
+            if !Bug::LateNumber.is_planted() {
+                env.log.append(env.ctx.now_ms);
+            }
         }
         let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();

@@ -119,7 +119,7 @@ impl Store {
 
     /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self, env: &Env) {
-        if std::mem::take(&mut self.replication.read_leases.are_stale) {
+        if std::mem::take(&mut self.replication.read_leases.are_stale) && !self.shares_log() {
             self.replication.hosted.iter().for_each(|group| self.renew_reads_of(env, group));
         }
     }

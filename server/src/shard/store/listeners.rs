@@ -1,13 +1,14 @@
 //! Tells blocked clients, tracking clients and subscribers of changes to keys.
 
+use velodrome_config::Consistency;
 use velodrome_data::wait_conditions;
 use velodrome_protocol::command::Topic;
 use velodrome_ring::slot;
 
 use crate::mail::batch::{BlockRequest, Caller, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
-use crate::pubsub::Publication;
 use crate::pubsub::events::{Event, put_sources_first};
+use crate::pubsub::{MessageOrigin, Publication};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::tracking::{Invalidation, SharedBytes};
@@ -120,7 +121,7 @@ impl Store {
         let classes = self.engine.effects().events.classes;
         let mut publish = |channel: &[u8], message: &[u8]| {
             let publication = Publication::new(Topic::Channel, channel, message);
-            env.broadcast_publication(&publication, true, None);
+            self.announce(env, publication, MessageOrigin::Event);
         };
         if classes.has('K') {
             publish(&[format!("__keyspace@{db}__:").as_bytes(), key].concat(), name.as_bytes());
@@ -128,6 +129,12 @@ impl Store {
         if classes.has('E') {
             publish(format!("__keyevent@{db}__:{name}").as_bytes(), key);
         }
+    }
+
+    /// Publishes a message from which subscribers can learn of a write.
+    pub(crate) fn announce(&self, env: &mut Env, publication: Publication, origin: MessageOrigin) {
+        let awaits_log = self.replication.leads_log() && env.config.consistency != Consistency::One;
+        env.broadcast_publication(publication, origin, awaits_log);
     }
 
     /// Replaces the BCAST prefixes registered for a shard's clients.

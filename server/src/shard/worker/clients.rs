@@ -161,11 +161,14 @@ impl Worker {
 
     /// Retries delayed commands.
     pub(crate) fn resume_delayed_clients(&mut self) {
-        for conn in self.conns(Session::is_delayed) {
-            if let Some(session) = self.session(conn) {
-                session.retry();
-                self.wake(conn);
-            }
+        self.conns(Session::is_delayed).into_iter().for_each(|conn| self.resume_delayed(conn));
+    }
+
+    /// Retries a connection's command if that is delayed.
+    pub(crate) fn resume_delayed(&mut self, conn: ConnId) {
+        if let Some(session) = self.session(conn).filter(|it| it.is_delayed()) {
+            session.retry();
+            self.wake(conn);
         }
     }
 

@@ -7,7 +7,8 @@ use velodrome_protocol::resp::{Args, Encoder, Proto};
 
 use crate::limits::{PUBLISHED_BYTES_MAX, SENTINEL_SUBSCRIPTION_BYTES_MAX};
 use crate::mail::batch::{Message, Scope, Ticket};
-use crate::pubsub::{Publication, Subscriptions};
+use crate::pubsub::deferred::Audience;
+use crate::pubsub::{MessageOrigin, Publication, Subscriptions};
 use crate::session::Session;
 use crate::session::output::push;
 use crate::session::wire::Wire;
@@ -129,7 +130,8 @@ impl Worker {
     ) {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
-        let pending_shards = env.broadcast_publication(publication, false, Some(number));
+        let origin = MessageOrigin::Client { count: number };
+        let pending_shards = env.broadcast_publication(publication.clone(), origin, false);
         if pending_shards == 0 {
             return env.answer(env.id, ticket, Proto::Resp2, |out| out.integer(0));
         }
@@ -142,7 +144,7 @@ impl Worker {
         &mut self,
         env: &mut Env,
         from: u16,
-        publication: &Publication,
+        publication: Publication,
         count: Option<u32>,
         wire: &mut impl Wire,
     ) {
@@ -154,6 +156,36 @@ impl Worker {
                 env.send_publication(shard, publication.clone(), None);
             }
         }
+        let audience = Audience::Subscribers { from, count };
+        match env.deferred_messages.defer(env.ctx.now_ms, audience, publication) {
+            Some(publication) => self.deliver_publication(env, (from, count), &publication, wire),
+            None => self.release_messages(env, wire),
+        }
+    }
+
+    /// Sends the deferred messages that are due, as far as the turn's budget for output allows.
+    #[inline(never)]
+    pub(crate) fn release_messages(&mut self, env: &mut Env, wire: &mut impl Wire) {
+        while let Some((audience, publication)) = env.deferred_messages.pop(env.ctx.now_ms) {
+            match audience {
+                Audience::Node(address) => env.publish_to_node(address, publication),
+                Audience::Subscribers { from, count } => {
+                    self.deliver_publication(env, (from, count), &publication, wire);
+                }
+            }
+            if env.budget.output_exhausted() {
+                return env.log.notify(env.id);
+            }
+        }
+    }
+
+    fn deliver_publication(
+        &mut self,
+        env: &mut Env,
+        (from, count): (u16, Option<u32>),
+        publication: &Publication,
+        wire: &mut impl Wire,
+    ) {
         let counted =
             count.filter(|_| from == env.id).and_then(|number| self.pubsub.counts.get(&number));
         let publisher = match counted {

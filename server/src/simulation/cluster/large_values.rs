@@ -1,5 +1,6 @@
 //! Tests commands that move large values between nodes.
 
+use super::shared_log::cluster;
 use super::{HistoryClient, SimCluster};
 use crate::simulation::seeds::each_seed;
 
@@ -78,4 +79,31 @@ fn large_values_move_through_a_node_that_takes_only_replicated_collections_in_sl
     let mut sim = SimCluster::with_options(1, true, 30_000);
     (sim.old_node, sim.delay_ms_max) = (Some(1), 1);
     move_values(&mut sim);
+}
+
+#[test]
+fn a_small_write_overtakes_large_ones_through_any_node() {
+    let value = "v".repeat(40_000);
+    let writes = [
+        format!("SET large {value}"),
+        format!("MULTI\nHSET hash field {value}\nEXEC"),
+        format!(r#"EVAL "return redis.call('RPUSH',KEYS[1],ARGV[1])" 1 list {value}"#),
+    ];
+    for (write, (shards, offset)) in
+        writes.iter().flat_map(|it| [(it, (1, 0)), (it, (3, 0)), (it, (3, 1))])
+    {
+        let (mut sim, primary) = cluster(0, shards);
+        sim.link_read_bytes_max = 4_000;
+        let writers = [(); 20].map(|()| sim.connect_to((primary + offset) % 3));
+        let (client, began_ms) = (sim.connect_to(primary), sim.now_ms);
+        writers.into_iter().for_each(|writer| sim.send(writer, write));
+        sim.advance_time(150);
+        let sent_ms = sim.now_ms;
+        assert_eq!(sim.request(client, "SET small 1"), "+OK");
+        // One value takes 20 ms.
+        assert!(sim.now_ms - sent_ms < 70, "{} ms behind {write:.20}", sim.now_ms - sent_ms);
+        writers.into_iter().for_each(|writer| assert!(!sim.replies(writer).contains('-')));
+        assert!((400..2_500).contains(&(sim.now_ms - began_ms)), "{} ms", sim.now_ms - began_ms);
+        sim.recover_and_check_replicas();
+    }
 }

@@ -14,6 +14,7 @@ mod forwarding;
 mod full_replicas;
 mod keyspace;
 mod large_values;
+mod messages;
 mod order;
 mod patches;
 mod plain_clients;

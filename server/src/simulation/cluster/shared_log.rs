@@ -2,11 +2,16 @@
 
 use std::panic::catch_unwind;
 
+use rand::Rng;
+use rand::seq::IndexedRandom;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::logs::FIRST_GROUP;
+use velodrome_ring::replication::{Message, Proposal, Version};
 
 use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups, items};
 use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
+use crate::mail::replication::Change as Entry;
 use crate::planted::{Bug, PLANTED};
 
 pub(super) type Sim = SimCluster<HistoryClient>;
@@ -57,14 +62,14 @@ pub(super) fn changes(sim: &mut Sim, at: usize) -> u64 {
 }
 
 /// Makes all transactions take coordinators and messages.
-fn forbid_shortcuts(sim: &mut Sim, at: usize) {
+pub(super) fn forbid_shortcuts(sim: &mut Sim, at: usize) {
     for shard in sim.shards_of(at) {
         (shard.env.allowed_routes.borrow, shard.env.allowed_routes.direct) = (false, false);
     }
 }
 
 /// Loses all that an isolated primary has sent, and pauses it until another is elected.
-fn depose(sim: &mut Sim, at: usize) {
+pub(super) fn depose(sim: &mut Sim, at: usize) {
     for link in &mut sim.links {
         link.is_cut = true;
         link.ends.iter_mut().for_each(|end| end.in_flight.clear());
@@ -141,6 +146,70 @@ fn later_entries_wait_for_a_reserved_one() {
     }
     clients.into_iter().for_each(|client| assert!(!sim.replies(client).contains('-')));
     sim.recover_and_check_replicas();
+}
+
+#[test]
+fn entries_of_borrowers_are_in_the_order_of_their_changes() {
+    let (mut sim, primary) = cluster(0, 4);
+    let clients = [(); 8].map(|()| sim.connect_to(primary));
+    let writes: [_; 8] = std::array::from_fn(|at| format!("SET a {at}"));
+    for _ in 0..30 {
+        together::<8>(&mut sim, std::array::from_fn(|at| (clients[at], &*writes[at])));
+        sim.advance_time(CONTROL_MS);
+        sim.check_replicas();
+    }
+}
+
+#[test]
+fn a_primary_that_is_deposed_under_load_completes_its_entries_first() {
+    let (mut sim, _) = cluster(0, 4);
+    (0..3).for_each(|at| forbid_shortcuts(&mut sim, at));
+    for round in 0..10 {
+        let primary = sim.primary_of("a");
+        for keys in 0..16 {
+            let client = sim.connect_to(primary);
+            sim.send(client, &format!("MULTI\nINCR a{keys}\nINCR b{keys}\nEXEC\n").repeat(10));
+        }
+        sim.advance_time(30 + 3 * round);
+        let revision = sim.cluster.first_configuration().revision;
+        sim.commit(Change::Groups(vec![(FIRST_GROUP, Proposal::Seal { revision })]));
+        sim.recover_and_check_replicas();
+    }
+    let reader = sim.connect_to(0);
+    for keys in 0..16 {
+        let [a, b] = ["a", "b"].map(|name| sim.request(reader, &format!("GET {name}{keys}")));
+        assert_eq!(a, b);
+    }
+}
+
+/// Its stores may be wrong afterwards, because a node trusts its peers.
+#[test]
+fn a_node_survives_messages_with_impossible_numbers() {
+    let (mut sim, _) = cluster(0, 2);
+    let numbers = [0, 0, 0, 1, 1, 2, 511, 512, 1 << 20, 1 << 36, 1 << 50, u64::MAX];
+    let configuration = sim.cluster.first_configuration().clone();
+    let (epoch, revision) = (configuration.epoch, configuration.revision);
+    for _ in 0..3_000 {
+        let [seq, after, barrier, other] = [(); 4].map(|()| *numbers.choose(&mut sim.rng).unwrap());
+        let bytes: Vec<u8> = (0..other % 40).map(|_| sim.rng.random_range(0..3)).collect();
+        let items = vec![(Version(seq), Entry::Bytes(bytes.into())); barrier as usize % 600];
+        let (until, origin) = (Some(other).filter(|_| sim.rng.random()), Some(Version(other)));
+        let message = match sim.rng.random_range(0..3) {
+            0 => Message::Append { epoch, origin, oldest: after, effects: items.into(), barrier },
+            1 => Message::Range { epoch, seq, after, until, items },
+            _ => Message::Ack { epoch, revision, seq, complete: after > 1, barrier, range: until },
+        };
+        let [from, to] = [(); 2].map(|()| sim.rng.random_range(0..3));
+        if message.is_sound() {
+            let env = &mut sim.shards_of(to).next().unwrap().env;
+            env.with_log(|log| log.receive(configuration.copies[from], message));
+        }
+        sim.step();
+    }
+    for at in 0..3 {
+        let client = sim.connect_to(at);
+        assert_eq!(sim.request(client, "PING"), "+PONG");
+    }
 }
 
 #[test]
@@ -258,6 +327,11 @@ fn planted_bugs_are_found() {
     assert_found(Bug::RetriedAhead, a_signal_does_not_outlive_the_write_before_it);
     assert_found(Bug::EarlyLogAck, a_write_is_acknowledged_only_once_a_follower_has_applied_it);
     assert_found(Bug::UnconfirmedSlot, replies_wait_for_the_entries_of_their_slots_without_locks);
+    assert_found(Bug::LateNumber, entries_of_borrowers_are_in_the_order_of_their_changes);
+    assert_found(
+        Bug::EarlyDemotion,
+        a_primary_that_is_deposed_under_load_completes_its_entries_first,
+    );
     assert_found(Bug::OvertakenEntry, later_entries_wait_for_a_reserved_one);
     assert_found(Bug::SkippedGroup, a_deposed_primary_copies_only_the_groups_that_differ);
 }
