@@ -251,7 +251,12 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
             if relay.attempts == 1:
                 primary = cluster.status()["primary"]
                 client.execute_command("CLUSTER", "FAILOVER", primary)
-                eventually(lambda: cluster.status()["primary"] not in (primary, None), WAIT_MAX_S, "a new primary")
+                # The status names the next primary before that has any group.
+                eventually(
+                    lambda: any(it["primaries"] for it in cluster.status()["nodes"] if it["name"] != primary),
+                    WAIT_MAX_S,
+                    "a new primary",
+                )
 
         with Relay(cluster[2], fail_over_once) as relay:
             tool.run("cluster", "backup", "failover", node=relay, says="Starting again")
