@@ -67,12 +67,13 @@ impl<E: Clone + Weight> Backlog<E> {
         }
     }
 
-    /// Drops the oldest effects while it is overfull, but keeps those after `seq` as far as the pool
-    /// has memory.
+    /// Drops the oldest effects while it is overfull. It keeps those after `seq` as far as the pool
+    /// has memory, and those after `seq_max` in any case.
     #[cold]
-    pub(super) fn trim_with(&mut self, reservation: &mut Reservation, seq: u64) {
+    pub(super) fn trim_with(&mut self, reservation: &mut Reservation, seq: u64, seq_max: u64) {
         while self.is_overfull()
             && (self.oldest() <= seq || !reservation.resize(self.memory_bytes()))
+            && self.oldest() <= seq_max
         {
             self.truncate_front(self.effects.len() - 1);
         }

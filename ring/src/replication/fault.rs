@@ -48,6 +48,8 @@ pub enum Fault {
     MixedPrimary,
     /// A full resynchronisation begins while no other replica could replace its receiver.
     EagerResync,
+    /// The shared log's backlog drops effects that no quorum has.
+    DroppedUncommitted,
     /// A new primary serves lease reads before a quorum has what it has inherited.
     UnjoinedLease,
     /// Logs merge once each has a majority at its end, which may be different ones.

@@ -59,6 +59,8 @@ pub(super) struct Primary<E> {
     pub(super) has_uncommitted: bool,
     /// Writes that were accepted before a pause may still be appended.
     pub(super) has_writers: bool,
+    /// See [`super::Replica::with_whole_backlog`].
+    pub(super) keeps_backlog: bool,
     /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
@@ -167,6 +169,7 @@ impl<E: Clone + Weight> Primary<E> {
             is_stepping_down: false,
             has_uncommitted: false,
             has_writers: false,
+            keeps_backlog: false,
             unsent: (0, 0),
             backlog,
             reservation: Reservation::new(pool),
@@ -260,7 +263,11 @@ impl<E: Clone + Weight> Primary<E> {
     fn trim_backlog(&mut self) {
         let positions = self.peers.iter().map(|peer| peer.received);
         let lowest = positions.filter(|seq| seq + 1 >= self.backlog.oldest()).min();
-        self.backlog.trim_with(&mut self.reservation, lowest.unwrap_or(u64::MAX));
+        let seq_max = match self.keeps_backlog && !planted(Fault::DroppedUncommitted) {
+            true => self.commit_index().unwrap_or(0),
+            false => u64::MAX,
+        };
+        self.backlog.trim_with(&mut self.reservation, lowest.unwrap_or(u64::MAX), seq_max);
     }
 
     /// Queues request `ticket` until all effects so far are replicated at `level`. As in Raft's
@@ -442,7 +449,7 @@ impl<E: Clone + Weight> Primary<E> {
             if heartbeat && now_ms >= peer.resend_ms {
                 // An unresponsive peer gets only heartbeats, so that no data queues up for it. A long
                 // backlog, too, is sent again only when the peer answers.
-                let resends = peer.is_responsive(now_ms) && self.reservation.is_empty();
+                let resends = peer.is_responsive(now_ms) && !self.backlog.is_overfull();
                 peer.sent = peer.sent.filter(|_| resends).map(|_| peer.received);
                 peer.large.clear();
             }
@@ -468,9 +475,14 @@ impl<E: Clone + Weight> Primary<E> {
     /// and others can catch up first. The least advanced replica therefore begins.
     fn must_stay_intact(&self, peer: &Peer, now_ms: u64) -> bool {
         let PeerStore::Requested { since_ms } = peer.store else { return false };
+        // A replica that has missed the election may be ahead of all that took part.
+        let position = |it: &Peer| {
+            let reported = self.configuration.reported(it.to).filter(|_| it.acked.is_none());
+            (it.acked, reported.unwrap_or(Version(u64::MAX)))
+        };
         let can_replace = |other: &Peer| match other.store {
             PeerStore::Intact => other.acked.is_some() && other.acked >= peer.acked,
-            PeerStore::Requested { .. } => other.to != peer.to && other.acked >= peer.acked,
+            PeerStore::Requested { .. } => other.to != peer.to && position(other) >= position(peer),
             PeerStore::Mixed => false,
         };
         let can_catch_up = |other: &Peer| other.to != peer.to && other.is_responsive(now_ms);
@@ -516,7 +528,9 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Ends the epoch. The outcome of every waiting request is uncertain.
     pub(super) fn step_down(mut self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
-        self.backlog.trim_with(&mut self.reservation, u64::MAX);
+        if !self.keeps_backlog {
+            self.backlog.trim_with(&mut self.reservation, u64::MAX, u64::MAX);
+        }
         let uncertain = |waiting: Waiter| Action::Answer(waiting.ticket, Outcome::Uncertain);
         actions.extend(self.waiting.into_iter().map(uncertain));
         self.backlog
@@ -532,7 +546,7 @@ impl<E: Clone + Weight> Primary<E> {
             let unacked = self.backlog.last().saturating_sub(acked) as usize;
             self.backlog.truncate_front(unacked);
         }
-        if !self.reservation.is_empty() {
+        if !self.reservation.is_empty() || self.backlog.is_overfull() {
             self.trim_backlog();
         }
         if self.waiting.is_empty() {

@@ -77,8 +77,9 @@ impl<E: Clone + Weight> Replica<E> {
         Self { pool: pool.clone(), ..self }
     }
 
-    /// Makes it retain all that its primary does. After a promotion, a replica that lags can then
-    /// still catch up without a full resynchronisation.
+    /// Makes it retain all that its primary does, and as the primary all that no quorum has, which
+    /// the caller must limit. The replicas that a failover needs then catch up without a full
+    /// resynchronisation, also after a promotion.
     #[must_use]
     pub fn with_whole_backlog(self) -> Self {
         Self { keeps_backlog: true, ..self }
@@ -208,7 +209,9 @@ impl<E: Clone + Weight> Replica<E> {
                 Role::Follower(follower, backlog) => {
                     let backlog = std::mem::replace(backlog, Backlog::at(Version::default()));
                     let mixed = follower.is_mixed();
-                    let primary = Primary::new(self.me, configuration, backlog, mixed, &self.pool);
+                    let mut primary =
+                        Primary::new(self.me, configuration, backlog, mixed, &self.pool);
+                    primary.keeps_backlog = self.keeps_backlog;
                     self.role = Role::Primary(Box::new(primary));
                 }
             }

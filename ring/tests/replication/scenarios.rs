@@ -46,10 +46,14 @@ impl Harness {
     }
 
     fn with_pool(pool: &BacklogPool) -> Harness {
+        Harness::with(|replica| replica.with_pool(pool))
+    }
+
+    fn with(option: impl Fn(Replica<Effect>) -> Replica<Effect>) -> Harness {
         let mut harness = Harness {
             now_ms: 0,
             configuration: Configuration::default(),
-            replicas: ALL.map(|node| Replica::new(member(node)).with_pool(pool)).into(),
+            replicas: ALL.map(|node| option(Replica::new(member(node)))).into(),
             messages: Vec::new(),
             proposed: Vec::new(),
             confirmed: Vec::new(),
@@ -330,6 +334,30 @@ fn the_replica_with_a_confirmed_write_stays_intact() -> bool {
     })
 }
 
+/// With a shared log, that replica needs no resynchronisation, even after its primary's re-election.
+fn the_replica_with_a_confirmed_write_catches_up() -> bool {
+    let mut harness = Harness::with(Replica::with_whole_backlog);
+    harness.loses_last_range = true;
+    harness.write(0, 1);
+    harness.exchange(&[0, 1]);
+    harness.overflow_backlog();
+    harness.elect(&[0, 1]);
+    (0..2).for_each(|_| harness.exchange(&[0, 1]));
+    !harness.is_mixed(1) && harness.replicas[0].copies_in_step() == 1
+}
+
+#[test]
+fn a_former_primary_stays_intact_until_a_lagging_replica_could_replace_it() {
+    let mut harness = Harness::new();
+    harness.overflow_backlog();
+    (0..2).for_each(|_| harness.exchange(&[0, 1]));
+    harness.write(0, 1);
+    harness.elect(&[1, 2]);
+    harness.loses_last_range = true;
+    (0..2).for_each(|_| harness.exchange(&ALL));
+    assert!(harness.replicas[1].is_primary() && harness.is_mixed(2) && !harness.is_mixed(0));
+}
+
 #[test]
 fn replicas_resynchronise_in_turn_but_do_not_wait_for_a_stuck_one() {
     let mut harness = Harness::new();
@@ -349,7 +377,8 @@ fn replicas_resynchronise_in_turn_but_do_not_wait_for_a_stuck_one() {
 
 #[test]
 fn rare_schedules_pass_and_detect_their_faults() {
-    let scenarios: [(Scenario, &[Fault]); 11] = [
+    let scenarios: [(Scenario, &[Fault]); 12] = [
+        (the_replica_with_a_confirmed_write_catches_up, &[Fault::DroppedUncommitted]),
         (a_mixed_replica_yields_to_an_equal_one, &[Fault::MixedPrimary]),
         (the_replica_with_a_confirmed_write_stays_intact, &[Fault::EagerResync]),
         (lease_expires_on_primary_before_grantor, &[Fault::NoMargin, Fault::LateCount]),
