@@ -13,6 +13,7 @@
 //!
 //! Every proposal names the revision that it was planned for, so duplicates are harmless.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::cluster::{Change, Cluster, GROUP_COUNT};
@@ -229,25 +230,12 @@ impl Planner {
             let is_late = !view.is_up(designated) || now_ms >= since.1 + limit_ms;
             return is_late.then_some(Proposal::Seal { revision });
         }
-        // Last resort, also used after a full cluster restart. Wait for every replica that may
-        // still return with its data.
-        let mut reports = Vec::new();
-        for successor in replicas.iter().filter_map(|&replica| view.successor(replica)) {
-            let position = configuration.reported(successor).filter(|_| view.is_up(successor))?;
-            if position > Version::default() {
-                reports.push((position, view.targets.first() == Some(&successor), successor));
-            }
-        }
-        reports.sort_unstable();
-        // Two replicas may be earlier incarnations of the same node.
-        reports.dedup();
-        let is_complete = reports.len() >= configuration.reports_needed();
-        let replicas: Vec<Member> =
-            reports.into_iter().rev().map(|(.., replica)| replica).collect();
-        let replicas = if replicas.is_empty() { view.live_targets() } else { replicas };
-        if replicas.is_empty() {
-            return None;
-        }
+        let recovered = view.recovered()?;
+        let is_complete = recovered.len() >= configuration.reports_needed();
+        let replicas = match recovered.is_empty() {
+            true => Some(view.live_targets()).filter(|it| !it.is_empty())?,
+            false => view.replica_set_of(&recovered),
+        };
         if !is_complete {
             lost.push(group);
         }
@@ -265,6 +253,14 @@ fn track_durations(
         members.map(|member| (member, *known.get(&member).unwrap_or(&now_ms))).collect();
     *known = next;
     known.iter().map(|(&member, &since_ms)| (member, now_ms - since_ms)).collect()
+}
+
+/// A replica whose data is still there after too many have restarted or were lost.
+struct Recovered {
+    position: Version,
+    /// The incarnation that has the data now, and the one in the replica set.
+    current: Member,
+    former: Member,
 }
 
 /// The current and target state of one group.
@@ -299,6 +295,42 @@ impl<'a> GroupView<'a> {
         self.cluster
             .heir(replica)
             .filter(|successor| !self.cluster.nodes[&successor.node].is_replaced)
+    }
+
+    /// For the last resort, which also follows a full cluster restart: the replicas that have data,
+    /// most advanced first. `None` while another may still return with its data.
+    fn recovered(&self) -> Option<Vec<Recovered>> {
+        let mut all = Vec::new();
+        for &former in &self.configuration.copies {
+            let Some(current) = self.successor(former) else { continue };
+            let position = self.configuration.reported(current).filter(|_| self.is_up(current))?;
+            all.extend((position > Version::default()).then_some(Recovered {
+                position,
+                current,
+                former,
+            }));
+        }
+        let is_target = |it: &Recovered| self.targets.first() == Some(&it.current);
+        all.sort_unstable_by_key(|it| Reverse((it.position, is_target(it), it.current, it.former)));
+        // Two replicas may be earlier incarnations of the same node.
+        all.dedup_by_key(|it| it.current);
+        Some(all)
+    }
+
+    /// A disk may have lost acknowledged writes, so the replicas that lag should be enough to complete
+    /// a quorum, but too few to hold an election. Further ones stay in the set as their former
+    /// incarnations, and return as learners. That takes a set of odd size, which a lost replica fills up.
+    fn replica_set_of(&self, recovered: &[Recovered]) -> Vec<Member> {
+        let lags = |it: &Recovered| it.position < recovered[0].position;
+        let mut lagging = recovered.iter().filter(|it| lags(it) && it.current == it.former).count();
+        let replicas = recovered.iter().map(|it| {
+            lagging += usize::from(lags(it) && it.current != it.former);
+            if lags(it) && lagging > recovered.len() / 2 { it.former } else { it.current }
+        });
+        let needs_filler = recovered.len().is_multiple_of(2) && recovered.iter().any(lags);
+        let mut lost = self.configuration.copies.iter().copied().filter(|it| self.is_lost(*it));
+        let filler = lost.find(|lost| recovered.iter().all(|it| it.current.node != lost.node));
+        replicas.chain(filler.filter(|_| needs_filler)).collect()
     }
 
     fn may_be_primary(&self, member: Member) -> bool {

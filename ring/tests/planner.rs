@@ -706,3 +706,44 @@ fn two_incarnations_of_a_node_have_one_successor() {
     step(&mut cluster, 100);
     assert_eq!(cluster.groups[0].configuration.copies, [member_of(3, 5), member_of(1, 5)]);
 }
+
+#[test]
+fn after_a_full_restart_the_replicas_that_lag_cannot_elect_one_of_them() {
+    // The positions on disk, where 0 is an empty one, and how many replicas count at once.
+    let cases: [(&[u64], usize); 6] = [
+        (&[9, 9, 9], 3),
+        (&[9, 9, 5], 3),
+        (&[5, 9, 7], 2),
+        (&[5, 9, 0], 2),
+        (&[5, 9, 7, 7, 0], 3),
+        (&[5, 9, 7, 7, 1], 3),
+    ];
+    for (seqs, voter_count) in cases {
+        let layout = Layout { copies: seqs.len(), virtual_nodes: 150 };
+        let (mut cluster, nodes) = (Cluster::new(layout), 1..=seqs.len() as u64);
+        cluster.apply(Change::Begin { id: 1, layout });
+        let mut planner = Planner::new(seqs.len(), REPLACE_MS);
+        let mut step = |cluster: &mut Cluster| {
+            planner.plan(0, cluster).changes.into_iter().for_each(|it| _ = cluster.apply(it));
+        };
+        for incarnation in [1, 2] {
+            nodes.clone().for_each(|node| join(&mut cluster, node, incarnation));
+            step(&mut cluster);
+        }
+        let epoch = cluster.groups[0].configuration.epoch;
+        for (node, seq) in nodes.zip(seqs) {
+            let (copy, position) = (
+                Member { node: NodeId(node), incarnation: 2 },
+                Version::new((*seq > 0).into(), *seq),
+            );
+            cluster.apply(Change::Groups(vec![(0, Proposal::Report { epoch, copy, position })]));
+        }
+        step(&mut cluster);
+        let configuration = &cluster.groups[0].configuration;
+        let lags = |member: &Member| seqs[member.node.0 as usize - 1] < 9;
+        let voters = configuration.copies.iter().copied().filter(|it| cluster.is_member(*it));
+        assert!(configuration.primary.is_some_and(|it| !lags(&it)), "{seqs:?}");
+        assert_eq!((configuration.copies.len(), voters.clone().count()), (seqs.len(), voter_count));
+        assert!(voters.filter(lags).count() < configuration.reports_needed(), "{seqs:?}");
+    }
+}

@@ -23,7 +23,6 @@ pub(super) struct DataDir {
     /// What earlier incarnations have written.
     chunks: Vec<Arc<FrameChunk>>,
     current: Option<(SimulatedDisk, AofThread<SimulatedDisk>)>,
-    has_lost_data: bool,
 }
 
 impl DataDir {
@@ -71,10 +70,5 @@ impl DataDir {
             assert!(recovered.expect("the disk works").damage.is_none());
         }
         self.chunks.truncate(self.chunks.len().saturating_sub(lost_chunks));
-        self.has_lost_data |= lost_chunks > 0;
-    }
-
-    pub(super) fn has_lost_data(&self) -> bool {
-        self.has_lost_data
     }
 }

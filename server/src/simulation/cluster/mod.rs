@@ -402,19 +402,6 @@ impl<A: Actor> SimCluster<A> {
         }
     }
 
-    /// Cuts power to all nodes, and stops the faults until another could lose no write. If a disk has
-    /// lost its tail before, only the new primary may have some, until a majority has caught up.
-    fn restart_all(&mut self) {
-        self.power_off_all();
-        (self.faults_enabled, self.partitions) = (false, Vec::new());
-        self.run_until("the restart", Self::is_fully_replicated);
-        if self.aofs.iter().flatten().any(DataDir::has_lost_data) {
-            self.run_until("a majority", |sim| {
-                sim.groups.iter().all(|it| sim.intact_replicas(it) >= 2)
-            });
-        }
-    }
-
     /// Starts a new incarnation of a node, with no state but its append-only log.
     fn start(&mut self, at: usize) {
         let Self { shard_count: shards, wall_offset_ms, .. } = *self;
@@ -832,18 +819,16 @@ impl<A: Actor> SimCluster<A> {
     /// Writes survive only while no majority of a group's replicas loses its state at once.
     fn can_crash_safely(&self, at: usize) -> bool {
         let Some(node) = &self.nodes[at] else { return false };
-        self.groups.iter().all(|group| {
-            let replicas = &self.cluster.groups[usize::from(group)].configuration.copies;
-            !replicas.contains(&node.member) || self.intact_replicas(group) > replicas.len() / 2 + 1
+        self.groups.iter().all(|number| {
+            let group = &self.cluster.groups[usize::from(number)];
+            let (replicas, epoch) = (&group.configuration.copies, group.configuration.epoch);
+            let is_intact = |replica: &&Member| {
+                let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
+                node.is_some_and(|node| node.position(number).epoch() == epoch)
+            };
+            let intact = replicas.iter().filter(is_intact).count();
+            !replicas.contains(&node.member) || intact > replicas.len() / 2 + 1
         })
-    }
-
-    /// How many replicas have joined a group's epoch.
-    fn intact_replicas(&self, group: u16) -> usize {
-        let Configuration { copies, epoch, .. } =
-            &self.cluster.groups[usize::from(group)].configuration;
-        let nodes = copies.iter().filter_map(|it| self.nodes[self.node_of(*it)?].as_ref());
-        nodes.filter(|node| node.position(group).epoch() == *epoch).count()
     }
 
     /// Runs all clients to completion, injecting faults for the first `ms` milliseconds.
@@ -1019,7 +1004,11 @@ fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
     if sim.aofs.is_some() {
         let power_loss_ms = sim.now_ms + sim.rng.random_range(100..2_000);
         sim.run_until("the power loss", |sim| sim.now_ms >= power_loss_ms);
-        sim.restart_all();
+        sim.power_off_all();
+        // Until all nodes are back, a further crash could lose the only replica of a write.
+        (sim.faults_enabled, sim.partitions) = (false, Vec::new());
+        sim.run_until("the restart", SimCluster::is_fully_replicated);
+        sim.faults_enabled = true;
     }
     sim.run_with_faults(6_000);
     sim.recover_and_check_replicas();

@@ -72,7 +72,9 @@ fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
         sim.faults_enabled = true;
         let ms = sim.rng.random_range(100..1_000);
         sim.advance_time(ms);
-        sim.restart_all();
+        sim.power_off_all();
+        (sim.faults_enabled, sim.partitions) = (false, Vec::new());
+        sim.run_until("the restart", SimCluster::is_fully_replicated);
     }
     sim.run_with_faults(FAULTY_MS);
     sim.recover_and_check_replicas();
