@@ -287,6 +287,11 @@ impl Driver {
         self.hub.timers.set(at_mono_ns, Due::Token(token));
     }
 
+    /// Sets the driver's one alarm: a timer that replaces the previous one, if that is pending.
+    pub fn set_alarm(&mut self, at_mono_ns: u64, token: u64) {
+        self.hub.timers.set_alarm(at_mono_ns, token);
+    }
+
     /// A handle that wakes this driver from any thread.
     pub fn waker(&self) -> Waker {
         self.hub.waker.clone()

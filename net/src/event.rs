@@ -63,9 +63,9 @@ pub enum Event {
         /// The connection.
         conn: ConnId,
     },
-    /// A timer set with `set_timer` is due.
+    /// A timer set with `set_timer` or `set_alarm` is due.
     Timer {
-        /// The token passed to `set_timer`.
+        /// The token that it was set with.
         token: u64,
     },
     /// Another thread called `wake`.

@@ -1,7 +1,7 @@
 //! The monotonic clock, and one-shot timers for the server and the driver itself.
 //!
 //! Timers that are due at the same instant fire in the order in which they were set. Timers cannot
-//! be cancelled; their owner ignores stale ones.
+//! be cancelled; their owner ignores stale ones. A deadline that moves uses the one alarm instead.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -36,6 +36,8 @@ pub(crate) enum Due {
 pub(crate) struct Timers {
     heap: BinaryHeap<Reverse<(u64, u64, Due)>>,
     set_count: u64,
+    /// Its time and its token.
+    alarm: Option<(u64, u64)>,
 }
 
 impl Timers {
@@ -45,16 +47,22 @@ impl Timers {
         self.heap.push(Reverse((at_mono_ns, self.set_count, due)));
     }
 
+    pub(crate) fn set_alarm(&mut self, at_mono_ns: u64, token: u64) {
+        self.alarm = Some((at_mono_ns, token));
+    }
+
     pub(crate) fn next_at(&self) -> Option<u64> {
-        self.heap.peek().map(|Reverse((at, _, _))| *at)
+        let timer_ns = self.heap.peek().map(|Reverse((at, _, _))| *at);
+        timer_ns.into_iter().chain(self.alarm.map(|(at, _)| at)).min()
     }
 
     /// Takes a timer that is due at `now_ns`.
     pub(crate) fn take_due(&mut self, now_ns: u64) -> Option<Due> {
-        if self.next_at()? > now_ns {
-            return None;
+        let next_ns = self.next_at().filter(|at| *at <= now_ns)?;
+        match self.alarm.take_if(|(at, _)| *at == next_ns) {
+            Some((_, token)) => Some(Due::Token(token)),
+            None => self.heap.pop().map(|Reverse((_, _, due))| due),
         }
-        self.heap.pop().map(|Reverse((_, _, due))| due)
     }
 }
 
@@ -73,5 +81,15 @@ mod tests {
         let fired: Vec<_> = std::iter::from_fn(|| timers.take_due(20)).collect();
         assert_eq!(fired, [Due::Token(9), Due::Token(4), Due::Token(3)]);
         assert_eq!(timers.next_at(), Some(30));
+    }
+
+    #[test]
+    fn the_alarm_fires_once_at_the_last_time_that_it_was_set_to() {
+        let mut timers = Timers::default();
+        timers.set(20, Due::Token(1));
+        [30, 5, 10].into_iter().for_each(|at| timers.set_alarm(at, 2));
+        assert_eq!((timers.next_at(), timers.take_due(9)), (Some(10), None));
+        let fired: Vec<_> = std::iter::from_fn(|| timers.take_due(40)).collect();
+        assert_eq!(fired, [Due::Token(2), Due::Token(1)]);
     }
 }

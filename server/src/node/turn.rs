@@ -643,10 +643,9 @@ impl<W: Wire> Turn<W> {
             .chain(waits_due_ms)
             .chain(self.shard.env.log.due_ms())
             .min();
-        if let Some(due_ms) = next_due_ms.filter(|due_ms| *due_ms < self.due_set_ms) {
+        if let Some(due_ms) = next_due_ms.filter(|due_ms| *due_ms != self.due_set_ms) {
             self.due_set_ms = due_ms;
-            let in_ms = due_ms.saturating_sub(now_ms);
-            self.wire.set_timer(in_ms, DUE);
+            self.wire.set_alarm(due_ms.saturating_sub(now_ms), DUE);
         }
         if !self.tick_set && self.shard.wants_ticks() {
             self.tick_set = true;

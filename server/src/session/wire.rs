@@ -27,6 +27,8 @@ pub(crate) trait Wire {
     fn connections(&self) -> usize;
     /// Requests one [`Event::Timer`].
     fn set_timer(&mut self, in_ms: u64, token: u64);
+    /// The same, in place of the previous alarm.
+    fn set_alarm(&mut self, in_ms: u64, token: u64);
     /// Wakes another shard if it sleeps.
     fn wake(&mut self, waker: &Waker);
     /// Chooses whether to receive small amounts at a time or everything available.
@@ -109,6 +111,10 @@ impl Wire for Driver {
     fn set_timer(&mut self, in_ms: u64, token: u64) {
         let at_ns = mono_ns().saturating_add(in_ms.saturating_mul(1_000_000));
         Driver::set_timer(self, at_ns, token);
+    }
+
+    fn set_alarm(&mut self, in_ms: u64, token: u64) {
+        Driver::set_alarm(self, mono_ns().saturating_add(in_ms.saturating_mul(1_000_000)), token);
     }
 
     fn wake(&mut self, waker: &Waker) {

@@ -167,7 +167,13 @@ impl Wire for SimulatedWire {
 
     fn set_timer(&mut self, in_ms: u64, token: u64) {
         let due_ns = self.now_ns.get().saturating_add(in_ms.saturating_mul(1_000_000));
+        assert!(self.timers.iter().all(|it| it.1 != token), "stale timers would pile up");
         self.timers.push((due_ns, token));
+    }
+
+    fn set_alarm(&mut self, in_ms: u64, token: u64) {
+        self.timers.retain(|it| it.1 != token);
+        self.set_timer(in_ms, token);
     }
 
     fn wake(&mut self, _: &Waker) {}
