@@ -42,6 +42,10 @@ thread_local! {
 unsafe impl GlobalAlloc for NodeAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() <= align_of::<usize>() {
+            // SAFETY: mimalloc aligns every block to a word. Asking for that takes twice as long.
+            return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
+        }
         // SAFETY: the caller's guarantees are the same.
         unsafe { MiMalloc.alloc(layout) }
     }
