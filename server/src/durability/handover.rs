@@ -30,16 +30,20 @@ pub(crate) struct AwaitingFsync {
     /// Multi-shard transactions that end in the current buffer. The append-only log waits for the
     /// part of every shard, even of those that have stopped logging.
     pub(crate) transactions: Vec<MultiShardTransaction>,
-    /// Deferred replies, oldest first: the buffer with their changes, and their id in
-    /// `DeferredReplies`.
-    pub(crate) replies: VecDeque<(u64, u64)>,
-    /// The same for the waiters of the shared replication log, by their tickets.
-    pub(crate) log_waiters: VecDeque<(u64, u64)>,
-    /// The same for WAITAOF, under any fsync policy, each with the time at which it gives up.
+    /// What waits under `appendfsync always`, oldest first, each with the buffer that has its changes.
+    pub(crate) queue: VecDeque<(u64, Unsynced)>,
+    /// WAITAOF, under any fsync policy: the buffer, the deferred reply, and when it gives up.
     pub(crate) waits: Vec<(u64, u64, u64)>,
-    /// Replica acknowledgements for other nodes, each with the buffer that it waits for, oldest
-    /// first.
-    pub(crate) acks: VecDeque<(u64, Member, GroupMessage)>,
+}
+
+/// What an fsync releases.
+pub(crate) enum Unsynced {
+    /// By its id in `DeferredReplies`.
+    Reply(u64),
+    /// A waiter of the shared replication log, by its ticket.
+    Waiter(u64),
+    /// A replica's acknowledgement to its primary.
+    Ack(Box<(Member, GroupMessage)>),
 }
 
 /// A shard's progress through a snapshot.

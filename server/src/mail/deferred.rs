@@ -84,6 +84,10 @@ impl DeferredReply {
 }
 
 impl DeferredReplies {
+    pub(crate) fn count(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
     /// The number of replies for this shard's own clients. They do not count as work outstanding on
     /// other shards.
     pub(crate) fn local_count(&self) -> usize {

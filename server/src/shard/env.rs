@@ -21,8 +21,8 @@ use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
-use crate::cluster::log::flow::LargeWrites;
 use crate::cluster::log::handle::LogHandle;
+use crate::cluster::log::large_writes::LargeWrites;
 use crate::cluster::log::state::Log;
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
@@ -299,13 +299,13 @@ impl Env {
     }
 
     /// Sends a message to all local shards with subscribers and to the other nodes that may have some. Returns how
-    /// many shards will report their receivers. With `awaits_log`, it is deferred until a quorum has all
+    /// many shards will report their receivers. With `awaits_quorum`, it is deferred until a quorum has all
     /// changes so far.
     pub(crate) fn broadcast_publication(
         &mut self,
         mut publication: Publication,
         origin: MessageOrigin,
-        awaits_log: bool,
+        awaits_quorum: bool,
     ) -> usize {
         let (is_event, addresses) = (origin == MessageOrigin::Event, self.interested_shards());
         // Publishers are delayed when too much is in transit. Writes are not, so their
@@ -314,7 +314,7 @@ impl Env {
             is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
         let shards: ShardSet =
             self.node_state.subscribers.nonzero().filter(|_| !is_dropped).collect();
-        if awaits_log && !(shards.is_empty() && addresses.is_empty()) {
+        if awaits_quorum && !(shards.is_empty() && addresses.is_empty()) {
             publication.confirmation = Some(self.log.confirmation(shards));
         }
         for address in addresses {

@@ -36,8 +36,7 @@ impl Shard {
     }
 
     fn take_log_notices(&mut self, wire: &mut impl Wire) {
-        let id = self.env.id;
-        let notices = self.env.with_log(|log| log.take_notices(id));
+        let notices = self.env.log.take_notices();
         self.release_messages(wire);
         for waiting in notices.ended {
             match waiting {

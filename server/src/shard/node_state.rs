@@ -25,8 +25,8 @@ use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
-use crate::cluster::log::flow::Flow;
 use crate::cluster::log::handle::SharedLog;
+use crate::cluster::log::large_writes::Flow;
 use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};

@@ -13,9 +13,9 @@ use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::replication::{BacklogPool, Level, Message, Refusal, Version};
 use velodrome_sync::ShardSet;
 
-use crate::cluster::log::round::RangeRequest;
+use crate::cluster::log::round::{RangeRequest, Task};
 use crate::cluster::log::sequencer::{Entry, Item};
-use crate::cluster::log::state::{FIRST_ITEM, LEVELS, Log, Output};
+use crate::cluster::log::state::{FIRST_ITEM, LEVELS, Log, Notices, Output};
 use crate::cluster::log::waiters::{Condition, Waiting};
 use crate::durability::aof::MultiShardTransaction;
 use crate::mail::deferred::DeferredReply;
@@ -127,12 +127,14 @@ impl LogHandle {
         if self.permit.is_some_and(|levels| levels[at]) {
             return Ok(());
         }
-        let is_new = self.permit.is_none();
-        self.permit = Some(self.with(now_ms, |log| {
-            log.prepare(level)?;
-            log.add_writers(is_new.into());
-            Ok(LEVELS.map(|level| log.prepare(level).is_ok()))
-        })?);
+        let mut log = self.shared.log.lock();
+        log.see_time(now_ms);
+        let prepared = LEVELS.map(|level| log.prepare(level));
+        if let Err(refusal) = prepared[at] {
+            log.mark_refused(at);
+            return Err(refusal);
+        }
+        log.add_writers(self.permit.replace(prepared.map(|it| it.is_ok())).is_none().into());
         Ok(())
     }
 
@@ -228,8 +230,20 @@ impl LogHandle {
     /// Gives the open entry its number. No transaction may be in it in part.
     #[inline]
     pub(crate) fn append(&mut self, now_ms: u64) {
-        if self.has_changes() || !self.items.is_empty() || self.writers != 0 {
+        if self.has_changes() || !self.items.is_empty() {
             self.append_all(now_ms);
+        } else if self.writers != 0 {
+            self.report_writers();
+        }
+    }
+
+    fn report_writers(&mut self) {
+        let mut log = self.shared.log.lock();
+        log.add_writers(std::mem::take(&mut self.writers));
+        let has_to_send = log.has_to_send();
+        drop(log);
+        if has_to_send {
+            self.request_send();
         }
     }
 
@@ -303,6 +317,16 @@ impl LogHandle {
             self.request_send();
         }
         result
+    }
+
+    /// What the log has for this shard, apart from tasks.
+    pub(crate) fn take_notices(&self) -> Notices {
+        self.shared.log.lock().take_notices(self.shard)
+    }
+
+    /// A store's tasks in the current round, and the frame that their changes belong to.
+    pub(crate) fn take_tasks(&self, store: u16) -> Option<(Vec<Task>, MultiShardTransaction)> {
+        self.shared.log.lock().take_tasks(store, store == self.shard)
     }
 
     /// Makes a shard look for notices and tasks.

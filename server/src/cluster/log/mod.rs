@@ -14,7 +14,7 @@
 //! | `handle` | a shard's access: its open entry, the mutex, and what can be read without that |
 //! | `state` | the log itself: roles, configurations and messages |
 //! | `sequencer`, `waiters` | primary: the order of entries; replies that wait for them |
-//! | `flow` | limits the large writes that small ones can get behind |
+//! | `large_writes` | limits the large writes that small ones can get behind |
 //! | `outbox` | batches the messages for replicas that the quorum does not need |
 //! | `round` | work that stores do for the log |
 //! | `positions` | each group's last entry, so that a resynchronisation copies only what differs |
@@ -29,8 +29,8 @@
 //!   change its role.
 //! - The append-only log gets an entry in one frame with its position, so recovery yields a prefix.
 
-pub(crate) mod flow;
 pub(crate) mod handle;
+pub(crate) mod large_writes;
 mod outbox;
 mod positions;
 pub(crate) mod round;

@@ -4,6 +4,7 @@
 //! complete a quorum get each entry at once, and the others get several together. One that has
 //! overtaken another by then takes its place.
 
+use smallvec::SmallVec;
 use velodrome_ring::replication::{Member, Message};
 
 use crate::limits::{SPARE_REPLICA_BYTES_MAX, SPARE_REPLICA_MS_MAX};
@@ -18,7 +19,7 @@ pub(super) struct Outbox {
     /// How many of those are delayed.
     delayed: usize,
     /// The replicas that are in sync, fastest first, with their lags.
-    replicas: Vec<(Member, u64)>,
+    replicas: SmallVec<[(Member, u64); 4]>,
     /// When all have last been sent their messages.
     flushed_ms: u64,
 }

@@ -151,6 +151,11 @@ impl Log {
         primary.ok_or(Refusal::NotPrimary)?.prepare(self.now_ms, level)
     }
 
+    /// Has the shards notified once it takes writes at this one of [`LEVELS`].
+    pub(super) fn mark_refused(&mut self, level: usize) {
+        self.status.takes_writes[level] = false;
+    }
+
     pub(super) fn add_writers(&mut self, count: isize) {
         self.writers = self.writers.checked_add_signed(count).expect("each was added first");
     }
@@ -210,7 +215,9 @@ impl Log {
     pub(super) fn end_turn(&mut self, is_disk_behind: bool) -> (Output, Option<u64>) {
         self.is_disk_behind = is_disk_behind;
         self.send_entries();
-        let ranked = self.replica.iter().filter(|_| !self.waiters.need_all_replicas());
+        let is_paused = !self.status.takes_writes.contains(&true);
+        let ranked =
+            self.replica.iter().filter(|_| !is_paused && !self.waiters.need_all_replicas());
         let messages = self.outbox.take(self.now_ms, ranked.flat_map(Replica::lags));
         let due_in_ms = match &self.replica {
             _ if is_disk_behind && !self.inbox.0.is_empty() => Some(DISK_POLL_MS),
@@ -222,12 +229,11 @@ impl Log {
         (Output { messages, proposals, unsynced }, due_ms)
     }
 
-    pub(crate) fn take_notices(&mut self, shard: u16) -> Notices {
+    pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
         std::mem::take(&mut self.notices[usize::from(shard)])
     }
 
-    /// A store's tasks in the current round, and the frame that their changes belong to.
-    pub(crate) fn take_tasks(
+    pub(super) fn take_tasks(
         &mut self,
         store: u16,
         is_owner: bool,
@@ -290,6 +296,11 @@ impl Log {
             self.notified.merge(std::mem::take(&mut assigned));
         }
         (self.status, std::mem::take(&mut self.notified), assigned)
+    }
+
+    /// Whether a message or the end of a write calls for the end of the log's turn.
+    pub(crate) fn has_to_send(&self) -> bool {
+        self.replica.as_ref().is_none_or(|it| !it.is_primary() || it.has_to_send())
     }
 
     /// Whether shard 0 has something to send, apart from new entries.

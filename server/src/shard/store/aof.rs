@@ -5,7 +5,7 @@ use velodrome_ring::replication::{Member, Standing};
 use crate::cluster::log::handle::SENDER;
 use crate::cluster::log::state::Log;
 use crate::durability::aof::{Backpressure, MultiShardTransaction};
-use crate::durability::handover::AofHandle;
+use crate::durability::handover::{AofHandle, Unsynced};
 use crate::durability::positions::LoggedPosition;
 use crate::durability::records::Records;
 use crate::limits::ACKS_WAITING_MAX;
@@ -56,9 +56,9 @@ impl Store {
         match &self.aof {
             // If too many are queued, drop it: the primary retransmits.
             Some(handle) if handle.aof.durable(self.id) < buffer => {
-                let acks = &mut self.awaiting_fsync.acks;
-                if acks.len() < ACKS_WAITING_MAX {
-                    acks.push_back((buffer, to, ack));
+                let queue = &mut self.awaiting_fsync.queue;
+                if queue.len() < ACKS_WAITING_MAX + self.deferred_replies.count() {
+                    queue.push_back((buffer, Unsynced::Ack(Box::new((to, ack)))));
                 }
             }
             _ => self.send_replication(env, to, ack.0, ack.1),

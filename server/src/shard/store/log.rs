@@ -10,6 +10,7 @@ use crate::cluster::log::handle::SENDER;
 use crate::cluster::log::round::{RangeRequest, Report, Task};
 use crate::cluster::replication::slots_of;
 use crate::durability::aof::Backpressure;
+use crate::durability::handover::Unsynced;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, RANGE_BYTES_MAX, RANGE_GROUPS_MAX};
 use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
@@ -20,7 +21,7 @@ impl Store {
     /// Does this store's tasks in the current round, if it has any.
     pub(crate) fn run_log_tasks(&mut self, env: &mut Env) {
         let (id, is_owner) = (self.id, self.id == env.id);
-        let Some((tasks, mut frame)) = env.with_log(|log| log.take_tasks(id, is_owner)) else {
+        let Some((tasks, mut frame)) = env.log.take_tasks(id) else {
             return;
         };
         // A buffer with parts of two rounds would tie their frames together, and so on for ever.
@@ -145,7 +146,8 @@ impl Store {
         // What waits for an fsync needs the positions that complete its frame.
         self.submit_to_aof(env);
         let buffer = self.logged_buffers();
-        self.awaiting_fsync.log_waiters.extend(output.unsynced.into_iter().map(|it| (buffer, it)));
+        let waiters = output.unsynced.into_iter().map(|it| (buffer, Unsynced::Waiter(it)));
+        self.awaiting_fsync.queue.extend(waiters);
         for (to, message) in output.messages {
             self.carry_out(env, SHARED_LOG, Action::Send(to, message)).expect("it stores nothing");
         }

@@ -232,8 +232,13 @@ impl Store {
         let Some(from) = env.routes.peer(address).map(|peer| peer.member) else { return };
         if messages.iter().any(|(group, _)| *group == SHARED_LOG) {
             let of_log = messages.extract_if(.., |(group, _)| *group == SHARED_LOG);
-            env.with_log(|log| of_log.for_each(|(_, message)| log.receive(from, message)));
-            env.log.request_send();
+            let has_to_send = env.with_log(|log| {
+                of_log.for_each(|(_, message)| log.receive(from, message));
+                log.has_to_send()
+            });
+            if has_to_send {
+                env.log.request_send();
+            }
         }
         let mut primaries = SmallVec::<[u16; 8]>::new();
         let mut messages = messages.into_iter();

@@ -15,7 +15,7 @@ use velodrome_ring::replication::{Level, Outcome};
 
 use crate::cluster::log::waiters::{Condition, Waiting};
 use crate::cluster::replication::Groups;
-use crate::durability::handover::AwaitingFsync;
+use crate::durability::handover::Unsynced;
 use crate::durability::records::Records;
 use crate::mail::batch::{Caller, Request};
 use crate::mail::deferred::{Counted, DeferredReply};
@@ -316,7 +316,8 @@ impl Store {
     fn await_log(&mut self, number: u64) {
         if let Some(end) = &mut self.aof {
             let is_next = end.counted_bytes > 0 || !self.awaiting_fsync.transactions.is_empty();
-            self.awaiting_fsync.replies.push_back((end.submitted + u64::from(is_next), number));
+            let buffer = end.submitted + u64::from(is_next);
+            self.awaiting_fsync.queue.push_back((buffer, Unsynced::Reply(number)));
         }
     }
 
@@ -356,20 +357,19 @@ impl Store {
         self.request_fsync();
     }
 
-    /// Whether nobody knows if what replies wait for will ever be durable.
-    fn has_log_failed(&self) -> bool {
-        !(self.awaiting_fsync.replies.is_empty() && self.awaiting_fsync.log_waiters.is_empty())
-            && self.aof.as_ref().is_some_and(|end| end.aof.is_unwritable())
+    /// Whether the first in the queue has its fsync, or may never get it. `None` while it waits.
+    fn first_fsync(&self) -> Option<Result<(), &'static str>> {
+        let (buffer, _) = self.awaiting_fsync.queue.front()?;
+        if *buffer <= self.durable_buffers() {
+            return Some(Ok(()));
+        }
+        self.aof.as_ref()?.aof.is_unwritable().then_some(Err(MAY_NOT_LAST))
     }
 
     /// Whether replies can be sent that have waited.
     pub(crate) fn has_durable_replies(&self) -> bool {
-        let AwaitingFsync { replies, log_waiters, acks, waits, .. } = &self.awaiting_fsync;
-        let first = replies.front().into_iter().chain(log_waiters.front()).map(|it| it.0);
-        let first = first.chain(acks.front().map(|it| it.0));
-        self.has_log_failed()
-            || waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
-            || first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
+        self.first_fsync().is_some()
+            || self.awaiting_fsync.waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
     }
 
     /// Sends the replies whose changes have become durable.
@@ -377,28 +377,25 @@ impl Store {
         if !self.awaiting_fsync.waits.is_empty() {
             self.end_fsync_waits(env);
         }
-        let durable = self.durable_buffers();
-        loop {
-            let AwaitingFsync { replies, log_waiters, acks, .. } = &mut self.awaiting_fsync;
-            if let Some((_, number)) = replies.pop_front_if(|(buffer, _)| *buffer <= durable) {
-                self.confirmed(env, number, Outcome::Confirmed);
-            } else if let Some((_, ticket)) = log_waiters.pop_front_if(|(it, _)| *it <= durable) {
-                env.with_log(|log| log.synced(ticket, Ok(())));
-            } else if let Some((_, to, ack)) = acks.pop_front_if(|(it, ..)| *it <= durable) {
-                self.send_replication(env, to, ack.0, ack.1);
-            } else {
-                break;
-            }
-        }
-        if self.has_log_failed() {
-            for (_, ticket) in std::mem::take(&mut self.awaiting_fsync.log_waiters) {
-                env.with_log(|log| log.synced(ticket, Err(MAY_NOT_LAST)));
-            }
-            for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
-                if let Some(reply) = self.deferred_replies.get_mut(number) {
-                    reply.uncertain_error = MAY_NOT_LAST;
+        while let Some(result) = self.first_fsync()
+            && let Some((_, unsynced)) = self.awaiting_fsync.queue.pop_front()
+        {
+            match (unsynced, result) {
+                (Unsynced::Reply(id), Ok(())) => self.confirmed(env, id, Outcome::Confirmed),
+                (Unsynced::Reply(id), Err(error)) => {
+                    self.deferred_replies
+                        .get_mut(id)
+                        .into_iter()
+                        .for_each(|it| it.uncertain_error = error);
+                    self.confirmed(env, id, Outcome::Uncertain);
                 }
-                self.confirmed(env, number, Outcome::Uncertain);
+                (Unsynced::Waiter(ticket), _) => env.with_log(|log| log.synced(ticket, result)),
+                (Unsynced::Ack(ack), Ok(())) => {
+                    let (to, (group, ack)) = *ack;
+                    self.send_replication(env, to, group, ack);
+                }
+                // The primary's next heartbeat gets another.
+                (Unsynced::Ack(_), Err(_)) => {}
             }
         }
     }
