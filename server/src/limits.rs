@@ -115,6 +115,8 @@ pub(crate) const CLUSTER_RESTARTS_MAX: u32 = 8;
 
 /// Blocked clients that a transaction claims in one round.
 pub(crate) const CLAIMS_PER_ROUND_MAX: usize = 256;
+/// Blocked clients and their keys that one command handles in steps. A transaction takes the rest.
+pub(crate) const UNBLOCKING_STEPS_MAX: usize = 16;
 
 /// An admitted transaction may exceed a shard's memory limit by the limit divided by this, or by
 /// the minimum if that is more. Beyond that it is rolled back.

@@ -66,6 +66,9 @@ pub(crate) enum Ticket {
     TransactionPart { transaction: TransactionId, part: u32 },
 }
 
+/// In place of an operation's number: the whole reply of a blocked client that a step has served.
+pub(crate) const SERVED_PART: u32 = u32::MAX;
+
 impl Ticket {
     /// The transaction that awaits the reply, and the number of its operation.
     pub(crate) fn transaction_part(self) -> Option<(TransactionId, u32)> {

@@ -31,6 +31,10 @@ impl Dependency {
     pub(super) fn exists(self) -> bool {
         self.log.is_some()
     }
+
+    pub(super) fn is_doubtful(self) -> bool {
+        self.is_doubtful
+    }
 }
 
 /// What a reply waits for, in the store of `shard`.

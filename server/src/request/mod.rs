@@ -15,6 +15,7 @@
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
 //! | `barrier` | on a sole primary: runs other nodes' transactions in borrowed stores |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
+//! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
 //! | `confirm` | what a reply waits for: the append-only log and replicas |
 //! | `reply` | errors, and deferred replies |
@@ -36,6 +37,7 @@ mod serve;
 pub(crate) mod step;
 mod sync;
 mod transact;
+mod unblock;
 
 use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
@@ -83,7 +85,7 @@ impl Shard {
             Verdict::Refused(spec, error) => self.reject(session, spec, &error, wire),
         }
         if self.store.consumers().waiters.is_touched() {
-            self.serve_touched_now(wire);
+            self.unblock_clients(wire);
         }
         session.advance_reply_mode();
         true
@@ -190,6 +192,7 @@ impl Shard {
             }
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
             Plan::Transaction => return self.transact(session, call, wire),
+            Plan::Block => return self.block(session, call, wire),
             Plan::Multi => return self.run_multi_command(session, call, wire),
             Plan::Connection => self.run_connection_command(session, call, wire),
             Plan::Wait => debug_assert!(session.must_retry()),

@@ -5,6 +5,7 @@
 //! the command is forwarded if one shard has all its keys, and is a transaction if not.
 
 use velodrome_data as data;
+use velodrome_engine::prefetch;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
@@ -35,6 +36,8 @@ pub(super) enum Plan {
         slot: u16,
     },
     Transaction,
+    /// It is a pop whose keys are missing from the acquired stores, so its client is parked at once.
+    Block,
     /// It is `MULTI`, `EXEC`, `DISCARD`, `WATCH` or `UNWATCH`.
     Multi,
     /// It is about the connection or the node.
@@ -57,7 +60,7 @@ impl Shard {
             return Plan::Transaction;
         }
         if command.block_ms().is_some() {
-            return self.acquire_for_pop(session, call).map_or(Plan::Transaction, Plan::Step);
+            return self.plan_pop(session, call);
         }
         match command.route() {
             Route::Key(_) => self.plan_key(session, spec, args, key.expect("it was located")),
@@ -214,6 +217,9 @@ impl Shard {
             *entry = slot(key);
             shards.insert(self.acquire_store_of(*entry, mode)?);
         }
+        if self.store.shares_log() {
+            slots[..keys.len()].iter().for_each(|slot| prefetch(self.env.log.last_entry(*slot)));
+        }
         // Each loan may have advanced the position.
         slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
         Ok(shards)
@@ -229,22 +235,28 @@ impl Shard {
         locks.is_idle()
     }
 
-    /// Acquires the stores of a blocking command if one of its keys has something to consume. It then
-    /// runs like its non-blocking form, whereas a transaction would copy pages for its undo log.
-    fn acquire_for_pop(&mut self, session: &Session, call: &Call<'_>) -> Result<Stores, Obstacle> {
-        let keys = data::blocking_keys(&call.command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
-        let keys = keys
-            .filter(|it| !self.spans_logs(it.iter().map(|it| slot(it.0))))
-            .ok_or(Obstacle::Other)?;
+    /// Plans a blocking command. If one of its keys has something to consume, it runs like its
+    /// non-blocking form, whereas a transaction would copy pages for its undo log.
+    pub(super) fn plan_pop(&mut self, session: &Session, call: &Call<'_>) -> Plan {
+        let keys = data::blocking_keys(&call.command).filter(|keys| {
+            keys.len() <= KEYS_PER_OP_MAX && !self.spans_logs(keys.iter().map(|it| slot(it.0)))
+        });
         // Each loan may advance the clock, so all come before the keys are read.
-        let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;
+        let acquire = |keys| self.acquire_for_step(session, call, keys, self.only_shard_of(keys));
+        let Some(Ok(stores)) = keys.map(acquire) else { return Plan::Transaction };
         let ctx = self.env.context_of(&session.caller());
-        let is_ready = data::wait_conditions(&call.command).into_iter().any(|(key, condition)| {
+        // Only the command knows what to make of an empty stream, or of a key of another type.
+        let mut blocks =
+            !(stores.dependency.is_doubtful() || matches!(call.command, Command::ReadStreams(_)));
+        for (key, condition) in data::wait_conditions(&call.command) {
             let engine = self.acquired_store(self.env.routes.shard_of(slot(key))).engine();
             let key = engine.hasher().key(session.db(), slot(key), key);
-            condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
-        });
-        is_ready.then_some(stores).ok_or(Obstacle::Other)
+            if condition.is_consuming() && condition.available(engine, &key, &ctx) > 0 {
+                return Plan::Step(stores);
+            }
+            blocks &= engine.peek(&key, ctx.now_ms).is_none();
+        }
+        if blocks && self.env.allowed_routes.direct { Plan::Block } else { Plan::Transaction }
     }
 
     /// Gives back the stores that a step does not need, if it may take long.

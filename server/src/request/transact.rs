@@ -17,6 +17,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::job::keys_of;
 use crate::transaction::runtime::direct::{Interrupted, Origin};
+use crate::transaction::table::Start;
 
 const INTERNAL_CALL: &str = "ERR CLUSTER CALL is internal: send the command to that node";
 
@@ -50,6 +51,24 @@ impl Shard {
             return Outcome::Ran;
         }
         self.coordinate(session, self.work_of(call.spec, call.args), begun, wire)
+    }
+
+    /// Parks the client of a pop that would find nothing.
+    pub(super) fn block(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        wire: &mut impl Wire,
+    ) -> Outcome {
+        if !self.coordinates(session, call, wire) {
+            return Outcome::Ran;
+        }
+        self.coordinate_from(
+            session,
+            self.work_of(call.spec, call.args),
+            (Start::Parked, None),
+            wire,
+        )
     }
 
     /// Whether this shard coordinates a command. If not, that is forwarded, answered or postponed.

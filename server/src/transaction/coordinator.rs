@@ -137,12 +137,22 @@ impl Coordinator {
         }
     }
 
-    /// Runs a blocking command until its client is served or gives up.
-    pub(crate) async fn block(self, mut job: Rc<Job>) -> Reply {
+    /// Runs a blocking command until its client is served or gives up. If it `finds_nothing` in stores
+    /// that are acquired, it needs no first attempt.
+    pub(crate) async fn block(self, mut job: Rc<Job>, mut finds_nothing: bool) -> Reply {
         let mut fails_on_wrong_type = true;
         loop {
-            // Boxed, because thousands of clients may be parked.
-            let is_registered = match Box::pin(self.transact(&job, None)).await {
+            let parks = std::mem::take(&mut finds_nothing) && self.exchange.get().may_park;
+            let outcome = match &job.work {
+                Work::Command { args, .. } if parks => {
+                    let parked = self.parked(&job, ArgumentBuffer::of(args.all()));
+                    self.exchange.push(Action::Park(parked.clone()));
+                    Outcome::Parked(parked)
+                }
+                // Boxed, because thousands of clients may be parked.
+                _ => Box::pin(self.transact(&job, None)).await,
+            };
+            let is_registered = match outcome {
                 Outcome::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
                     if !self.exchange.get().may_park {
@@ -299,9 +309,11 @@ impl Coordinator {
         if attempt.has_ready_keys() {
             Box::pin(attempt.serve_blocked()).await;
         }
-        let Some(args) = waiting else { return Outcome::Reply(reply) };
-        let blocked = BlockedCommand { transaction: self.id, caller: job.caller, args };
-        Outcome::Parked(Parked(Arc::new(blocked)))
+        waiting.map_or(Outcome::Reply(reply), |args| Outcome::Parked(self.parked(job, args)))
+    }
+
+    fn parked(&self, job: &Job, args: ArgumentBuffer) -> Parked {
+        Parked(Arc::new(BlockedCommand { transaction: self.id, caller: job.caller, args }))
     }
 
     /// Commits an attempt. If its changes may not last, the outcome becomes an error.

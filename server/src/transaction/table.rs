@@ -115,6 +115,8 @@ pub(crate) enum Start {
     Now,
     /// At this position, which must be free, if all its keys are on this shard.
     At(Position),
+    /// Like `Now`, for a blocking command that is known to find nothing there.
+    Parked,
     /// In the batches that leave next.
     Later,
 }

@@ -1,6 +1,6 @@
 //! The clients that are blocked on a shard's keys.
 //!
-//! A client of this node is served by the transaction that makes its key ready. A client of another
+//! A client of this node is served right after the write that makes its key ready. A client of another
 //! node is woken and tries again. Until it reports back, one element is reserved for it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +204,16 @@ impl Waiters {
         self.is_touched
     }
 
+    pub(crate) fn first_touched(&self) -> Option<&DbKey> {
+        self.touched.first()
+    }
+
+    /// Records that a key serves none of its waiters.
+    pub(crate) fn untouch(&mut self, key: &DbKey) {
+        self.touched.shift_remove(key);
+        self.is_touched = !(self.touched.is_empty() && self.flushed.is_empty());
+    }
+
     pub(crate) fn take_touched(&mut self) -> Vec<DbKey> {
         let flushed = self.take_flushed();
         self.is_touched = false;
@@ -213,6 +223,16 @@ impl Waiters {
     /// The conditions that clients wait for on a key.
     pub(crate) fn conditions(&self, key: &DbKey) -> impl Iterator<Item = &WaitCondition> {
         self.keys.get(key).into_iter().flat_map(IndexMap::keys)
+    }
+
+    /// A key's longest-waiting client, if that is of this node and no element is reserved.
+    pub(crate) fn first_local(&self, key: &DbKey) -> Option<&Parked> {
+        let queues = self.keys.get(key).filter(|it| it.values().all(|it| it.woken.is_empty()))?;
+        let firsts = queues.values().filter_map(|queue| queue.parked.first_key_value());
+        match firsts.min_by_key(|(rank, _)| **rank)?.1 {
+            Waiter::Local(parked) => Some(parked),
+            Waiter::Remote(_) => None,
+        }
     }
 
     /// Finds the waiters that a key can serve, apart from the `skipped` clients of this node.

@@ -1,7 +1,7 @@
 //! Tells blocked clients, tracking clients and subscribers of changes to keys.
 
 use velodrome_config::Consistency;
-use velodrome_data::wait_conditions;
+use velodrome_data::{ExecContext, wait_conditions};
 use velodrome_protocol::command::Topic;
 use velodrome_ring::slot;
 
@@ -58,6 +58,13 @@ impl Store {
         self.engine.effects_mut().waiters.remove(id);
     }
 
+    /// For each condition that clients wait for on a key, how many of them it can serve.
+    pub(crate) fn available(&self, key: &DbKey, ctx: &ExecContext) -> impl Iterator<Item = u64> {
+        let hashed = self.engine.hasher().key(key.0, slot(&key.1), &key.1);
+        let conditions = self.engine.effects().waiters.conditions(key);
+        conditions.map(move |it| it.available(&self.engine, &hashed, ctx))
+    }
+
     /// Finds the clients that a key can serve, and wakes those of other nodes.
     pub(crate) fn find_ready(
         &mut self,
@@ -66,11 +73,7 @@ impl Store {
         skipped: &[u64],
         now_ms: u64,
     ) -> OpResult {
-        let hashed = self.engine.hasher().key(key.0, slot(&key.1), &key.1);
-        let ctx = velodrome_data::ExecContext { now_ms, ..env.ctx };
-        let conditions = self.engine.effects().waiters.conditions(key);
-        let available: Vec<u64> =
-            conditions.map(|it| it.available(&self.engine, &hashed, &ctx)).collect();
+        let available: Vec<u64> = self.available(key, &ExecContext { now_ms, ..env.ctx }).collect();
         let ready = self.engine.effects_mut().waiters.find_ready(key, &available, skipped);
         for RemoteWaiter { shard, conn, client } in ready.remote {
             env.send(shard, Message::KeyReady { conn, client, key: SharedBytes(key.1[..].into()) });
@@ -133,8 +136,9 @@ impl Store {
 
     /// Publishes a message from which subscribers can learn of a write.
     pub(crate) fn announce(&self, env: &mut Env, publication: Publication, origin: MessageOrigin) {
-        let awaits_log = self.replication.leads_log() && env.config.consistency != Consistency::One;
-        env.broadcast_publication(publication, origin, awaits_log);
+        let awaits_quorum =
+            self.replication.leads_log() && env.config.consistency != Consistency::One;
+        env.broadcast_publication(publication, origin, awaits_quorum);
     }
 
     /// Replaces the BCAST prefixes registered for a shard's clients.

@@ -20,13 +20,11 @@ impl Worker {
     /// Ends a claim: the client was served with this reply, or goes on waiting.
     pub(crate) fn release(&mut self, id: TransactionId, reply: Option<Reply>) {
         let Some(transaction) = self.transactions.get(id) else { return };
-        let blocking = transaction.blocking.as_mut().expect("it was registered");
-        if blocking.claim != Claim::Claimed {
-            return;
-        }
+        let claimed = transaction.blocking.as_mut().filter(|it| it.claim == Claim::Claimed);
+        let Some(blocking) = claimed else { return };
         blocking.claim = if reply.is_some() { Claim::Busy } else { Claim::Free };
         if let Some(reply) = reply {
-            // The transaction that has served it has removed its registrations.
+            // Serving it has removed its registrations.
             blocking.registered.iter_mut().for_each(|(_, shards)| shards.clear());
             transaction.exchange.get().wake = Some(Wake::Reply(reply));
         }

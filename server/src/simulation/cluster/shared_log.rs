@@ -150,13 +150,15 @@ fn later_entries_wait_for_a_reserved_one() {
 
 #[test]
 fn entries_of_borrowers_are_in_the_order_of_their_changes() {
-    let (mut sim, primary) = cluster(0, 4);
-    let clients = [(); 8].map(|()| sim.connect_to(primary));
     let writes: [_; 8] = std::array::from_fn(|at| format!("SET a {at}"));
-    for _ in 0..30 {
-        together::<8>(&mut sim, std::array::from_fn(|at| (clients[at], &*writes[at])));
-        sim.advance_time(CONTROL_MS);
-        sim.check_replicas();
+    for seed in 0..8 {
+        let (mut sim, primary) = cluster(seed, 4);
+        let clients = [(); 8].map(|()| sim.connect_to(primary));
+        for _ in 0..30 {
+            together::<8>(&mut sim, std::array::from_fn(|at| (clients[at], &*writes[at])));
+            sim.advance_time(CONTROL_MS);
+            sim.check_replicas();
+        }
     }
 }
 
@@ -382,4 +384,38 @@ fn a_blocked_client_is_served_before_the_next_transaction() {
     assert_eq!(together(&mut sim, [(pusher, push), (popper, pop)]), ["*2 :1 :1", "*2 :2 $-1"]);
     assert_eq!(sim.replies(blocked), "*2 $1 c $1 x");
     assert_eq!(atomic_commits(&mut sim, primary), 0);
+}
+
+#[test]
+fn blocked_clients_get_their_elements_in_order_and_only_with_a_quorum() {
+    let pushes = [
+        "RPUSH a 0 1",
+        "MULTI\nRPUSH a 0\nRPUSH a 1\nEXEC",
+        r#"EVAL "redis.call('RPUSH','a',0,1)" 1 a"#,
+    ];
+    for seed in 0..18 {
+        let (mut sim, primary) = cluster(seed as u64, [1, 4, 4][seed % 3]);
+        if seed % 3 == 2 {
+            forbid_shortcuts(&mut sim, primary);
+        }
+        let [first, second, third, producer] = [(); 4].map(|()| sim.connect_to(primary));
+        for worker in [first, second, third] {
+            send_in_vain(&mut sim, worker, "BLPOP a 0");
+        }
+        isolate(&mut sim, primary);
+        send_in_vain(&mut sim, producer, pushes[seed / 3 % 3]);
+        assert!(sim.wire_of(first).take(first.conn, usize::MAX).is_empty(), "seed {seed}");
+        if seed < 9 {
+            sim.partitions.clear();
+            let replies = [first, second].map(|it| sim.replies(it));
+            assert_eq!(replies, ["*2 $1 a $1 0", "*2 $1 a $1 1"], "seed {seed}");
+        } else {
+            depose(&mut sim, primary);
+            sim.recover_and_check_replicas();
+            assert!(!sim.wire_of(first).take(first.conn, usize::MAX).starts_with(b"*"));
+        }
+        let producer = sim.connect_to(primary);
+        assert_eq!(sim.request(producer, "RPUSH a 2"), ":1", "seed {seed}");
+        assert_eq!(sim.replies(third), "*2 $1 a $1 2", "seed {seed}");
+    }
 }

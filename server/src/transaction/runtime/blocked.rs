@@ -80,7 +80,7 @@ impl Shard {
         blocking.unaware_turns.iter().any(watch)
     }
 
-    /// Registers a client on the shards of its keys, while its transaction still has their locks.
+    /// Registers a client on the shards of its keys, while those are still locked or acquired.
     pub(super) fn park(&mut self, id: TransactionId, parked: Parked) {
         let (_, command) = parked.0.decode();
         let conditions = wait_conditions(&command);
@@ -139,14 +139,6 @@ impl Shard {
         }
     }
 
-    /// Serves the clients whose keys the command of this shard's client has just changed.
-    #[cold]
-    pub(crate) fn serve_touched_now(&mut self, wire: &mut impl Wire) {
-        if !self.env.has_undelivered() {
-            self.serve_touched(Start::Now, wire);
-        }
-    }
-
     /// Answers a transaction that wants to serve a client of this shard.
     pub(crate) fn claim(
         &mut self,
@@ -155,6 +147,22 @@ impl Shard {
         (ticket, is_servable): (Ticket, bool),
         wire: &mut impl Wire,
     ) {
+        let is_claimed = self.try_claim(id, is_servable, wire);
+        let Some((claimer, part)) = ticket.transaction_part() else { return };
+        let reply = Reply::of(Proto::Resp2, |out| if is_claimed { out.ok() } else { out.null() });
+        match from == self.env.id {
+            true => self.take_result(claimer, part, OpResult::reply(reply.bytes)),
+            false => self.env.answer(from, ticket, Proto::Resp2, |out| out.encoded(&reply.bytes)),
+        }
+    }
+
+    /// Claims a client of this shard if it is still waiting, and its command may run.
+    pub(crate) fn try_claim(
+        &mut self,
+        id: TransactionId,
+        is_servable: bool,
+        wire: &mut impl Wire,
+    ) -> bool {
         if let Some(Transaction { recipient: Recipient::Client { conn, .. }, .. }) =
             self.worker.transactions_mut().get(id)
             && wire.has_hung_up(*conn)
@@ -163,7 +171,7 @@ impl Shard {
             self.worker.end_wait(id, None);
         }
         let is_pausing = self.worker.is_pausing(&self.env);
-        let is_claimed = self.worker.transactions_mut().get(id).is_some_and(|transaction| {
+        self.worker.transactions_mut().get(id).is_some_and(|transaction| {
             // Another node's client may push while CLIENT PAUSE delays the writes of this one's.
             let may_run = is_servable
                 && !(is_pausing && transaction.job.may_write())
@@ -175,13 +183,7 @@ impl Shard {
                 blocking.claim = Claim::Claimed;
             }
             is_claimed
-        });
-        let Some((claimer, part)) = ticket.transaction_part() else { return };
-        let reply = Reply::of(Proto::Resp2, |out| if is_claimed { out.ok() } else { out.null() });
-        match from == self.env.id {
-            true => self.take_result(claimer, part, OpResult::reply(reply.bytes)),
-            false => self.env.answer(from, ticket, Proto::Resp2, |out| out.encoded(&reply.bytes)),
-        }
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 use crate::admin::{self, After};
 use crate::cluster::ledger;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
-use crate::mail::batch::{Message, Request, Ticket, TransactionId};
+use crate::mail::batch::{Message, Request, SERVED_PART, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Ending, OpResult, Order, StepResults, TransactionStep};
@@ -53,12 +53,21 @@ impl Shard {
         script: Option<Box<BegunScript>>,
         wire: &mut impl Wire,
     ) -> Outcome {
+        let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
+        self.coordinate_from(session, work, (start, script), wire)
+    }
+
+    pub(crate) fn coordinate_from(
+        &mut self,
+        session: &mut Session,
+        work: Work,
+        start: (Start, Option<Box<BegunScript>>),
+        wire: &mut impl Wire,
+    ) -> Outcome {
         let (caller, client, conn) =
             (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
         let job = Job { work, caller, client_shard: self.env.id, client };
-        let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
-        let (id, start) =
-            self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
+        let (id, start) = self.create(job, Recipient::Client { conn, reply_index: None }, start);
         self.worker.transaction(id).exchange.get().written_groups =
             session.pipeline().write_order.written_groups();
         let Some(reply) = self.drive(id, start, wire) else {
@@ -123,7 +132,7 @@ impl Shard {
         let continuation = script.map(|script| {
             let position = match std::mem::replace(&mut start, Start::Later) {
                 Start::At(position) => position,
-                Start::Now | Start::Later => self.take_position(),
+                Start::Now | Start::Parked | Start::Later => self.take_position(),
             };
             Box::new(self.hand_over(*script, id, position))
         });
@@ -133,7 +142,7 @@ impl Shard {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
         });
         let future: Pin<Box<dyn Future<Output = Reply>>> = match blocking {
-            Some(_) => Box::pin(coordinator.block(job.clone())),
+            Some(_) => Box::pin(coordinator.block(job.clone(), start == Start::Parked)),
             None => Box::pin(coordinator.run(job.clone(), continuation)),
         };
         let mut transaction = Transaction::new(id, job, exchange, recipient, future);
@@ -396,7 +405,7 @@ impl Shard {
         let has_only_slots = steps.iter().all(|(_, step)| step.locks.whole_mode().is_none());
         let position = match start {
             Start::At(position) if is_own => Some(position),
-            Start::Now
+            Start::Now | Start::Parked
                 if has_only_slots
                     && steps.iter().all(|(shard, step)| self.can_run(*shard, step)) =>
             {
@@ -460,7 +469,12 @@ impl Shard {
 
     /// Takes the result of one operation.
     pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
-        self.worker.transactions_mut().update(id, |it| it.fill(part, result));
+        match result {
+            OpResult::Reply { bytes, .. } if part == SERVED_PART => {
+                self.worker.release(id, Some(Reply { bytes, values: Vec::new() }));
+            }
+            result => self.worker.transactions_mut().update(id, |it| it.fill(part, result)),
+        }
     }
 
     /// Takes the end of a step on another node.
