@@ -33,8 +33,9 @@ const HEADER_BYTES: usize = MAC_BYTES + 8;
 const MESSAGE_BYTES_MAX: usize = 1300;
 /// How long a probed node has to respond.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(HEALTH_REPLY_MS_MAX);
-/// How long a suspected node has to refute the suspicion.
-const SUSPICION_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a suspected node has to refute the suspicion. A mistake is cheap, because the leader must
+/// have missed the node for a second too.
+const SUSPICION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A node's identity in gossip. A node that was declared down rejoins with a higher generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
