@@ -6,6 +6,7 @@ mod allocator;
 mod cluster;
 mod durability;
 mod limits;
+mod log;
 mod mail;
 pub mod node;
 mod planted;

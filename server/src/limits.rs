@@ -104,10 +104,6 @@ pub(crate) const LOADED_SCRIPTS_MAX: usize = 10_000;
 /// The total size of the cached scripts.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 
-/// Up to this size, one request's changes to a group are replicated atomically. Values of
-/// [`SLICED_VALUE_BYTES`] or more do not count.
-pub(crate) const COMPOUND_CHANGE_BYTES_MAX: usize = 64 << 20;
-
 /// After this many restarts, a transaction locks its whole node and can no longer be too late.
 pub(crate) const RESTARTS_MAX: u32 = 3;
 /// The same for a transaction that would lock the whole cluster.
@@ -318,7 +314,7 @@ pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
 /// The groups of a shared log that such a message covers.
 pub(crate) const RANGE_GROUPS_MAX: usize = 32;
 
-/// Up to this size, an entry of the shared log is replicated atomically. Values of
+/// Up to this size, an entry of a replication log is replicated atomically. Values of
 /// [`SLICED_VALUE_BYTES`] or more do not count. It leaves a frame room for the length of each change.
 pub(crate) const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 * 3;
 /// Writes wait while no quorum has this much of the shared log.
@@ -472,9 +468,8 @@ pub(crate) const FRAME_BYTES_TARGET: usize = 4 << 20;
 /// Chunks of frames that may be queued for a shard during replay.
 pub(crate) const REPLAY_CHUNKS_WAITING_MAX: usize = 2;
 
-/// A shard's buffers, one per turn, that may be queued for the append-only log. Beyond that, later
-/// turns share a buffer.
-pub(crate) const AOF_QUEUED_BUFFERS_MAX: usize = 1024;
+/// Empty buffers that the append-only log keeps for each shard, which fills one in a turn.
+pub(crate) const AOF_FREE_BUFFERS_MAX: usize = 1024;
 
 /// Writes are delayed while this many bytes are queued for the append-only log.
 pub(crate) const AOF_QUEUED_BYTES_MAX: u64 = 128 << 20;

@@ -64,7 +64,7 @@ const IO_AND_CLOCK_PATHS: [&str; 5] =
 /// The server's modules, from the lowest layer to the highest. Each may use those before it.
 /// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
 /// `transaction/runtime` belongs to the layer of `request`.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "planted",
     "limits",
     "allocator",
@@ -74,6 +74,7 @@ const LAYERS: [&str; 16] = [
     "durability",
     "session",
     "cluster",
+    "log",
     "sentinel",
     "transaction",
     "shard",

@@ -264,6 +264,7 @@ impl<E: Clone + Weight> Primary<E> {
         let positions = self.peers.iter().map(|peer| peer.received);
         let lowest = positions.filter(|seq| seq + 1 >= self.backlog.oldest()).min();
         let seq_max = match self.keeps_backlog && !planted(Fault::DroppedUncommitted) {
+            // Until a quorum has joined, any effect may be uncommitted.
             true => self.commit_index().unwrap_or(0),
             false => u64::MAX,
         };

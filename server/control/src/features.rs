@@ -51,7 +51,7 @@ impl Features {
     /// The Raft log may contain `Change::Indexes`, and shards answer their parts of `FT.*`.
     pub const SEARCH: Features = Features(1 << 32);
     /// The Raft log may contain `Change::AllowSharedLog` and `Proposal::Regroup`, and all groups may
-    /// share a replication log: the server's `cluster/log/`.
+    /// share a replication log: the server's `log/`.
     pub const SHARED_LOG: Features = Features(1 << 33);
     /// The features of this release: all of the above.
     pub const SUPPORTED: Features = Features((1 << 34) - 1);

@@ -134,7 +134,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         logging::set_level(config.log_level);
     }
     shard.store.set_aof_enabled(&mut shard.env, config.appendonly);
-    shard.store.aof().inspect(|handle| handle.aof.set_fsync_policy(config.appendfsync));
+    shard.store.aof().inspect(|aof| aof.set_fsync_policy(config.appendfsync));
     shard.store.consumers_mut().events.classes = config.keyspace_events;
     shard.store.consumers_mut().refresh_listeners();
     node_state.set_config(&config);

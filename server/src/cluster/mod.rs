@@ -8,7 +8,6 @@ pub(crate) mod coalescing;
 pub(crate) mod lane;
 pub(crate) mod ledger;
 pub(crate) mod links;
-pub(crate) mod log;
 pub(crate) mod replication;
 pub(crate) mod shortages;
 pub(crate) mod slices;

@@ -8,7 +8,6 @@ use velodrome_engine::prefetch_whole;
 use velodrome_ring::cluster::{GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Prefetch, Replica, Standing};
 
-use crate::cluster::log::round::RangeRequest;
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
 use crate::durability::positions::LoggedPositions;
@@ -82,7 +81,12 @@ pub(crate) struct Replication {
     pub(crate) leases: Leases,
     /// The shards that replicate groups of which this shard is the primary.
     pub(crate) lease_grantors: Vec<u16>,
-    pub(crate) read_leases: ReadLeases,
+    /// Of each replica, so that reads need not touch that; empty on a standalone node.
+    pub(crate) read_status: Vec<ReadStatus>,
+    /// Leases have changed since that was computed.
+    pub(crate) has_new_leases: bool,
+    /// A group can serve again, so waiting requests should be retried.
+    pub(crate) has_resumed: bool,
     pub(crate) shortages: Shortages,
     pub(crate) window: Window,
     /// Until this time, a full resynchronisation may be under way.
@@ -106,8 +110,6 @@ pub(crate) struct Replication {
     pub(crate) recovered: LoggedPositions,
     /// When this shard last became primary of a group.
     pub(crate) promoted_ms: u64,
-    /// Groups whose replicas have not yet joined this shard's new epoch. Their writes wait.
-    pub(crate) newly_promoted: Vec<u16>,
     pub(crate) heartbeat_ms: u64,
     /// Changes replicated since startup.
     pub(crate) effects: u64,
@@ -130,47 +132,40 @@ pub(crate) struct SharedRole {
     lag: u64,
 }
 
+/// A request for the primary's items from a position of its export on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RangeRequest {
+    pub(crate) to: Member,
+    pub(crate) epoch: u32,
+    pub(crate) from: u64,
+}
+
+/// What a primary's reads depend on, in the shared log or in a group's own.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReadStatus {
+    /// No other replica can become primary before this time.
+    pub(crate) leased_until_ms: u64,
+    /// A quorum has all entries up to this number. `None` until one has joined this primary.
+    pub(crate) confirmed: Option<u64>,
+}
+
+impl ReadStatus {
+    /// That of reads which depend on no replica.
+    pub(crate) const FINAL: Self = Self { leased_until_ms: u64::MAX, confirmed: Some(u64::MAX) };
+}
+
 /// A primary's position, and how far its slowest replica is behind, if it is.
 pub(crate) fn lag_of(replica: &Replica<Change>) -> Option<(u64, u64)> {
     let lag = replica.lags().filter_map(|(_, lag)| lag).max().filter(|lag| *lag > 0)?;
     Some((replica.position().0, lag))
 }
 
-/// By group: until when reads may be served without contacting replicas. Unlimited on a standalone
-/// node.
-#[derive(Debug)]
-pub(crate) struct ReadLeases {
-    /// No other replica can become primary before this time.
-    pub(crate) leased_until_ms: Box<[u64; GROUP_COUNT]>,
-    /// The same, but 0 while a quorum has not acknowledged all changes.
-    pub(crate) confirmed_until_ms: Box<[u64; GROUP_COUNT]>,
-    /// Leases have changed since these deadlines were computed.
-    pub(crate) are_stale: bool,
-    /// A group can serve reads again, so waiting requests should be retried.
-    pub(crate) have_resumed: bool,
-}
-
-impl Default for ReadLeases {
-    fn default() -> Self {
-        let forever = || Box::new([u64::MAX; GROUP_COUNT]);
-        Self {
-            leased_until_ms: forever(),
-            confirmed_until_ms: forever(),
-            are_stale: false,
-            have_resumed: false,
-        }
-    }
-}
-
-impl ReadLeases {
-    /// Revokes all leases when this node joins a cluster.
-    pub(crate) fn revoke_all(&mut self) {
-        self.leased_until_ms.fill(0);
-        self.confirmed_until_ms.fill(0);
-    }
-}
-
 impl Replication {
+    /// Lets no group serve reads until its lease is renewed.
+    pub(crate) fn revoke_leases(&mut self) {
+        self.read_status = vec![ReadStatus::default(); GROUP_COUNT];
+    }
+
     /// Whether this shard's data may be replicated to other nodes.
     #[inline]
     pub(crate) fn is_enabled(&self) -> bool {
@@ -251,9 +246,12 @@ impl Replication {
         self.replica(group).map_or(Standing::default(), |replica| replica.standing())
     }
 
-    /// The same, unless the shared log has it.
-    pub(crate) fn own_position(&self, group: u16) -> Option<Standing> {
-        self.shared.is_none().then(|| self.replication_position(group))
+    /// Those of these groups, unless the shared log has them.
+    pub(crate) fn own_positions(&self, groups: GroupSet) -> impl Iterator<Item = (u16, Standing)> {
+        groups
+            .iter()
+            .filter(|_| self.shared.is_none())
+            .map(|it| (it, self.replication_position(it)))
     }
 
     /// Records that the latest changes of these groups are still being transmitted to `to`, which

@@ -1,14 +1,12 @@
 //! The append-only log (AOF): its thread, and the state shared with the shards.
 //!
 //! ```text
-//! shard 0 ─► buffers of changes ─┐
-//! shard 1 ─► buffers of changes ─┼─► one frame ─► file ─► fsync ─► shards release replies
-//! shard 2 ─► buffers of changes ─┘
+//! shards ─► entries, in the order of `log/` ─► queue ─► frame ─► file ─► fsync ─► replies
 //! ```
 //!
-//! Each shard hands over a buffer at the end of a turn. Everything that arrives while one frame is
-//! being written goes into the next, so one fsync serves all clients of all shards (group commit).
-//! A buffer is never split: what a shard does in one turn is recovered atomically.
+//! The queue takes whole entries, in numbered *submissions*. Everything that arrives while one frame
+//! is being written goes into the next, so one fsync serves all clients of all shards (group commit).
+//! No frame ends within a submission, so recovery yields a prefix of the entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,9 +15,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread, park, park_timeout};
 use std::time::Duration;
 
-use crossbeam_queue::ArrayQueue;
+use crossbeam_queue::SegQueue;
 use crossbeam_utils::CachePadded;
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use velodrome_config::FsyncPolicy;
 use velodrome_engine::aof;
@@ -34,11 +31,14 @@ use velodrome_storage::writer::{Writer, is_disk_full};
 
 use crate::durability::records::Records;
 use crate::limits::{
-    AOF_BATCH_DELAY, AOF_QUEUED_BUFFERS_MAX, AOF_QUEUED_BYTES_MAX, DISK_FULL_RETRY,
+    AOF_BATCH_DELAY, AOF_FREE_BUFFERS_MAX, AOF_QUEUED_BYTES_MAX, DISK_FULL_RETRY,
     FRAME_BYTES_TARGET, SYNC_EVERY, SYNC_LAG_MAX,
 };
-use crate::mail::batch::TransactionId;
 use crate::mail::mailbox::Mailboxes;
+
+/// The reply to writes that cannot be logged, with the error code that Redis uses.
+pub(crate) const AOF_WRITE_ERROR: &str =
+    "MISCONF Writes are rejected: the disk of the append-only log is full or has failed";
 
 /// Backpressure from the append-only log on writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,8 +54,15 @@ pub(crate) enum Backpressure {
 /// The state of the append-only log that the shards share with its thread.
 #[derive(Default)]
 pub(crate) struct Aof {
-    /// Indexed by shard.
-    queues: Vec<CachePadded<ShardQueue>>,
+    /// Each with the number of its submission.
+    queue: CachePadded<Mutex<VecDeque<(u64, Buffer)>>>,
+    /// Empty buffers for reuse.
+    free_buffers: SegQueue<Vec<u8>>,
+    /// The last submission, and the last that has been synced.
+    submitted: CachePadded<AtomicU64>,
+    durable: CachePadded<AtomicU64>,
+    /// By shard: the first submission that it waits for, or `u64::MAX`.
+    awaited: Vec<CachePadded<AtomicU64>>,
     mailboxes: Arc<Mailboxes>,
     /// Whether the append-only log is enabled.
     is_on: AtomicBool,
@@ -63,14 +70,8 @@ pub(crate) struct Aof {
     enable_count: AtomicU64,
     /// The `FsyncPolicy`.
     fsync_policy: AtomicU8,
-    /// The buffers that all shards have handed over.
-    buffers: AtomicU64,
-    /// How many of them precede the latest `CONFIG SET appendonly yes`.
-    buffers_before_era: AtomicU64,
-    /// Bytes that were handed over and are not in the file yet.
-    queued_bytes: AtomicU64,
-    /// A shard has a large buffer that it cannot hand over.
-    is_backlogged: AtomicBool,
+    /// The size of the buffers that are not in the file yet.
+    queued_bytes: CachePadded<AtomicU64>,
     /// When the oldest unsynced change was written; 0 if there is none.
     unsynced_since_ns: AtomicU64,
     is_disk_full: AtomicBool,
@@ -97,53 +98,16 @@ pub(crate) struct Aof {
     handle: Mutex<Option<JoinHandle<io::Result<()>>>>,
 }
 
-/// The changes of a shard in a turn.
+/// One store's part of an entry.
 #[derive(Debug)]
-struct Buffer {
-    /// Orders the buffers of all shards. When logs merge or split, a group's position passes from one
-    /// shard to another, and the later record must stay last.
-    number: u64,
+pub(crate) struct Buffer {
     records: Records,
-    transactions: Vec<MultiShardTransaction>,
+    /// How many times logging had been enabled.
+    era: u64,
 }
 
-/// A transaction that ends in some turn of each of its shards. All of these turns are written
-/// atomically.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MultiShardTransaction {
-    pub(crate) transaction: TransactionId,
-    /// The number of shards involved.
-    pub(crate) shards: u16,
-}
-
-impl MultiShardTransaction {
-    /// In place of the number of shards: another part will give it.
-    pub(crate) const UNCOUNTED: u16 = u16::MAX;
-    /// No transaction has this index.
-    const OF_LOG: u32 = u32::MAX - 1;
-
-    /// An entry or a round of the shared replication log, so far without parts. It has a shard's
-    /// number, or else the log's.
-    pub(crate) fn of_log(shard: Option<u16>, number: u64) -> Self {
-        let (shard, serial) = (shard.unwrap_or(u16::MAX), number as u32);
-        Self { transaction: TransactionId { shard, table_index: Self::OF_LOG, serial }, shards: 0 }
-    }
-
-    fn is_of_log(&self) -> bool {
-        self.transaction.table_index == Self::OF_LOG
-    }
-}
-
-/// The queue from one shard to the thread.
-struct ShardQueue {
-    buffers: ArrayQueue<Buffer>,
-    /// How many buffers were handed over.
-    submitted: AtomicU64,
-    /// Empty buffers returned for reuse.
-    free_buffers: ArrayQueue<Vec<u8>>,
-    /// How many buffers have been synced.
-    durable: AtomicU64,
-}
+/// The submission that has all changes up to some point, once their entries are in order.
+pub(crate) type Mark = Arc<OnceLock<u64>>;
 
 impl Aof {
     pub(crate) fn new(
@@ -151,14 +115,8 @@ impl Aof {
         fsync_policy: FsyncPolicy,
         mailboxes: Arc<Mailboxes>,
     ) -> Arc<Self> {
-        let queue = || ShardQueue {
-            buffers: ArrayQueue::new(AOF_QUEUED_BUFFERS_MAX),
-            submitted: AtomicU64::new(0),
-            free_buffers: ArrayQueue::new(AOF_QUEUED_BUFFERS_MAX),
-            durable: AtomicU64::new(0),
-        };
         Arc::new(Self {
-            queues: (0..shards).map(|_| CachePadded::new(queue())).collect(),
+            awaited: (0..shards).map(|_| AtomicU64::new(u64::MAX).into()).collect(),
             mailboxes,
             fsync_policy: AtomicU8::new(fsync_policy as u8),
             next_frame: AtomicU64::new(1),
@@ -190,43 +148,31 @@ impl Aof {
         result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
-    /// Queues a shard's changes for the AOF thread and leaves an empty buffer in `records`. Returns
-    /// false if the queue is full.
-    pub(crate) fn submit(
-        &self,
-        shard: u16,
-        records: &mut Records,
-        transactions: &mut Vec<MultiShardTransaction>,
-    ) -> bool {
-        if self.has_ended.load(Ordering::Relaxed) {
-            // The node is stopping, and will report that changes were lost.
-            records.clear();
-            transactions.clear();
-            return true;
+    /// Takes records that will be submitted, if there are any. They count as queued from now on.
+    #[inline]
+    pub(crate) fn take(&self, records: &mut Records) -> Option<Buffer> {
+        (!records.is_empty()).then(|| {
+            self.queued_bytes.fetch_add(queued_size(records), Ordering::Relaxed);
+            let era = self.enable_count.load(Ordering::SeqCst).div_ceil(self.awaited.len() as u64);
+            let empty = self.free_buffers.pop().unwrap_or_default().into();
+            Buffer { records: std::mem::replace(records, empty), era }
+        })
+    }
+
+    /// Queues buffers that are recovered together, if there are any. The caller must [`Aof::wake`] it.
+    pub(crate) fn submit(&self, buffers: &mut Vec<Buffer>) {
+        if !buffers.is_empty() {
+            let mut queue = self.queue.lock();
+            let number = self.submitted.fetch_add(1, Ordering::Relaxed) + 1;
+            // Without the thread, the node is stopping, and will report that changes were lost.
+            let kept = buffers.drain(..).filter(|_| !self.has_ended.load(Ordering::Relaxed));
+            queue.extend(kept.map(|buffer| (number, buffer)));
         }
-        let queue = &self.queues[usize::from(shard)];
-        if queue.buffers.is_full() {
-            self.is_backlogged.fetch_or(records.len() > FRAME_BYTES_TARGET, Ordering::Relaxed);
-            return false;
-        }
-        let len = records.len() as u64;
-        let number = self.buffers.fetch_add(1, Ordering::Relaxed);
-        let buffer = Buffer {
-            number,
-            records: std::mem::take(records),
-            transactions: std::mem::take(transactions),
-        };
-        assert!(queue.buffers.push(buffer).is_ok(), "only this shard fills the queue");
-        queue.submitted.fetch_add(1, Ordering::Relaxed);
-        *records = queue.free_buffers.pop().unwrap_or_default().into();
-        self.queued_bytes.fetch_add(len, Ordering::Relaxed);
-        self.wake();
-        true
     }
 
     /// Wakes the AOF thread if it is asleep. No wake-up is lost, because the thread checks for work
     /// after setting `is_asleep`.
-    fn wake(&self) {
+    pub(crate) fn wake(&self) {
         fence(Ordering::SeqCst);
         if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
             self.thread.get().into_iter().for_each(Thread::unpark);
@@ -261,21 +207,48 @@ impl Aof {
 
     /// Records that a shard has applied `CONFIG SET appendonly yes`.
     pub(crate) fn record_enabled(&self) {
-        if self.enable_count.load(Ordering::SeqCst).is_multiple_of(self.queues.len() as u64) {
-            self.buffers_before_era.store(self.buffers.load(Ordering::SeqCst), Ordering::SeqCst);
-        }
         self.enable_count.fetch_add(1, Ordering::SeqCst);
         self.request_sync();
     }
 
-    /// How many buffers of changes a shard has submitted to the AOF thread.
-    pub(crate) fn submitted(&self, shard: u16) -> u64 {
-        self.queues[usize::from(shard)].submitted.load(Ordering::Relaxed)
+    /// The number of the last submission.
+    pub(crate) fn submitted(&self) -> u64 {
+        self.submitted.load(Ordering::Relaxed)
     }
 
-    /// How many of a shard's submitted buffers have been fsynced.
-    pub(crate) fn durable(&self, shard: u16) -> u64 {
-        self.queues[usize::from(shard)].durable.load(Ordering::Acquire)
+    /// The number of the last submission that has been synced.
+    pub(crate) fn durable(&self) -> u64 {
+        self.durable.load(Ordering::SeqCst)
+    }
+
+    /// Has a submission synced as soon as it is written, and a shard woken then.
+    pub(crate) fn wake_at(&self, shard: u16, submission: u64) {
+        self.awaited[usize::from(shard)].fetch_min(submission, Ordering::SeqCst);
+        if self.fsync_policy() != FsyncPolicy::Always {
+            self.request_sync();
+        }
+    }
+
+    pub(crate) fn cancel_wake(&self, shard: u16) {
+        self.awaited[usize::from(shard)].store(u64::MAX, Ordering::SeqCst);
+    }
+
+    /// The first submission that a shard waits for.
+    #[inline]
+    pub(crate) fn awaited(&self, shard: u16) -> Option<u64> {
+        Some(self.awaited[usize::from(shard)].load(Ordering::SeqCst)).filter(|it| *it != u64::MAX)
+    }
+
+    /// Whether that has been synced, or may never be.
+    #[inline]
+    pub(crate) fn is_due(&self, shard: u16) -> bool {
+        self.awaited(shard).is_some_and(|it| it <= self.durable() || self.is_unwritable())
+    }
+
+    /// Whether replies to writes wait for an fsync.
+    #[inline]
+    pub(crate) fn defers_replies(&self) -> bool {
+        self.fsync_policy() == FsyncPolicy::Always && self.is_on()
     }
 
     pub(crate) fn fsync_policy(&self) -> FsyncPolicy {
@@ -285,7 +258,10 @@ impl Aof {
     }
 
     pub(crate) fn set_fsync_policy(&self, fsync_policy: FsyncPolicy) {
-        self.fsync_policy.store(fsync_policy as u8, Ordering::Relaxed);
+        if self.fsync_policy.swap(fsync_policy as u8, Ordering::SeqCst) != fsync_policy as u8 {
+            // The thread may sleep with changes that the earlier policy has left unsynced.
+            self.request_sync();
+        }
     }
 
     /// Whether writes are admitted, delayed because the disk is too slow, or rejected because it is
@@ -298,8 +274,7 @@ impl Aof {
         let lag_ns = if since_ns == 0 { 0 } else { now_ns.saturating_sub(since_ns) };
         let is_lagging = self.fsync_policy() == FsyncPolicy::EverySec
             && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
-        let is_backlogged = self.is_backlogged.load(Ordering::Relaxed);
-        match is_lagging || is_backlogged || self.queued_bytes() > AOF_QUEUED_BYTES_MAX {
+        match is_lagging || self.queued_bytes() > AOF_QUEUED_BYTES_MAX {
             true => Backpressure::Delay,
             false => Backpressure::Admit,
         }
@@ -323,7 +298,7 @@ impl Aof {
 
     /// Whether replaying the append-only log would not restore all data.
     pub(crate) fn is_incomplete(&self) -> bool {
-        let handled = self.eras.load(Ordering::SeqCst) * self.queues.len() as u64;
+        let handled = self.eras.load(Ordering::SeqCst) * self.awaited.len() as u64;
         self.enable_count.load(Ordering::SeqCst) > handled || self.has_gap()
     }
 
@@ -343,9 +318,13 @@ impl Aof {
     }
 
     fn is_idle(&self) -> bool {
-        !self.is_sync_requested.load(Ordering::SeqCst)
-            && self.queues.iter().all(|queue| queue.buffers.is_empty())
+        !self.is_sync_requested.load(Ordering::SeqCst) && self.queue.lock().is_empty()
     }
+}
+
+/// The memory that records take in the queue.
+fn queued_size(records: &Records) -> u64 {
+    (records.len() + size_of::<(u64, Buffer)>()) as u64
 }
 
 /// What the thread has to do next.
@@ -363,42 +342,24 @@ pub(crate) enum NextStep {
 pub(crate) struct AofThread<D: Disk> {
     aof: Arc<Aof>,
     writer: Writer<D>,
-    /// Unwritten buffers by shard, oldest first.
-    pending: Vec<VecDeque<Buffer>>,
-    /// What goes into the next frame.
+    /// What it has taken from the queue, for later frames.
+    pending: VecDeque<(u64, Buffer)>,
+    /// What goes into the next frame, with its last submission and its lowest era.
     batch: Vec<Records>,
-    /// The shard that each of these comes from.
-    batch_shards: Vec<usize>,
-    /// How many buffers of each shard are in the file.
-    written_buffers: Vec<u64>,
+    batch_end: u64,
+    batch_era: u64,
+    /// The last submission in the file.
+    written: u64,
     synced_ns: u64,
     /// How many times logging was enabled.
     eras: u64,
-    /// An fsync was requested for buffers that wait for the rest of their frame.
-    owes_sync: bool,
-    /// The batch has changes of an earlier era. Replaying them could restore keys that were deleted
-    /// while logging was off, so a snapshot must begin after them.
-    is_batch_outdated: bool,
 }
 
 impl<D: Disk> AofThread<D> {
     pub(crate) fn new(aof: Arc<Aof>, writer: Writer<D>) -> Self {
-        let written_buffers = vec![0; aof.queues.len()];
         aof.next_frame.store(writer.next_frame(), Ordering::Release);
-        let pending = written_buffers.iter().map(|_| VecDeque::new()).collect();
-        let (batch, batch_shards) = (Vec::new(), Vec::new());
-        Self {
-            aof,
-            writer,
-            pending,
-            batch,
-            batch_shards,
-            written_buffers,
-            synced_ns: 0,
-            eras: 0,
-            owes_sync: false,
-            is_batch_outdated: false,
-        }
+        let (pending, batch, batch_end, batch_era, written, synced_ns, eras) = Default::default();
+        Self { aof, writer, pending, batch, batch_end, batch_era, written, synced_ns, eras }
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -433,9 +394,8 @@ impl<D: Disk> AofThread<D> {
     /// At shutdown, fsyncs the AOF and writes the end marker, with which recovery detects a lost
     /// tail.
     pub(crate) fn end(&mut self) -> io::Result<()> {
-        self.sync(false)?;
-        let has_written = self.written_buffers.iter().any(|count| *count > 0);
-        if has_written
+        self.sync()?;
+        if self.written > 0
             && !self.aof.is_incomplete()
             && let Err(error) = self.writer.write_end_marker()
         {
@@ -472,7 +432,7 @@ impl<D: Disk> AofThread<D> {
     /// snapshot covers the gap.
     fn begin_era(&mut self) {
         let (enable_count, shards) =
-            (self.aof.enable_count.load(Ordering::SeqCst), self.written_buffers.len() as u64);
+            (self.aof.enable_count.load(Ordering::SeqCst), self.aof.awaited.len() as u64);
         while self.eras < enable_count.div_ceil(shards) {
             self.eras += 1;
             self.writer.begin_era();
@@ -491,14 +451,13 @@ impl<D: Disk> AofThread<D> {
         // Taken first, because the request also announces a new era.
         let is_requested = self.aof.is_sync_requested.swap(false, Ordering::SeqCst);
         if self.batch.is_empty() {
+            // In this order, so that an era's file gets no changes of the next.
+            self.collect_batch();
             self.begin_era();
         }
         let fsync_policy = self.aof.fsync_policy();
-        let more = self.batch.is_empty() && self.collect_batch();
         let wrote = !self.batch.is_empty();
-        let is_owed = wrote && std::mem::take(&mut self.owes_sync);
-        self.owes_sync |= is_requested && self.pending.iter().any(|it| !it.is_empty());
-        let is_requested = is_requested || is_owed;
+        let more = !self.pending.is_empty() || self.batch.len_bytes() >= FRAME_BYTES_TARGET;
         if wrote {
             match self.append_batch(fsync_policy == FsyncPolicy::Always) {
                 Ok(()) => self.finish_batch(now_ns),
@@ -513,7 +472,9 @@ impl<D: Disk> AofThread<D> {
                 }
                 Err(error) => return Err(error),
             }
-            if std::mem::take(&mut self.is_batch_outdated) {
+            // Replaying changes of an earlier era could restore keys that were deleted while logging
+            // was off, so a snapshot must begin after them.
+            if self.batch_era < self.eras {
                 self.aof.gaps.fetch_add(1, Ordering::SeqCst);
             }
         }
@@ -524,8 +485,9 @@ impl<D: Disk> AofThread<D> {
             FsyncPolicy::EverySec => left_ns == 0,
             FsyncPolicy::No => false,
         };
-        if is_requested || is_due && (wrote || self.writer.is_unsynced()) {
-            self.sync(is_requested)?;
+        let is_awaited = self.served_shards(self.aof.durable()).next().is_some();
+        if is_requested || is_awaited || is_due && (wrote || self.writer.is_unsynced()) {
+            self.sync()?;
             self.synced_ns = now_ns;
         }
         Ok(match wrote {
@@ -560,87 +522,36 @@ impl<D: Disk> AofThread<D> {
         Ok(())
     }
 
-    /// Collects the shards' buffers for the next AOF frame, round-robin so that no shard starves.
-    /// Returns whether there is enough for another frame.
-    fn collect_batch(&mut self) -> bool {
+    /// Collects whole submissions for the next frame.
+    fn collect_batch(&mut self) {
+        let mut queued = std::mem::take(&mut *self.aof.queue.lock());
+        self.pending.append(&mut queued);
         let mut bytes = 0;
-        self.aof.is_backlogged.store(false, Ordering::Relaxed);
-        loop {
-            let before = bytes;
-            for (queue, pending) in self.aof.queues.iter().zip(&mut self.pending) {
-                if let Some(buffer) = queue.buffers.pop() {
-                    // The + 1 makes an empty buffer count as progress.
-                    bytes += buffer.records.len() + 1;
-                    pending.push_back(buffer);
-                }
-            }
-            if bytes == before || bytes >= FRAME_BYTES_TARGET {
-                break;
-            }
-        }
-        let mut writable = Vec::new();
-        for (shard, count) in self.writable_counts().into_iter().enumerate() {
-            writable.extend(self.pending[shard].drain(..count).map(|buffer| (shard, buffer)));
-        }
-        writable.sort_by_key(|(_, buffer)| buffer.number);
-        let before_era = self.aof.buffers_before_era.load(Ordering::SeqCst);
-        for (shard, Buffer { number, records, .. }) in writable {
-            self.is_batch_outdated |= number < before_era && !records.is_empty();
+        self.batch_era = u64::MAX;
+        while let Some((number, Buffer { records, era })) =
+            self.pending.pop_front_if(|it| bytes < FRAME_BYTES_TARGET || it.0 == self.batch_end)
+        {
+            bytes += records.len();
+            (self.batch_end, self.batch_era) = (number, era.min(self.batch_era));
             self.batch.push(records);
-            self.batch_shards.push(shard);
-        }
-        bytes >= FRAME_BYTES_TARGET
-    }
-
-    /// How many buffers of each shard can be written now. A multi-shard transaction must go into
-    /// one frame, so it waits until all its shards have handed it over, and later changes wait
-    /// behind it.
-    fn writable_counts(&self) -> Vec<usize> {
-        let mut counts: Vec<usize> = self.pending.iter().map(VecDeque::len).collect();
-        // When stopping, the shards have exited and nothing more will arrive. Only what the shared
-        // replication log has not completed is then left out, because it has no position.
-        let is_stopping = self.aof.stopping.load(Ordering::SeqCst);
-        loop {
-            // The parts of each transaction so far, and how many it has.
-            let mut parts: HashMap<TransactionId, (u16, u16)> = HashMap::new();
-            let all = self.pending.iter().zip(&counts);
-            let buffers = all.flat_map(|(pending, count)| pending.range(..*count));
-            for entry in buffers.flat_map(|buffer| &buffer.transactions) {
-                let (seen, all) = parts.entry(entry.transaction).or_insert((0, entry.shards));
-                (*seen, *all) = (*seen + 1, entry.shards.min(*all));
-            }
-            let lacks_shards = |it: &MultiShardTransaction| {
-                let (seen, all) = parts[&it.transaction];
-                seen < all && (!is_stopping || it.is_of_log())
-            };
-            let is_incomplete = |buffer: &Buffer| buffer.transactions.iter().any(lacks_shards);
-            let mut is_stable = true;
-            for (pending, count) in self.pending.iter().zip(&mut counts) {
-                if let Some(first) = pending.range(..*count).position(is_incomplete) {
-                    (*count, is_stable) = (first, false);
-                }
-            }
-            if is_stable {
-                return counts;
-            }
         }
     }
 
     /// Updates the counters and recycles the buffers of a batch that has been written.
     fn finish_batch(&mut self, now_ns: u64) {
-        let mut bytes = 0;
-        for (shard, records) in self.batch_shards.drain(..).zip(self.batch.drain(..)) {
-            bytes += records.len() as u64;
-            self.written_buffers[shard] += 1;
-            let buffer = records.into_buffer();
-            if buffer.capacity() <= AOF_BUFFER_KEPT_BYTES {
-                // If the shard has enough buffers, this one is freed.
-                let _ = self.aof.queues[shard].free_buffers.push(buffer);
-            }
-        }
+        self.written = self.batch_end;
         self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
-        self.aof.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.aof.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.aof
+            .queued_bytes
+            .fetch_sub(self.batch.iter().map(queued_size).sum(), Ordering::Relaxed);
+        self.aof.written_bytes.fetch_add(self.batch.len_bytes() as u64, Ordering::Relaxed);
+        let free = &self.aof.free_buffers;
+        let wanted = AOF_FREE_BUFFERS_MAX * self.aof.awaited.len() - free.len();
+        let buffers = self.batch.drain(..).map(Records::into_buffer);
+        buffers
+            .filter(|it| it.capacity() <= AOF_BUFFER_KEPT_BYTES)
+            .take(wanted)
+            .for_each(|it| free.push(it));
         if self.aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
             self.aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
         }
@@ -649,24 +560,22 @@ impl<D: Disk> AofThread<D> {
         }
     }
 
-    /// Fsyncs the AOF and publishes to each shard how many of its buffers are durable.
-    fn sync(&mut self, is_requested: bool) -> io::Result<()> {
+    /// The shards that wait for a submission that is written, and was not synced.
+    fn served_shards(&self, synced: u64) -> impl Iterator<Item = u16> {
+        let is_served = move |it| synced < it && it <= self.written;
+        (0..self.aof.awaited.len() as u16)
+            .filter(move |it| self.aof.awaited(*it).is_some_and(is_served))
+    }
+
+    /// Fsyncs the AOF, and wakes the shards that have waited for that.
+    fn sync(&mut self) -> io::Result<()> {
         if self.writer.is_unsynced() {
             self.writer.sync()?;
         }
         self.aof.unsynced_since_ns.store(0, Ordering::Relaxed);
         self.aof.synced_frame.store(self.writer.synced(), Ordering::Release);
-        for (shard, written) in self.written_buffers.iter().enumerate() {
-            let durable = &self.aof.queues[shard].durable;
-            if durable.load(Ordering::Relaxed) < *written {
-                durable.store(*written, Ordering::Release);
-                if (is_requested || self.aof.fsync_policy() == FsyncPolicy::Always)
-                    && let Some(waker) = self.aof.mailboxes.waker(shard as u16)
-                {
-                    waker.wake();
-                }
-            }
-        }
+        let served = self.served_shards(self.aof.durable.swap(self.written, Ordering::SeqCst));
+        served.filter_map(|shard| self.aof.mailboxes.waker(shard)).for_each(|it| it.wake());
         Ok(())
     }
 }

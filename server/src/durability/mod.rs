@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `aof.rs` | the thread that writes the append-only log, and the state shared with it |
 //! | `before_images.rs` | the old values of changed keys, for point-in-time exports |
+//! | `cursor.rs` | a shard's progress through a snapshot |
 //! | `export.rs` | the thread behind SYNC |
-//! | `handover.rs` | a shard's handle to the append-only log, and what waits for an fsync |
 //! | `last_backup.rs` | the outcome of the last backup |
 //! | `positions.rs` | persisted replication positions |
 //! | `records.rs` | encoded changes on their way to the disk |
@@ -15,8 +15,8 @@
 
 pub(crate) mod aof;
 pub(crate) mod before_images;
+pub(crate) mod cursor;
 pub(crate) mod export;
-pub(crate) mod handover;
 pub(crate) mod last_backup;
 pub(crate) mod positions;
 pub(crate) mod records;

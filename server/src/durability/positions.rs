@@ -2,7 +2,7 @@
 //! that it missed.
 //!
 //! A group's position is written to the append-only log after the changes that led to it, in the
-//! same buffer. The recovered data and positions therefore match, even after a crash.
+//! same submission. The recovered data and positions therefore match, even after a crash.
 //!
 //! A shared log has a position of its own, as group 512. A group's position is then its last entry.
 
@@ -12,6 +12,7 @@ use velodrome_engine::aof;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::{Standing, Version};
 
+use crate::durability::records::Records;
 use crate::mail::groups::SHARED_LOG;
 
 /// The positions recovered from disk, by group.
@@ -70,6 +71,19 @@ pub(crate) fn in_separate_log(group: Standing, log: Standing) -> Standing {
     match group.position != Version::default() && group.position <= log.position {
         true => Standing { position: log.position, is_mixed: group.is_mixed || log.is_mixed },
         false => group,
+    }
+}
+
+/// Appends positions in a cluster. With `is_mixed`, the data on disk may not match them.
+pub(crate) fn push_positions(
+    cluster: u128,
+    positions: impl IntoIterator<Item = (u16, Standing)>,
+    is_mixed: bool,
+    records: &mut Records,
+) {
+    for (group, mut state) in positions {
+        state.is_mixed |= is_mixed;
+        LoggedPosition { cluster: cluster as u64, state }.push(group, records.bytes_mut());
     }
 }
 

@@ -53,12 +53,6 @@ impl Records {
         self.bytes.is_empty()
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.bytes.clear();
-        self.values.clear();
-        self.values_len = 0;
-    }
-
     /// Its emptied buffer, for reuse.
     pub(crate) fn into_buffer(mut self) -> Vec<u8> {
         self.bytes.clear();

@@ -34,7 +34,7 @@ use velodrome_storage::disk::{
 use velodrome_storage::frame::{FrameBuffer, Payload};
 use velodrome_storage::recovery::Recovered;
 
-use crate::durability::aof::Aof;
+use crate::durability::aof::{Aof, Mark};
 use crate::durability::records::Records;
 use crate::limits::{
     AOF_GROWTH_BYTES_MAX, AOF_GROWTH_BYTES_MIN, AOF_GROWTH_DISK_SHARE, FRAME_BYTES_TARGET,
@@ -110,8 +110,8 @@ pub(crate) struct ItemChunk {
     /// The id of their snapshot.
     pub(crate) snapshot: u64,
     pub(crate) items: Records,
-    /// Set on the last chunk: how many buffers the shard had given to the append-only log by then.
-    pub(crate) end: Option<u64>,
+    /// Set on the last chunk: how far the append-only log must be durable.
+    pub(crate) end: Option<Mark>,
 }
 
 /// The error that a snapshot is already in progress.
@@ -303,7 +303,7 @@ struct InProgress<F> {
     /// How many gaps in the append-only log it covers.
     gaps: u64,
     /// Each shard's `ItemChunk::end`, once its last chunk has arrived.
-    ends: Vec<Option<u64>>,
+    ends: Vec<Option<Mark>>,
 }
 
 /// The outcome of one step of a snapshot.
@@ -448,14 +448,12 @@ impl<D: Disk> SnapshotThread<D> {
             return Ok(Step::Waiting);
         }
         let lags = |aof: &&Arc<Aof>| {
-            (0..).zip(&current.ends).any(|(shard, end)| Some(aof.durable(shard)) < *end)
+            current.ends.iter().flatten().any(|end| end.get().is_none_or(|it| aof.durable() < *it))
         };
         if let Some(aof) = shared.aof().filter(lags) {
             if shared.is_final() && aof.is_unwritable() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            // A sleeping shard may not have handed over its last changes.
-            shared.mailboxes.wake_all();
             aof.request_sync();
             return Ok(Step::Waiting);
         }

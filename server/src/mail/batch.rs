@@ -147,8 +147,8 @@ pub(crate) struct Request {
 /// The operations that one transaction executes on one shard.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct TransactionBatch {
-    /// Unused, but part of the wire format.
-    pub(crate) aof_shards: u16,
+    /// Release 9101214 expects it on the wire.
+    pub(crate) unused: u16,
     pub(crate) args: ArgumentBuffer,
     pub(crate) ops: Vec<BatchOp>,
 }
@@ -234,7 +234,7 @@ pub(crate) enum Message {
     /// The item that a transaction has fetched; `None` if the key does not exist.
     Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
     /// Follows a [`Message::Lock`], and is ignored.
-    Unlock { transaction: TransactionId, aof_shards: u16 },
+    Unlock { transaction: TransactionId, unused: u16 },
     /// Removes all keys that a client watches.
     Unwatch { watcher: u64 },
     /// Replication traffic, by group.

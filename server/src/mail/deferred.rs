@@ -53,8 +53,9 @@ pub(crate) struct Counted {
     pub(crate) replicas_max: usize,
     /// The groups with a replica that lagged when the wait began, and their positions then.
     pub(crate) positions: Vec<(u16, Version)>,
-    /// For `WAITAOF`: how many buffers of the append-only log must be durable.
-    pub(crate) buffers: Option<u64>,
+    /// It is for `WAITAOF`, which reports whether this submission to the append-only log is durable.
+    pub(crate) reports_fsync: bool,
+    pub(crate) submission: Option<u64>,
 }
 
 impl DeferredReply {
@@ -76,6 +77,11 @@ impl DeferredReply {
         }
     }
 
+    /// Replaces it by an error.
+    pub(crate) fn fail(&mut self, error: &'static str) {
+        (self.uncertain, self.uncertain_error) = (true, error);
+    }
+
     /// Whether it is a whole reply to a client of this shard. Parts are counted by their transaction.
     #[inline]
     pub(crate) fn is_for_client_of(&self, shard: u16) -> bool {
@@ -84,8 +90,9 @@ impl DeferredReply {
 }
 
 impl DeferredReplies {
-    pub(crate) fn count(&self) -> usize {
-        self.entries.len() - self.free.len()
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.len() == self.free.len()
     }
 
     /// The number of replies for this shard's own clients. They do not count as work outstanding on
@@ -136,10 +143,5 @@ impl DeferredReplies {
         let is_wait = |it: &DeferredReply| it.counted.is_some() && shards.contains(&it.to);
         let waits = (0..).zip(&self.entries).filter(|(_, it)| it.as_ref().is_some_and(is_wait));
         waits.map(|(id, _)| id).collect()
-    }
-
-    /// The ids of all deferred replies.
-    pub(crate) fn ids(&self) -> Vec<u64> {
-        (0..).zip(&self.entries).filter(|(_, index)| index.is_some()).map(|(at, _)| at).collect()
     }
 }

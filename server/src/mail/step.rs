@@ -227,32 +227,18 @@ pub(crate) enum Abort {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending {
     Commit {
-        unit: Unit,
+        /// The reserved entry that keeps its changes together with those of the others.
+        entry: Option<u64>,
         /// Is answered once the log and enough replicas have the changes.
         acknowledgement: Option<Request>,
     },
     RollBack,
 }
 
-/// What keeps a participant's changes together with those of the others.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Unit {
-    /// Nothing: it is the only writer, or commit records do.
-    Store,
-    /// A frame of the append-only log, with the changes of this many shards.
-    Frame { shards: u16 },
-    /// The entry of the shared replication log that was reserved under this number.
-    Entry(u64),
-}
-
 impl Ending {
     /// The end of an attempt whose outcome nobody waits to have acknowledged.
     pub(crate) fn of(commits: bool) -> Self {
-        if commits {
-            Self::Commit { unit: Unit::Store, acknowledgement: None }
-        } else {
-            Self::RollBack
-        }
+        if commits { Self::Commit { entry: None, acknowledgement: None } } else { Self::RollBack }
     }
 }
 

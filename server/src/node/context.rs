@@ -99,7 +99,7 @@ impl NodeContext {
         if config.is_durable() {
             let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
             aof.set_on(config.appendonly);
-            node_state.aof = Some(aof);
+            node_state.attach_aof(aof);
             node_state.snapshots =
                 Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
         }

@@ -229,6 +229,7 @@ impl Node {
         mailboxes.stop();
         let failed = self.threads.into_iter().filter_map(|thread| thread.join().err()).count();
         compression.stop();
+        node_state.log.close();
         let aof_result = node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
         self.control.into_iter().for_each(Control::stop);
         remove_socket(config);

@@ -22,7 +22,6 @@ use velodrome_ring::programs::Lesson;
 use crate::admin;
 use crate::allocator::lazy_free;
 use crate::allocator::survey::ShardHeap;
-use crate::durability::aof::Backpressure;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{
     DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS, RECLAIM_SPIN_NS_MAX,
@@ -138,12 +137,6 @@ impl Turn<Driver> {
             self.turn();
         }
         self.shard.append_entry();
-        while !self.shard.store.submit_to_aof(&mut self.shard.env)
-            && self.shard.store.aof_backpressure() != Backpressure::Reject
-        {
-            std::thread::yield_now();
-            _ = self.shard.store.update_backpressure(&self.shard.env, self.wire.now_ns());
-        }
         self.shard.publish();
         Ok(())
     }
@@ -301,8 +294,6 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.store.request_memory_if_low(&mut self.shard.env);
         self.close_finished();
-        self.shard.append_entry();
-        self.shard.store.submit_to_aof(&mut self.shard.env);
         self.send_batches();
         self.end_grace_periods();
         self.run_maintenance();
@@ -488,6 +479,9 @@ impl<W: Wire> Turn<W> {
     }
 
     fn replicate(&mut self) {
+        if self.shard.store.uses_log(&self.shard.env) {
+            self.shard.serve_log(&mut self.wire);
+        }
         if self.shard.store.is_replicated() {
             self.shard.replicate(&mut self.wire);
         }
@@ -545,7 +539,7 @@ impl<W: Wire> Turn<W> {
     fn send_batches(&mut self) {
         self.post_batches();
         let Self { shard, wire, .. } = self;
-        if shard.store.is_replicated() {
+        if shard.store.uses_log(&shard.env) {
             shard.store.send_log(&mut shard.env);
             shard.wake_for_log(wire);
         }

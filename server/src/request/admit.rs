@@ -10,8 +10,7 @@ use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 
-use crate::durability::aof::Backpressure;
-use crate::durability::handover::AOF_WRITE_ERROR;
+use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
 use crate::limits::LARGE_WRITE_BYTES;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;

@@ -6,11 +6,9 @@
 //! most. It may write to that log, and read from others whatever a quorum has.
 
 use velodrome_ring::group_of;
-use velodrome_ring::replication::Level;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
-use crate::cluster::replication::Groups;
 use crate::mail::batch::Caller;
 use crate::mail::groups::SHARED_LOG;
 use crate::planted::Bug;
@@ -59,13 +57,13 @@ impl Shard {
     }
 
     /// Checks that a command may use a slot of an acquired store as far as replication is concerned,
-    /// and notes what it depends on. `key` is given if it uses no other key of that slot.
+    /// and notes what it depends on.
     #[inline]
     pub(crate) fn depend_on(
         &mut self,
         dependency: &mut Dependency,
         caller: &Caller,
-        (slot, key): (u16, Option<&[u8]>),
+        slot: u16,
         mode: Mode,
     ) -> Result<(), Obstacle> {
         if !self.store.is_replicated() {
@@ -75,11 +73,8 @@ impl Shard {
         if !store.may_use(&mut self.env, caller, slot, mode) {
             return Err(Obstacle::Other);
         }
-        let has_latest = |key| mode == Mode::Shared && store.has_latest(&self.env, slot, key);
         let is_sure = caller.consistency.is_none()
-            && (store.is_settled(&self.env, slot)
-                || key.is_some_and(has_latest)
-                || Bug::UnconfirmedRead.is_planted());
+            && (store.is_settled(&self.env, slot) || Bug::UnconfirmedRead.is_planted());
         dependency.is_doubtful |= !is_sure;
         let is_final = is_sure && mode == Mode::Shared;
         let log = if store.shares_log() { SHARED_LOG } else { group_of(slot) };
@@ -91,72 +86,34 @@ impl Shard {
     #[inline]
     pub(crate) fn end_direct(
         &mut self,
-        mut written: ShardSet,
-        dependency: Dependency,
-        caller: &Caller,
-    ) -> Option<Deferral> {
-        match dependency.log {
-            Some((SHARED_LOG, slot)) => {
-                return self.append_direct(written, slot, dependency.is_doubtful, caller);
-            }
-            Some((_, slot)) => return self.replicate_direct(slot, caller),
-            None => {}
-        }
-        let mut has_logged = false;
-        for shard in written {
-            has_logged |= self.loans.store(&mut self.store, shard).count_changes(&mut self.env);
-            self.adopt_touched_keys(shard);
-        }
-        let awaits_log = has_logged && self.store.awaits_log();
-        if awaits_log {
-            // The reply waits in this shard's store, so that must be in the same frame of the log.
-            written.insert(self.env.id);
-        }
-        if has_logged && written.count() > 1 {
-            let id = self.worker.transactions_mut().unused_id(self.env.id);
-            for shard in written {
-                let store = self.loans.store(&mut self.store, shard);
-                store.end_aof_transaction(&self.env, id, written.count() as u16);
-            }
-        }
-        awaits_log.then(|| Deferral { shard: self.env.id, acks: Acknowledgements::of_log() })
-    }
-
-    /// Adds what has changed to this thread's entry of the shared log.
-    #[inline(never)]
-    fn append_direct(
-        &mut self,
         written: ShardSet,
-        slot: u16,
-        is_doubtful: bool,
+        dependency: Dependency,
         caller: &Caller,
     ) -> Option<Deferral> {
         let (mut only_reads, mut has_logged) = (true, false);
         for shard in written {
-            self.adopt_touched_keys(shard);
             let store = self.loans.store(&mut self.store, shard);
-            only_reads &=
-                !store.consumers().recorded.iter().any(|(.., is_requested)| *is_requested);
-            store.follow(&mut self.env);
+            if dependency.exists() {
+                only_reads &=
+                    !store.consumers().recorded.iter().any(|(.., is_requested)| *is_requested);
+                store.follow(&mut self.env);
+            }
             has_logged |= store.count_changes(&mut self.env);
+            self.adopt_touched_keys(shard);
         }
-        let is_final = only_reads && !is_doubtful;
-        let level = if is_final { Level::One } else { self.env.level_for(caller, only_reads) };
         let awaits_log = has_logged && self.store.awaits_log();
-        let acks = Acknowledgements::of_shared_log(level, only_reads, awaits_log);
-        (acks.count() > 0).then(|| Deferral { shard: self.env.routes.shard_of(slot), acks })
-    }
-
-    /// Replicates what has changed in a group as one change.
-    #[inline(never)]
-    fn replicate_direct(&mut self, slot: u16, caller: &Caller) -> Option<Deferral> {
-        let (shard, group) = (self.env.routes.shard_of(slot), group_of(slot));
-        self.adopt_touched_keys(shard);
-        let store = self.loans.store(&mut self.store, shard);
-        let acks = store.acknowledgements(&mut self.env, caller, |store, env| {
-            let is_final = caller.consistency.is_none() && store.is_settled(env, slot);
-            if is_final { Groups::new() } else { Groups::from_slice(&[group]) }
-        });
+        if !awaits_log && !dependency.exists() {
+            return None;
+        }
+        let (log, slot) = dependency.log.unzip();
+        let log = log.filter(|_| !only_reads || dependency.is_doubtful);
+        let acks = Acknowledgements::new(
+            log,
+            self.env.level_for(caller, only_reads),
+            only_reads,
+            awaits_log,
+        );
+        let shard = slot.map_or(self.env.id, |slot| self.env.routes.shard_of(slot));
         (acks.count() > 0).then_some(Deferral { shard, acks })
     }
 }

@@ -226,7 +226,7 @@ impl Shard {
         if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
             return self.forward_long(session, (shard, slot), spec, args);
         }
-        if store.needs_acknowledgement(env, session, spec, slot, bytes) {
+        if store.needs_acknowledgement(env, session, spec, slot) {
             return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
         }
         if session.tracking().is_some() || store.names_events() {
@@ -260,8 +260,8 @@ impl Shard {
         (shard, key): (u16, &Key<'_>),
         wire: &mut impl Wire,
     ) {
-        let (mut stores, place) = (Stores::of(shard), (key.slot, Some(key.bytes)));
-        match self.depend_on(&mut stores.dependency, &session.caller(), place, mode_of(spec)) {
+        let mut stores = Stores::of(shard);
+        match self.depend_on(&mut stores.dependency, &session.caller(), key.slot, mode_of(spec)) {
             Ok(()) => self.step(session, (spec, command), Some(key), stores, wire),
             // The store's owner retries or refuses it.
             Err(_) => self.forward(session, shard, key.slot, spec, args),

@@ -201,7 +201,7 @@ impl Shard {
         queued.slots().map(|slot| (slot, Mode::of(writes))).chain(watched).try_for_each(
             |(slot, mode)| {
                 self.stamp(slot, mode);
-                self.depend_on(&mut dependency, caller, (slot, None), mode)
+                self.depend_on(&mut dependency, caller, slot, mode)
             },
         )?;
         Ok((if writes { shards } else { ShardSet::default() }, dependency))

@@ -200,7 +200,7 @@ impl Shard {
         if self.store.is_replicated() {
             let caller = session.caller();
             for (key, _) in keys.iter() {
-                self.depend_on(&mut stores.dependency, &caller, (slot(key), Some(key)), mode)?;
+                self.depend_on(&mut stores.dependency, &caller, slot(key), mode)?;
             }
         }
         Ok(stores)

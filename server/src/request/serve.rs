@@ -155,7 +155,7 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         for (key, _) in keys.iter() {
-            self.depend_on(&mut stores.dependency, caller, (slot(key), Some(key)), Mode::Shared)?;
+            self.depend_on(&mut stores.dependency, caller, slot(key), Mode::Shared)?;
         }
         let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
         let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };

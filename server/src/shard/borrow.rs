@@ -127,6 +127,7 @@ impl Shard {
     #[cold]
     pub(crate) fn shed_loans(&mut self, needed: u16, wire: &mut impl Wire) {
         if self.loans.has_any() && !self.env.mail.outbox.has_local() {
+            self.collect_entry();
             self.loans.give_back(&mut self.env, Some(needed), wire);
         }
     }

@@ -73,8 +73,9 @@ impl Shard {
     /// Sends the replies whose changes have become durable. Those for this shard's clients need no
     /// position, so they skip the mailbox.
     pub(super) fn send_durable_replies(&mut self, wire: &mut impl Wire) {
+        let ended = self.take_ended_waiters(wire);
         let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
-        self.store.send_durable_replies(&mut self.env);
+        ended.into_iter().for_each(|waiter| self.store.end_wait(&mut self.env, waiter));
         if is_idle && let Some(batch) = self.env.take_batch(id) {
             self.env.mail.undelivered.push_back(Delivery { from: id, position: None, batch });
             assert!(self.deliver_all(wire), "replies never wait for a later turn");

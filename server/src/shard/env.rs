@@ -21,12 +21,12 @@ use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
-use crate::cluster::log::handle::LogHandle;
-use crate::cluster::log::large_writes::LargeWrites;
-use crate::cluster::log::state::Log;
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
+use crate::log::handle::LogHandle;
+use crate::log::large_writes::LargeWrites;
+use crate::log::state::Log;
 use crate::mail::Mail;
 use crate::mail::batch::{Caller, Message, MessageBatch, Ticket};
 use crate::mail::deferred::DeferredReply;

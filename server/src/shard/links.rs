@@ -10,12 +10,12 @@ use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
-use crate::cluster::log::state::Log;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
 };
+use crate::log::state::Log;
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
 use crate::mail::groups::SHARED_LOG;
@@ -184,7 +184,6 @@ impl Shard {
     /// Sends the changes that this shard has made to their replicas, and releases acknowledged
     /// replies.
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
-        self.serve_log(wire);
         let (due, id) = (self.env.coalescing.take_due(), self.env.id);
         let is_out_of_reach = |shard: &u16| {
             *shard != id && (self.env.has_undelivered() || self.acquire_store(*shard).is_err())

@@ -1,6 +1,6 @@
-//! A shard's part in the shared replication log (`cluster/log/`) during a turn.
+//! A shard's part in the node's log (`log/`) during a turn.
 
-use crate::cluster::log::waiters::Waiting;
+use crate::log::waiters::Waiter;
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -8,6 +8,10 @@ use crate::shard::Shard;
 impl Shard {
     /// Releases the replies that the log has confirmed, and does the tasks of a round.
     pub(crate) fn serve_log(&mut self, wire: &mut impl Wire) {
+        // Tasks and ranges append the entry.
+        if self.store.is_replicated() {
+            self.collect_entry();
+        }
         for shard in self.env.log.take_assigned() {
             // Only its owner can report a store's lack of memory.
             let is_borrowed = shard != self.env.id
@@ -35,22 +39,18 @@ impl Shard {
         }
     }
 
-    fn take_log_notices(&mut self, wire: &mut impl Wire) {
-        let notices = self.env.log.take_notices();
+    /// The waiters whose replies may leave.
+    pub(super) fn take_ended_waiters(&mut self, wire: &mut impl Wire) -> Vec<Waiter> {
+        let ended = self.env.log.take_ended(self.env.ctx.now_ms);
         self.release_messages(wire);
-        for waiting in notices.ended {
-            match waiting {
-                Waiting::Replies(_, replies) => {
-                    for reply in replies {
-                        self.env.log.release(&reply);
-                        self.env.send_deferred(reply);
-                    }
-                }
-                Waiting::Count { id, replicas, .. } => {
-                    self.store.count_replicas(&mut self.env, id, replicas);
-                }
-            }
+        ended
+    }
+
+    fn take_log_notices(&mut self, wire: &mut impl Wire) {
+        for waiter in self.take_ended_waiters(wire) {
+            self.store.end_wait(&mut self.env, waiter);
         }
+        let notices = self.env.log.take_notices();
         self.store.request_log_ranges(notices.ranges);
         if notices.has_resumed {
             self.worker.retry_requests(&mut self.env);
@@ -66,7 +66,7 @@ impl Shard {
     /// Appends those changes to the log. That precedes all that could tell another thread of them.
     #[inline]
     pub(crate) fn append_entry(&mut self) {
-        if self.store.is_replicated() {
+        if self.store.uses_log(&self.env) {
             self.collect_entry();
             if !(Bug::LateNumber.is_planted() && self.loans.has_any()) {
                 self.env.log.end_writes(self.env.ctx.now_ms);

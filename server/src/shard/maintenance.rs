@@ -54,6 +54,7 @@ impl Shard {
             || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.all.is_empty()
+            || self.env.log.awaits_fsync()
             || self.worker.has_retries()
             || self.worker.transactions().are_under_way()
             || !self.store.is_published(&self.env)

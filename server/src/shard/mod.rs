@@ -49,8 +49,8 @@ use velodrome_protocol::resp::{Proto, SimpleReply};
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use crate::cluster::log::updates::Update;
 use crate::limits::LARGE_BATCH_BYTES_MIN;
+use crate::log::updates::Update;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
@@ -115,7 +115,7 @@ impl Shard {
             || self.store.has_work(&self.env)
             || !self.env.coalescing.delayed().is_empty()
             || self.env.has_own_batch()
-            || self.store.is_replicated() && self.env.log.has_work()
+            || self.store.uses_log(&self.env) && self.env.log.has_work()
     }
 
     /// Whether a transaction has used up its time slice, and goes on in the next turn.

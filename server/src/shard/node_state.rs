@@ -25,14 +25,14 @@ use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
-use crate::cluster::log::handle::SharedLog;
-use crate::cluster::log::large_writes::Flow;
 use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{
     BACKLOG_POOL_BYTES, MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX,
 };
+use crate::log::handle::NodeLog;
+use crate::log::large_writes::Flow;
 use crate::pubsub::interest::Silence;
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
@@ -106,7 +106,7 @@ pub(crate) struct NodeState {
     pub(crate) memory_bytes_max: AtomicU64,
     pub(crate) memory_pool: Arc<Pool>,
     pub(crate) backlog_pool: BacklogPool,
-    pub(crate) log: Arc<SharedLog>,
+    pub(crate) log: Arc<NodeLog>,
     pub(crate) write_flow: Arc<Flow>,
     /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
@@ -153,7 +153,7 @@ impl NodeState {
             connection_shards: shards,
             usable_memory_bytes: u64::MAX,
             mappings_max: MAPPINGS_DEFAULT,
-            log: Arc::new(SharedLog::new(shards, backlog_pool.clone())),
+            log: Arc::new(NodeLog::new(shards, backlog_pool.clone(), None)),
             backlog_pool,
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             connections: PerShard::new(shards),
@@ -367,6 +367,13 @@ impl NodeState {
     /// Whether any client of the node runs MONITOR.
     pub(crate) fn is_monitored(&self) -> bool {
         self.monitors_total.load(Ordering::Relaxed) > 0
+    }
+
+    /// Gives the node an append-only log, before its shards start.
+    pub(crate) fn attach_aof(&mut self, aof: Arc<Aof>) {
+        self.aof = Some(aof);
+        let log = NodeLog::new(self.shard_count(), self.backlog_pool.clone(), self.aof.clone());
+        self.log = Arc::new(log);
     }
 
     /// Allocates the next entry id of a command log. Ids increase across all shards.

@@ -30,7 +30,9 @@ impl Shard {
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
-        self.send_durable_replies(wire);
+        if self.env.log.has_synced() {
+            self.send_durable_replies(wire);
+        }
         if self.env.has_undelivered() {
             self.deliver_waiting(wire);
         }

@@ -19,10 +19,10 @@ use velodrome_storage::writer::Writer;
 
 use super::disk::{Fault, SimulatedDisk};
 use super::seeds::each_seed;
-use crate::durability::aof::{Aof, AofThread, MultiShardTransaction, NextStep};
-use crate::durability::records::Records;
+use crate::durability::aof::{Aof, AofThread, NextStep};
 use crate::durability::snapshot::{ItemChunk, SnapshotThread, Snapshots};
-use crate::mail::batch::TransactionId;
+use crate::log::handle::{LogHandle, NodeLog};
+use crate::log::waiters::Condition;
 use crate::mail::mailbox::Mailboxes;
 
 const SHARDS: usize = 2;
@@ -113,9 +113,8 @@ impl ModelShard {
         records
     }
 
-    /// Writes a few items to a snapshot, as `Store::write_items` does. `turns` is the number of
-    /// turns handed to the append-only log.
-    fn write_items(&mut self, snapshots: &Snapshots, turns: u64) {
+    /// Writes a few items to a snapshot, as `Store::write_items` does.
+    fn write_items(&mut self, snapshots: &Snapshots, last_submission: u64) {
         let requested = snapshots.current_id();
         if self.snapshot_cursor.0 != requested {
             self.snapshot_cursor = (requested, Some(0));
@@ -129,7 +128,7 @@ impl ModelShard {
             push_write(self.number, &[*key], *version, b"value", &mut items);
         }
         self.snapshot_cursor.1 = Some(until).filter(|until| *until < KEYS);
-        let end = self.snapshot_cursor.1.is_none().then_some(turns);
+        let end = self.snapshot_cursor.1.is_none().then(|| Arc::new(last_submission.into()));
         snapshots.submit(number, ItemChunk { snapshot: requested, items: items.into(), end });
     }
 
@@ -181,37 +180,27 @@ fn run_until_crash(
     let writer = Writer::new(disk.clone(), rng.random(), next_frame, FILE_BYTES_MAX);
     let mut aof_writer = AofThread::new(aof.clone(), writer);
     let mut snapshot_writer = SnapshotThread::new(snapshots.clone(), disk.clone(), next_frame);
-    // For each shard and each buffer handed over, the last turn that the buffers so far cover.
-    let mut logged = shards.each_ref().map(|shard| vec![shard.turn_count()]);
+    // For each submission, each shard's last turn that is logged by then.
+    let mut logged = vec![shards.each_ref().map(ModelShard::turn_count)];
     let (mut wants_aof, mut aof_enabled) = (true, [true; SHARDS]);
-    // The transaction in progress, and the shards on which it has committed.
-    let (mut transaction_seq, mut ended) = (shards[0].last_transaction() + 1, [false; SHARDS]);
+    let mut transaction_seq = shards[0].last_transaction();
     let (mut now_ns, mut turns_left) = (1_000_000_000, rng.random_range(1..30));
     shards.iter_mut().for_each(|shard| shard.snapshot_cursor = (0, None));
     let is_complete = loop {
         let at = rng.random_range(0..SHARDS);
         if turns_left > 0 && rng.random_ratio(2, 3) {
-            let ends = !ended[at] && rng.random_ratio(1, 3);
-            let mut records = Records::from(shards[at].turn(ends.then_some(transaction_seq), rng));
-            let transaction =
-                TransactionId { shard: 0, table_index: 0, serial: transaction_seq as u32 };
-            let mut shares = match ends {
-                true => vec![MultiShardTransaction { transaction, shards: SHARDS as u16 }],
-                false => Vec::new(),
-            };
-            let mut last = shards[at].turn_count();
-            if !aof_enabled[at] {
-                records.clear();
-                last = logged[at][logged[at].len() - 1];
+            let is_transaction = rng.random_ratio(1, 4);
+            transaction_seq += u64::from(is_transaction);
+            let (mut buffers, mut covered) = (Vec::new(), logged[logged.len() - 1]);
+            for shard in if is_transaction { 0..SHARDS } else { at..at + 1 } {
+                let records = shards[shard].turn(is_transaction.then_some(transaction_seq), rng);
+                if aof_enabled[shard] {
+                    buffers.extend(aof.take(&mut records.into()));
+                    covered[shard] = shards[shard].turn_count();
+                }
             }
-            if aof_enabled[at] || ends {
-                assert!(aof.submit(at as u16, &mut records, &mut shares));
-                logged[at].push(last);
-            }
-            ended[at] |= ends;
-            if ended == [true; SHARDS] {
-                (transaction_seq, ended) = (transaction_seq + 1, [false; SHARDS]);
-            }
+            logged.extend(buffers.first().map(|_| covered));
+            aof.submit(&mut buffers);
             turns_left -= 1;
         }
         if toggles_aof && aof_enabled == [wants_aof; SHARDS] && rng.random_ratio(1, 10) {
@@ -223,7 +212,7 @@ fn run_until_crash(
             if wants_aof {
                 aof.record_enabled();
                 // The snapshot that must follow covers everything so far.
-                logged[at].iter_mut().for_each(|last| *last = shards[at].turn_count());
+                logged.iter_mut().for_each(|last| last[at] = shards[at].turn_count());
             }
         }
         let is_complete = || aof_enabled == [true; SHARDS] && !aof.is_incomplete();
@@ -232,7 +221,7 @@ fn run_until_crash(
             aof.set_fsync_policy(choices[rng.random_range(0..3)]);
         }
         if snapshots.current_id() > 0 {
-            shards[at].write_items(&snapshots, logged[at].len() as u64 - 1);
+            shards[at].write_items(&snapshots, aof.submitted());
         }
         let saved = match rng.random_ratio(1, 12) {
             true if !snapshot_writer.is_busy() => snapshot_writer.begin(rng.random()),
@@ -257,8 +246,7 @@ fn run_until_crash(
         }
     };
     // Only turns reported durable before the crash are guaranteed.
-    is_complete
-        .then(|| std::array::from_fn(|shard| logged[shard][aof.durable(shard as u16) as usize]))
+    is_complete.then(|| logged[aof.durable() as usize])
 }
 
 fn check(seed: u64, toggles_aof: bool) {
@@ -323,6 +311,42 @@ fn recovery_restores_a_past_state_after_any_crash() {
 #[test]
 fn aof_can_be_toggled_at_any_time() {
     each_seed("toggled AOF", 2200, |seed| check(seed, true));
+}
+
+#[test]
+fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops() {
+    for stops in [false, true] {
+        let disk = SimulatedDisk::default();
+        let aof = Aof::new(SHARDS, FsyncPolicy::No, Arc::new(Mailboxes::new(SHARDS)));
+        aof.set_on(true);
+        let mut thread =
+            AofThread::new(aof.clone(), Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX));
+        let log = Arc::new(NodeLog::new(SHARDS, Default::default(), Some(aof.clone())));
+        let [mut first, mut second] = [0, 1].map(|shard| LogHandle::new(log.clone(), shard));
+        let write = |shard, key| {
+            let mut records = Vec::new();
+            push_write(shard, &[key], 1, b"", &mut records);
+            aof.take(&mut records.into())
+        };
+        let number = first.reserve(0, None, 2).unwrap();
+        first.fill(0, (number, write(0, SHARED_KEY)), std::iter::empty());
+        first.add_records(write(0, 0).unwrap());
+        first.defer_stored(Condition { until_ms: Some(9), ..Condition::FSYNC }, 0, 7);
+        first.append(0);
+        thread.work(1).unwrap();
+        assert!(aof.written_bytes() == 0 && first.take_ended(0).is_empty());
+
+        match stops {
+            true => log.close(),
+            false => second.fill(0, (number, write(1, SHARED_KEY)), std::iter::empty()),
+        }
+        assert!(first.take_ended(0).is_empty());
+        thread.work(2).unwrap();
+        assert!(first.has_synced() && !second.has_synced());
+        assert_eq!(first.take_ended(0)[0].stored, [7]);
+        let (_, found) = read(&disk.crashed(&mut SmallRng::seed_from_u64(0))).unwrap().unwrap();
+        assert_eq!(found.map(|items| items.len()), [2, usize::from(!stops)]);
+    }
 }
 
 #[test]

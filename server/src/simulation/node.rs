@@ -133,8 +133,9 @@ impl Shards {
         node_state.memory_bytes_max = (sim_config.quota_bytes * count as u64).into();
         node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
         let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.mailbox_batches));
-        let aof = || Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
-        node_state.aof = sim_config.has_aof.then(aof);
+        if sim_config.has_aof {
+            node_state.attach_aof(Aof::new(count, FsyncPolicy::Always, mailboxes.clone()));
+        }
         let (node_state, routes) = (Arc::new(node_state), routes_of(count));
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
         let lending = Arc::new(Lending::new(count));

@@ -330,8 +330,9 @@ impl Coordinator {
         attempt.origin.caller = job.caller;
         let is_atomic = self.include_served_levels(attempt)
             || attempt.rounds.needs_atomic_commit() && !attempt.rounds.reserve_entry().await;
-        if !is_atomic && attempt.side_effects.has_messages() && attempt.rounds.is_open() {
-            // Messages wait only for the entries that have their numbers when they are published.
+        // Messages wait only for the entries that have their numbers when they are published.
+        let has_messages = attempt.rounds.is_open() && attempt.side_effects.has_messages();
+        if !is_atomic && (has_messages || attempt.rounds.needs_entry()) {
             attempt.rounds.reserve_entry().await;
         }
         let failure = if is_atomic {

@@ -56,9 +56,9 @@ pub(crate) enum Action {
     Commit(SideEffects),
     /// Writes the audit record of an administrative command of `EXEC` or of a script.
     Audit(Option<Arc<Client>>, &'static Spec, Source),
-    /// Reserves an entry of the shared log for an attempt that has run in this epoch.
+    /// Reserves an entry of the node's log for an attempt, which in a cluster has run in this epoch.
     Reserve {
-        epoch: u32,
+        epoch: Option<u32>,
         stores: u16,
     },
     /// Has another transaction finish an atomic commit.
@@ -195,6 +195,11 @@ impl ParticipantStatus {
     /// Whether it has changes for replicas.
     pub(super) fn has_written(&self) -> bool {
         !self.changed_groups.is_empty()
+    }
+
+    /// Whether it has changes for them or for the append-only log.
+    pub(super) fn fills_entry(&self) -> bool {
+        self.has_changes || self.has_written()
     }
 }
 

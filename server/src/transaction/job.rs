@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
 use velodrome_collections::steps;
 use velodrome_config::cluster_wide;
 use velodrome_data as data;
@@ -268,6 +269,15 @@ pub(crate) fn keys_of<'a>(
         Route::Keys(keys) => (index < keys.len()).then(|| keys.key(index)),
         _ => None,
     })
+}
+
+/// The slots of a command's keys. With one key, that is `known`.
+pub(crate) fn slots_in(command: &Command<'_>, known: u16) -> SmallVec<[u16; 8]> {
+    match command.route() {
+        Route::Key(_) => smallvec![known],
+        Route::Keys(keys) => keys.iter().map(|(key, _)| slot(key)).collect(),
+        _ => SmallVec::new(),
+    }
 }
 
 /// Whether a command is a `SORT` that reads keys outside the slot of the key that it sorts.

@@ -14,9 +14,8 @@ use crate::mail::batch::{
 };
 use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{
-    Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep, Unit,
-};
+use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep};
+use crate::planted::Bug;
 use crate::transaction::atomic_commit::AtomicCommit;
 use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, View};
 use crate::transaction::job::Watcher;
@@ -46,7 +45,7 @@ enum Stage {
     /// Its declared locks have not been requested.
     Unlocked,
     Locked,
-    /// It has this entry of the shared log, and must commit.
+    /// It has this entry of the node's log, and must commit.
     Reserved(u64),
     /// Its last round carried the commit.
     Committed,
@@ -572,16 +571,31 @@ impl Rounds {
         matches!(self.isolation, Isolation::Cluster(_)) && self.stage == Stage::Locked
     }
 
-    /// Reserves an entry of the shared log, which makes an atomic commit unnecessary. Returns false
-    /// unless this node has been its primary all along. A lock on all keys needs the validation.
+    /// Whether it has yet to commit changes in several stores, without an atomic commit.
+    pub(super) fn needs_entry(&self) -> bool {
+        (self.isolation, self.stage) == (Isolation::Node, Stage::Locked)
+            && self.writer_count() > 1
+            && !Bug::SeparateLogging.is_planted()
+    }
+
+    fn writer_count(&self) -> u16 {
+        self.exchange.get().participants.iter().filter(|it| it.fills_entry()).count() as u16
+    }
+
+    /// Reserves an entry of the node's log, which makes an atomic commit unnecessary. In a cluster it
+    /// returns false unless this node has been the primary of a shared log all along.
     pub(super) async fn reserve_entry(&mut self) -> bool {
-        let shared = self.view.routes.cluster.as_ref().filter(|it| it.shares_log());
-        let Some(epoch) = shared.map(|it| it.first_configuration().epoch) else { return false };
-        if self.has_remote_participants() || self.locks.whole_mode().is_some() {
+        let cluster = self.view.routes.cluster.as_ref();
+        let needs_validation = self.is_open() && self.locks.whole_mode().is_some();
+        if cluster.is_some_and(|it| !it.shares_log())
+            || self.has_remote_participants()
+            || needs_validation
+        {
             return false;
         }
-        let stores = self.exchange.get().participants.iter().filter(|it| it.has_written()).count();
-        self.exchange.perform(Action::Reserve { epoch, stores: stores as u16 }).await;
+        let (epoch, stores) =
+            (cluster.map(|it| it.first_configuration().epoch), self.writer_count());
+        self.exchange.perform(Action::Reserve { epoch, stores }).await;
         let exchange = &mut *self.exchange.get();
         let Some(number) = exchange.reserved.take() else { return false };
         exchange.begin_lone_round();
@@ -627,10 +641,9 @@ impl Rounds {
     }
 
     fn commit_locally(&mut self, participants: &[ParticipantStatus], caller: Caller) {
-        let writers = participants.iter().filter(|it| it.has_changes).count() as u16;
         let entry = if let Stage::Reserved(number) = self.stage { Some(number) } else { None };
         // An entry follows all that its transaction has read, so one acknowledgement covers both.
-        let first_writer = entry.and(participants.iter().find(|it| it.has_written()));
+        let first_writer = entry.and(participants.iter().find(|it| it.fills_entry()));
         for participant @ ParticipantStatus { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
             let must_wait = first_writer.is_none_or(|it| it.shard == *shard)
@@ -640,12 +653,8 @@ impl Rounds {
                     Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
                 Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
             });
-            let unit = match entry {
-                Some(number) if participant.has_written() => Unit::Entry(number),
-                None if *has_changes && writers > 1 => Unit::Frame { shards: writers },
-                _ => Unit::Store,
-            };
-            let ending = Ending::Commit { unit, acknowledgement };
+            let entry = entry.filter(|_| participant.fills_entry());
+            let ending = Ending::Commit { entry, acknowledgement };
             self.exchange.push(Action::End(*shard, self.attempt, ending));
         }
     }

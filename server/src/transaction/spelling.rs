@@ -66,7 +66,7 @@ impl Spelling {
             };
             batch_ops.push(BatchOp { request, kind });
         }
-        TransactionBatch { aof_shards: 0, args, ops: batch_ops }
+        TransactionBatch { unused: 0, args, ops: batch_ops }
     }
 
     /// Turns the replies to typed operations on other nodes into their outputs.

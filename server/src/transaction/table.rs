@@ -258,12 +258,6 @@ impl Transactions {
         (transaction.exchange.get().attempt == attempt).then_some(transaction.id)
     }
 
-    /// An id for a transaction that never waits, and so is not in this table.
-    pub(crate) fn unused_id(&mut self, shard: u16) -> TransactionId {
-        self.serial = self.serial.wrapping_add(1);
-        TransactionId { shard, table_index: u32::MAX, serial: self.serial }
-    }
-
     pub(crate) fn insert(&mut self, transaction: Transaction) {
         let id = transaction.id;
         let until_ms = transaction.blocking.as_ref().and_then(|it| it.until_ms);

@@ -13,7 +13,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("BatchOp", "Piece"),
     ("ops", "pieces"),
     ("kind", "deed"),
-    ("aof_shards", "shares"),
+    ("unused", "shares"),
     ("RequestRun", "Requests"),
     ("Replies", "Answers"),
     ("SingleReply", "Answer"),

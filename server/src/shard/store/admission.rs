@@ -1,6 +1,5 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
-use smallvec::smallvec;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -8,14 +7,14 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use velodrome_transactions::Mode;
 
-use crate::cluster::replication::{Groups, Replication, Unavailable};
+use crate::cluster::replication::{Replication, Unavailable};
 use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::{Caller, Request, Ticket};
 use crate::session::Session;
 use crate::shard::env::Env;
 use crate::shard::kept;
 use crate::shard::store::Store;
-use crate::transaction::job::keys_of;
+use crate::transaction::job::slots_in;
 
 const NO_QUORUM: &str = "NOQUORUM Too few replicas of this key are reachable; nothing was written";
 
@@ -23,17 +22,6 @@ const ISOLATED: &str = "ISOLATED This node cannot reach the other nodes; nothing
 
 const BUSY: &str =
     "TRYAGAIN Too many writes are waiting for replicas of this key; nothing was written";
-
-/// The groups of a command's keys on this shard.
-pub(crate) fn groups_of(command: &Command<'_>, slot: u16) -> Groups {
-    match command.route() {
-        Route::Key(_) => smallvec![group_of(slot)],
-        Route::Keys(keys) => {
-            keys.iter().map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
-        }
-        _ => Groups::new(),
-    }
-}
 
 impl Store {
     /// Whether writing this many bytes in several pieces might fail half way for lack of memory.
@@ -70,12 +58,11 @@ impl Store {
         session: &Session,
         spec: &Spec,
         slot: u16,
-        key: &[u8],
     ) -> bool {
         self.records_changes
             && (spec.flags.contains(flags::WRITE)
                 || session.options().consistency.is_some()
-                || !self.has_latest(env, slot, key))
+                || !self.is_settled(env, slot))
     }
 
     /// Whether a request may read or change its keys here and now.
@@ -112,18 +99,11 @@ impl Store {
             return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
         let level = env.level_of(&request.caller);
-        let is_in_doubt = match command.route() {
-            Route::Key(_) => self.ledger().is_in_doubt(request.slot),
-            _ => keys_of(command).any(|key| self.ledger().is_in_doubt(velodrome_ring::slot(key))),
-        };
-        if is_in_doubt {
+        let slots = slots_in(command, request.slot);
+        if slots.iter().any(|slot| self.ledger().is_in_doubt(*slot)) {
             return Err(Unavailable::Retry);
         }
-        if let Route::Key(_) = command.route() {
-            return self.may_write_group(env, spec, group_of(request.slot), level);
-        }
-        let mut groups = groups_of(command, request.slot).into_iter();
-        groups.try_for_each(|group| self.may_write_group(env, spec, group, level))
+        slots.iter().try_for_each(|slot| self.may_write_group(env, spec, group_of(*slot), level))
     }
 
     /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
@@ -230,29 +210,6 @@ impl Store {
             Err(Refusal::NoQuorum) => Err(Unavailable::Error(NO_QUORUM)),
             Err(Refusal::Isolated) => Err(Unavailable::Error(ISOLATED)),
             Err(Refusal::Busy) => Err(Unavailable::Error(BUSY)),
-        }
-    }
-
-    /// The groups that must confirm what a command has read before its reply leaves.
-    pub(crate) fn doubtful_groups(
-        &self,
-        env: &Env,
-        request: &Request,
-        command: &Command<'_>,
-    ) -> Groups {
-        if request.caller.consistency.is_some() {
-            return groups_of(command, request.slot);
-        }
-        match command.route() {
-            Route::Key(key) if self.has_latest(env, request.slot, key) => Groups::new(),
-            Route::Key(_) => smallvec![group_of(request.slot)],
-            Route::Keys(keys) => {
-                let doubtful = keys
-                    .iter()
-                    .filter(|(key, _)| !self.has_latest(env, velodrome_ring::slot(key), key));
-                doubtful.map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
-            }
-            _ => Groups::new(),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Adopts cluster states: the groups that this store has, their logs, and its role in them.
 
 use velodrome_ring::cluster::{GROUP_COUNT, core_in_order};
-use velodrome_ring::replication::{Outcome, RESEND_MS, Replica, SEAL_MS_MAX, Standing};
+use velodrome_ring::replication::{RESEND_MS, Replica, SEAL_MS_MAX, Standing};
 
-use crate::cluster::log::round::Report;
-use crate::cluster::log::updates::Update;
 use crate::cluster::replication::{SharedRole, slots_of};
 use crate::durability::positions::{in_separate_log, recovered_in};
+use crate::log::round::Report;
+use crate::log::updates::Update;
 use crate::mail::groups::{GroupSet, SHARED_LOG};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -94,15 +94,11 @@ impl Store {
     /// recovered from disk. If there is any, it returns the position of the shared log there.
     fn begin_incarnation(&mut self, env: &mut Env, update: &Update) -> Option<Standing> {
         let Update { cluster, me } = update;
-        self.send_decided_replies(env);
-        // The shared log ends its own waits.
-        if self.replication.shared.take().is_none() {
-            for id in self.deferred_replies.ids() {
-                while self.deferred_replies.get_mut(id).is_some() {
-                    self.confirmed(env, id, Outcome::Uncertain);
-                }
-            }
+        for group in self.replication.hosted.iter() {
+            self.step(env, group, |replica, _, actions| replica.cancel(|_| true, actions));
         }
+        self.send_decided_replies(env);
+        self.replication.shared = None;
         self.replication.me = Some(*me);
         self.drop_replicas();
         let consumers = self.engine.effects_mut();
@@ -125,7 +121,7 @@ impl Store {
     fn drop_replicas(&mut self) {
         self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
         self.replication.hosted = GroupSet::default();
-        self.replication.read_leases.revoke_all();
+        self.replication.revoke_leases();
         self.records_changes = true;
     }
 
@@ -150,7 +146,7 @@ impl Store {
         }
         self.follow(env);
         self.replication.unlogged_positions = GroupSet::default();
-        self.replication.read_leases.revoke_all();
+        self.replication.revoke_leases();
         self.replication.shared = Some(SharedRole::default());
     }
 

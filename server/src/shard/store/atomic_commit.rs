@@ -76,7 +76,7 @@ impl Store {
         let state = if commits { State::Committed } else { State::Forgotten };
         self.engine.effects_mut().advance_record(group, id, state);
         self.follow(env);
-        self.update_doubt(env, group);
+        self.update_doubt(group);
     }
 
     fn redo(&mut self, env: &Env, group: u16, record: &Record) {

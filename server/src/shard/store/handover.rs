@@ -95,16 +95,14 @@ impl Store {
         self.handover.was_borrowed = true;
         self.hand_over(env);
         let needs_upkeep = self.consumers().has_changed && self.follow_up_changes(env);
-        if self.is_replicated() {
-            self.follow(env);
+        if self.uses_log(env) {
             self.add_to_entry(env);
             if !Bug::LateNumber.is_planted() {
                 env.log.append(env.ctx.now_ms);
             }
         }
-        let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();
-        if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work(env) {
+        if needs_upkeep || !self.handover.alarms.is_ticking || self.has_work(env) {
             woken.insert(self.id);
         }
         woken

@@ -5,63 +5,67 @@
 //!   tick ─► LeaseRequest ─► the replicas' shards ─► LeaseGrant ─► lease expiry of each group
 //! ```
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use velodrome_config::Consistency;
 use velodrome_ring::cluster::{Cluster, group_of};
-use velodrome_ring::replication::{Action, Member, Promise};
+use velodrome_ring::replication::{Member, Promise};
 
-use crate::cluster::log::handle::SENDER;
-use crate::cluster::replication::ReadLeases;
-use crate::mail::batch::Message;
+use crate::cluster::replication::{Groups, ReadStatus, Replication};
+use crate::log::handle::SENDER;
+use crate::mail::batch::{Caller, Message};
 use crate::mail::groups::SHARED_LOG;
-use crate::mail::replication::Change;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
-/// Whether a change affects a key.
-fn touches(change: &Change, key: &[u8]) -> bool {
-    change.effects().any(|effect| effect.key().is_none_or(|changed| changed == key))
-}
-
 impl Store {
-    /// Whether this shard's value of a key is the latest and cannot be lost. Always true on a
-    /// standalone node.
-    #[inline]
-    pub(crate) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
-        self.is_settled(env, slot) || self.has_latest_of(env, slot, key)
-    }
-
-    /// Like `has_latest`, for all keys of a slot.
+    /// Whether this shard's values in a slot are the latest and cannot be lost: it has the lease, and
+    /// a quorum has the slot's last entry. Always true on a standalone node.
     #[inline]
     pub(crate) fn is_settled(&self, env: &Env, slot: u16) -> bool {
-        let group = group_of(slot);
-        env.ctx.now_ms < self.replication.read_leases.confirmed_until_ms[usize::from(group)]
-            || self.has_log_lease(env)
-                && (env.log.is_confirmed(slot) || env.config.consistency == Consistency::One)
+        !self.is_replicated() || {
+            let ReadStatus { leased_until_ms, confirmed } = self.read_status(env, group_of(slot));
+            env.ctx.now_ms < leased_until_ms
+                && confirmed.is_some_and(|it| {
+                    it == u64::MAX || env.log.last_entry(slot).load(Relaxed) <= it
+                })
                 && !self.ledger().is_in_doubt(slot)
-    }
-
-    #[inline]
-    fn has_log_lease(&self, env: &Env) -> bool {
-        self.shares_log()
-            && (env.log.is_leased(env.ctx.now_ms) || env.config.consistency == Consistency::One)
-    }
-
-    /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
-    #[cold]
-    fn has_latest_of(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
-        let group = group_of(slot);
-        let replica = self.replication.replica(group);
-        !self.ledger().is_in_doubt(slot)
-            && self.is_leased(env, group)
-            && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
+        }
     }
 
     /// Whether this shard has a lease on a group, so that no other can currently be its primary.
     #[inline]
     pub(crate) fn is_leased(&self, env: &Env, group: u16) -> bool {
-        env.ctx.now_ms < self.replication.read_leases.leased_until_ms[usize::from(group)]
-            || self.has_log_lease(env)
+        env.ctx.now_ms < self.read_status(env, group).leased_until_ms
+    }
+
+    #[inline]
+    fn read_status(&self, env: &Env, group: u16) -> ReadStatus {
+        let Replication { shared, hosted, read_status, .. } = &self.replication;
+        match env.config.consistency {
+            Consistency::One if shared.is_some() || hosted.contains(group.into()) => {
+                ReadStatus::FINAL
+            }
+            _ if shared.is_some() => env.log.read_status(),
+            _ => read_status.get(usize::from(group)).copied().unwrap_or(ReadStatus::FINAL),
+        }
+    }
+
+    /// Adds the groups that must confirm what a command reads in these slots.
+    pub(crate) fn note_reads(
+        &self,
+        env: &Env,
+        caller: &Caller,
+        slots: &[u16],
+        groups: &mut Groups,
+    ) {
+        for &slot in slots {
+            let is_final = caller.consistency.is_none() && self.is_settled(env, slot);
+            if !is_final && !groups.contains(&group_of(slot)) {
+                groups.push(group_of(slot));
+            }
+        }
     }
 
     /// After a cluster change, collects the shards that replicate the groups of which this shard is
@@ -82,7 +86,7 @@ impl Store {
         grantors.dedup();
         self.replication.lease_grantors = grantors;
         self.request_leases(env);
-        self.replication.read_leases.are_stale = true;
+        self.replication.has_new_leases = true;
     }
 
     /// Requests read leases. Must be called several times per lease duration.
@@ -114,61 +118,41 @@ impl Store {
             env.with_log(|log| log.take_lease((member, from), promise));
         }
         self.replication.leases.take(env.ctx.now_ms, from, promise);
-        self.replication.read_leases.are_stale = true;
+        self.replication.has_new_leases = true;
     }
 
     /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self, env: &Env) {
-        if std::mem::take(&mut self.replication.read_leases.are_stale) && !self.shares_log() {
-            self.replication.hosted.iter().for_each(|group| self.renew_reads_of(env, group));
+        if std::mem::take(&mut self.replication.has_new_leases) && !self.shares_log() {
+            self.replication.hosted.iter().for_each(|it| self.update_read_status(env, it, true));
         }
     }
 
-    /// Updates a group's read state, since the end of a turn may have confirmed its changes, or
-    /// gained or lost a lease.
+    /// Follows a group's commit index, and its lease if that has expired or may have changed.
     #[inline]
-    pub(super) fn settle_reads_of(&mut self, env: &Env, group: u16, actions: &[Action<Change>]) {
-        let is_changing = actions.iter().any(|action| matches!(action, Action::Propose(_)));
-        if is_changing || !self.is_leased(env, group) {
-            return self.renew_reads_of(env, group);
-        }
-        self.confirm_reads_of(env, group);
-    }
-
-    /// Lets a group's lease cover all its keys, unless some change could still be lost.
-    #[inline]
-    fn confirm_reads_of(&mut self, env: &Env, group: u16) {
-        let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
-        let ReadLeases { leased_until_ms, confirmed_until_ms, .. } =
-            &mut self.replication.read_leases;
-        let is_confirmed = (replica.is_confirmed() || env.config.consistency == Consistency::One)
-            && !self.engine.effects().ledger.has_doubt(group);
-        confirmed_until_ms[usize::from(group)] =
-            if is_confirmed { leased_until_ms[usize::from(group)] } else { 0 };
-    }
-
-    pub(super) fn renew_reads_of(&mut self, env: &Env, group: u16) {
-        let was_leased = self.is_leased(env, group);
-        let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
-        let leased_until_ms = match env.config.consistency {
-            Consistency::One => u64::MAX,
-            _ => replica.leased_until_ms(|member| {
+    pub(super) fn update_read_status(&mut self, env: &Env, group: u16, is_lease_changed: bool) {
+        let Replication { replicas, read_status, leases, has_resumed, .. } = &mut self.replication;
+        let Some(replica) = &replicas[usize::from(group)] else { return };
+        let status = &mut read_status[usize::from(group)];
+        let is_expired = status.leased_until_ms <= env.ctx.now_ms;
+        if is_expired || is_lease_changed {
+            status.leased_until_ms = replica.leased_until_ms(|member| {
                 let grantor = env.routes.replica_address(group, member);
-                grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
-            }),
-        };
-        let leases = &mut self.replication.read_leases;
-        leases.leased_until_ms[usize::from(group)] = leased_until_ms;
-        leases.have_resumed |= !was_leased && env.ctx.now_ms < leased_until_ms;
-        self.confirm_reads_of(env, group);
+                grantor.map_or(0, |grantor| leases.lasts_until_ms(grantor))
+            });
+        }
+        // While all is confirmed, reads need not look up their slots.
+        let confirmed =
+            replica.is_confirmed().then_some(u64::MAX).or_else(|| replica.commit_index());
+        *has_resumed |= is_expired && env.ctx.now_ms < status.leased_until_ms
+            || status.confirmed.is_none() && confirmed.is_some();
+        status.confirmed = confirmed;
     }
 
     /// Stops or resumes slots after their group's records or its role have changed.
-    pub(super) fn update_doubt(&mut self, env: &Env, group: u16) {
+    pub(super) fn update_doubt(&mut self, group: u16) {
         let is_primary = self.is_primary(group) && !Bug::ServingInDoubt.is_planted();
-        if self.engine.effects_mut().ledger.update_doubt(group, is_primary) {
-            self.renew_reads_of(env, group);
-            self.replication.read_leases.have_resumed = true;
-        }
+        self.replication.has_resumed |=
+            self.engine.effects_mut().ledger.update_doubt(group, is_primary);
     }
 }

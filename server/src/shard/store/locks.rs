@@ -3,9 +3,9 @@
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::ledger;
-use crate::durability::aof::MultiShardTransaction;
 use crate::mail::batch::{Request, TransactionId};
-use crate::mail::step::{Abort, TransactionStep, Unit};
+use crate::mail::groups::SHARED_LOG;
+use crate::mail::step::{Abort, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -119,28 +119,24 @@ impl Store {
     pub(crate) fn commit(
         &mut self,
         env: &mut Env,
-        id: TransactionId,
         participant: &mut Participant,
-        unit: Unit,
+        entry: Option<u64>,
         request: Option<&Request>,
     ) -> Option<Acknowledgements> {
-        if self.records_changes {
-            // What was recorded before is not this transaction's.
+        // What was recorded before is not this transaction's.
+        if entry.is_some() {
+            self.add_to_entry(env);
+        } else if self.records_changes {
             self.follow(env);
             self.count_changes(env);
         }
         self.commit_changes(env, participant);
         self.commit_records(participant);
-        match unit {
-            Unit::Frame { shards } if !Bug::SeparateLogging.is_planted() => {
-                self.end_aof_transaction(env, id, shards);
-            }
-            Unit::Entry(number) => {
-                self.fill_entry(env, number);
-                let level = env.level_of(&request?.caller);
-                return Some(Acknowledgements::of_shared_log(level, false, self.awaits_log()));
-            }
-            Unit::Store | Unit::Frame { .. } => {}
+        if let Some(number) = entry {
+            self.fill_entry(env, number);
+            let (level, log) =
+                (env.level_of(&request?.caller), self.shares_log().then_some(SHARED_LOG));
+            return Some(Acknowledgements::new(log, level, false, self.awaits_log()));
         }
         let doubtful = std::mem::take(&mut participant.doubtful);
         let acks =
@@ -152,14 +148,13 @@ impl Store {
         acks
     }
 
-    /// Adds the latest changes to a reserved entry of the shared log.
+    /// Adds the latest changes to a reserved entry.
     fn fill_entry(&mut self, env: &mut Env, number: u64) {
-        let mut frame = MultiShardTransaction::of_log(None, number);
-        self.join_frame(&mut frame);
         self.count_changes(env);
+        let records = self.take_records(env);
         let recorded = self.engine.effects_mut().recorded.drain(..);
         self.replication.effects += recorded.len() as u64;
-        env.log.fill(env.ctx.now_ms, (number, frame), recorded.map(|it| (it.0, it.1)));
+        env.log.fill(env.ctx.now_ms, (number, records), recorded.map(|it| (it.0, it.1)));
     }
 
     /// The part of a commit that concerns no other shard. The caller replicates the changes.
@@ -177,7 +172,7 @@ impl Store {
         if !participant.journal().has_written() {
             return;
         }
-        self.unlock_records(env, participant);
+        self.unlock_records(participant);
         if !participant.undo.is_complete() {
             self.engine.effects_mut().commit(participant.journal_mut());
         } else {
@@ -228,12 +223,12 @@ impl Store {
 
     /// Leaves the records of a participant that is rolled back. Only the other groups know whether
     /// its transaction has committed.
-    fn unlock_records(&mut self, env: &Env, participant: &mut Participant) {
+    fn unlock_records(&mut self, participant: &mut Participant) {
         let Some(id) = participant.prepared.take() else { return };
         for group in participant.journal().changed_groups().iter() {
             let open = ledger::Status::Open { due_ms: None };
             self.engine.effects_mut().ledger.set_status(group, id, open);
-            self.update_doubt(env, group);
+            self.update_doubt(group);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A store's part in the shared replication log (`cluster/log/`): its tasks, ranges and messages.
+//! A store's part in the node's log (`log/`): its tasks, ranges and messages.
 
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
@@ -6,12 +6,11 @@ use velodrome_engine::{export_position, export_slot};
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Action, Version, Weight};
 
-use crate::cluster::log::handle::SENDER;
-use crate::cluster::log::round::{RangeRequest, Report, Task};
-use crate::cluster::replication::slots_of;
+use crate::cluster::replication::{RangeRequest, slots_of};
 use crate::durability::aof::Backpressure;
-use crate::durability::handover::Unsynced;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, RANGE_BYTES_MAX, RANGE_GROUPS_MAX};
+use crate::log::handle::SENDER;
+use crate::log::round::{Report, Task};
 use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
 use crate::shard::env::Env;
@@ -21,14 +20,12 @@ impl Store {
     /// Does this store's tasks in the current round, if it has any.
     pub(crate) fn run_log_tasks(&mut self, env: &mut Env) {
         let (id, is_owner) = (self.id, self.id == env.id);
-        let Some((tasks, mut frame)) = env.log.take_tasks(id) else {
+        let tasks = env.log.take_tasks(id);
+        if tasks.is_empty() {
             return;
-        };
-        // A buffer with parts of two rounds would tie their frames together, and so on for ever.
-        self.submit_to_aof(env);
+        }
         let mut report = Report::default();
         tasks.into_iter().for_each(|task| self.run_log_task(env, task, &mut report));
-        report.has_logged = self.join_frame(&mut frame);
         // The log's role may change as soon as it has the report.
         self.add_to_entry(env);
         env.log.append(env.ctx.now_ms);
@@ -132,7 +129,7 @@ impl Store {
             let is_last = usize::from(group) + 1 == GROUP_COUNT;
             until = rest.or((!is_last).then(|| export_position(slots_of(group).end)));
         }
-        self.follow(env);
+        self.add_to_entry(env);
         env.log.send_range(env.ctx.now_ms, (request, until), all);
     }
 
@@ -143,21 +140,23 @@ impl Store {
         }
         let is_disk_behind = self.aof_backpressure != Backpressure::Admit;
         let Some(output) = env.log.end_turn(env.ctx.now_ms, is_disk_behind) else { return };
-        // What waits for an fsync needs the positions that complete its frame.
-        self.submit_to_aof(env);
-        let buffer = self.logged_buffers();
-        let waiters = output.unsynced.into_iter().map(|it| (buffer, Unsynced::Waiter(it)));
-        self.awaiting_fsync.queue.extend(waiters);
         for (to, message) in output.messages {
             self.carry_out(env, SHARED_LOG, Action::Send(to, message)).expect("it stores nothing");
+        }
+        if self.awaits_log() {
+            // Or else acknowledgements would wait for the fsync of later rounds too.
+            env.log.append(env.ctx.now_ms);
         }
         if !output.proposals.is_empty() {
             env.control_requests.push(ControlRequest::Propose(output.proposals));
         }
     }
 
-    /// Repeats what a follower's memory allows, which changes without entries too.
+    /// Checks what changes without entries too: the waits for an fsync, and a follower's memory.
     pub(crate) fn tick_log(&mut self, env: &mut Env) {
+        if env.log.awaits_fsync() {
+            env.log.notify(env.id);
+        }
         if self.replication.shared.is_some() {
             let (id, capacity) = (self.id, self.log_capacity(env));
             env.with_log(|log| log.set_capacity(id, capacity));

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use crate::cluster::ledger::Ledger;
 use crate::cluster::replication::Replication;
 use crate::durability::aof::{Aof, Backpressure};
-use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
+use crate::durability::cursor::SnapshotCursor;
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::env::Env;
@@ -65,10 +65,12 @@ pub(crate) struct Store {
     node_limits: NodeLimits,
     memory_requests: MemoryRequests,
     replication: Replication,
-    /// Replies deferred until an fsync or until replicas acknowledge.
+    /// Replies that wait for groups' own logs, and those to `WAIT`.
     deferred_replies: DeferredReplies,
-    aof: Option<AofHandle>,
-    awaiting_fsync: AwaitingFsync,
+    /// `None` while it is disabled.
+    aof: Option<Arc<Aof>>,
+    /// How many bytes of its records count against the turn's budget.
+    counted_bytes: usize,
     /// Backpressure from the append-only log for this turn.
     aof_backpressure: Backpressure,
     snapshot_cursor: SnapshotCursor,
@@ -93,7 +95,7 @@ impl Store {
             replication: Replication::default(),
             deferred_replies: DeferredReplies::default(),
             aof: None,
-            awaiting_fsync: AwaitingFsync::default(),
+            counted_bytes: 0,
             aof_backpressure: Backpressure::Admit,
             snapshot_cursor: SnapshotCursor::default(),
             records_changes: false,
@@ -103,7 +105,7 @@ impl Store {
     }
 
     pub(crate) fn attach_aof(&mut self, aof: Option<Arc<Aof>>) {
-        self.aof = aof.map(|aof| AofHandle::new(aof, self.id));
+        self.aof = aof;
     }
 
     pub(crate) fn begin_turn(&mut self, now_ms: u64) {
@@ -119,7 +121,6 @@ impl Store {
             || consumers.transactions.has_paused()
             || !consumers.events.is_empty()
             || consumers.readers.has_invalidations()
-            || self.has_durable_replies()
             || self.replication.has_work(env.coalescing.delayed().contains(self.id))
     }
 
@@ -164,6 +165,12 @@ impl Store {
         self.replication.is_enabled()
     }
 
+    /// Whether its changes may go to the node's log.
+    #[inline]
+    pub(crate) fn uses_log(&self, env: &Env) -> bool {
+        self.is_replicated() || env.log.has_aof()
+    }
+
     /// Whether its groups are in the shared replication log.
     #[inline]
     pub(crate) fn shares_log(&self) -> bool {
@@ -189,8 +196,8 @@ impl Store {
         &mut self.replication
     }
 
-    pub(crate) fn aof(&self) -> Option<&AofHandle> {
-        self.aof.as_ref()
+    pub(crate) fn aof(&self) -> Option<&Aof> {
+        self.aof.as_deref()
     }
 
     pub(crate) fn aof_backpressure(&self) -> Backpressure {

@@ -101,9 +101,7 @@ impl Store {
             let admitted = self.may_apply(env, &op.request, op.spec, operation.writes());
             self.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
-            if caller.consistency.is_some() || !self.has_latest(env, op.request.slot, key) {
-                participant.doubtful.push(group_of(op.request.slot));
-            }
+            self.note_reads(env, &op.request.caller, &[op.request.slot], &mut participant.doubtful);
         }
         if operation.writes() {
             participant.undo.save_key(&self.engine, *db, key);

@@ -15,12 +15,12 @@ use velodrome_data::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect};
 use velodrome_ring::replication::Weight;
 
-use crate::cluster::log::round::Capacity;
 use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
     REPLICA_OVERDRAFT_BYTES_MIN, UNCONFIRMED_BYTES_MAX,
 };
+use crate::log::round::Capacity;
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
 use crate::shard::env::Env;

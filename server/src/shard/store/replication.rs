@@ -9,25 +9,27 @@
 //!                └──► reply, deferred until the Replica has its quorum ─► client
 //! ```
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
 use velodrome_engine::{Effect, EngineError, Item, Key};
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{
-    Action, BEAT_MS, Level, Member, Message as ReplicationMessage, QUIET_BEAT_MS, Refusal, Replica,
-    Version, Weight,
+    Action, BEAT_MS, Member, Message as ReplicationMessage, QUIET_BEAT_MS, Replica, Version, Weight,
 };
 
-use crate::cluster::log::handle::SENDER;
 use crate::cluster::replication::{Replication, prefetch_replicas, slots_of};
 use crate::durability::aof::Backpressure;
 use crate::limits::{
-    COALESCE_SHARED_LOG_WEIGHT, COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX,
+    COALESCE_SHARED_LOG_WEIGHT, COMMANDS_PER_BATCH_MAX, ENTRY_BYTES_MAX, RANGE_BYTES_MAX,
     RESYNC_QUIET_MS, UNCOMMITTED_BYTES_MAX,
 };
+use crate::log::handle::SENDER;
 use crate::mail::batch::Message;
 use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::{Change, GroupMessage};
+use crate::planted::Bug;
 use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -83,7 +85,6 @@ impl Store {
         self.replication.actions = actions;
         if is_primary != was_primary {
             self.set_role(env, group, is_primary);
-            self.replication.newly_promoted.extend(is_primary.then_some(group));
         }
         true
     }
@@ -91,10 +92,13 @@ impl Store {
     /// Follows a promotion or a demotion in a group.
     pub(super) fn set_role(&mut self, env: &mut Env, group: u16, is_primary: bool) {
         self.participants().void_locks(group);
-        self.update_doubt(env, group);
+        self.update_doubt(group);
         self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
         if is_primary {
             self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
+            // The slots' numbers may be of another log. The shared log starts them at 0.
+            let last = self.replication.replication_position(group).position.seq();
+            slots_of(group).for_each(|slot| env.log.last_entry(slot).store(last, Relaxed));
             self.replication.promoted_ms = env.ctx.now_ms;
         } else {
             // Roll back uncommitted transactions, which the other replicas will never receive.
@@ -118,7 +122,7 @@ impl Store {
         match action {
             // The primary relies on an acknowledgement, so it must wait for the fsync.
             Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
-                self.confirm_when_durable(env, to, (group, message));
+                env.log.defer_ack(to, (group, message));
             }
             Action::Send(to, message) => self.send_replication(env, to, group, message),
             Action::SendRange { to, epoch, seq, after } => {
@@ -177,7 +181,7 @@ impl Store {
 
     pub(super) fn clear_group(&mut self, env: &mut Env, group: u16) {
         self.engine.effects_mut().clear_records(group);
-        self.update_doubt(env, group);
+        self.update_doubt(group);
         self.engine.effects_mut().applying_group = Some(group);
         slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
         self.engine.effects_mut().readers.replica_dropped();
@@ -344,7 +348,7 @@ impl Store {
             self.replication.changed.add(group);
         }
         if has_group {
-            self.settle_reads_of(env, group, &[]);
+            self.update_read_status(env, group, false);
         }
     }
 
@@ -398,85 +402,74 @@ impl Store {
     }
 
     /// Passes the latest changes to the replication state machines.
+    #[inline]
     pub(crate) fn follow(&mut self, env: &mut Env) {
-        let recorded = &mut self.engine.effects_mut().recorded;
-        if recorded.is_empty() {
-            return;
+        if !self.engine.effects().recorded.is_empty() {
+            self.follow_recorded(env);
         }
+    }
+
+    fn follow_recorded(&mut self, env: &mut Env) {
+        let recorded = &mut self.engine.effects_mut().recorded;
         self.replication.effects += recorded.len() as u64;
         if self.replication.shared.is_some() {
             recorded.retain(|(slot, ..)| self.replication.primary_epoch(group_of(*slot)).is_some());
             if env.id == SENDER {
                 env.coalescing.count(recorded.len() * COALESCE_SHARED_LOG_WEIGHT);
             }
-            if !recorded.is_empty() {
-                recorded.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
-                self.join_frame(env.log.frame());
-            }
-            return;
+            return recorded.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
         }
         let mut changes = std::mem::take(recorded);
         env.coalescing.count(changes.len());
-        if changes.len() > 1 {
-            self.replicate_compound(env, &mut changes);
+        changes.sort_by_key(|(slot, ..)| group_of(*slot));
+        for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
+            self.replicate_in_group(env, changes);
         }
-        for (slot, change, is_requested) in changes.drain(..) {
-            self.replicate_change(env, group_of(slot), change, is_requested);
-        }
+        changes.clear();
         self.engine.effects_mut().recorded = changes;
     }
 
-    /// Adds the latest changes to this thread's entry of the shared log. A handover waits for
-    /// uncommitted ones.
+    /// Adds the latest changes to this thread's entry. A handover waits for uncommitted ones.
     #[inline]
     pub(crate) fn add_to_entry(&mut self, env: &mut Env) {
-        let Some(shared) = &mut self.replication.shared else { return };
-        let has_uncommitted = self.engine.effects().transactions.has_any_changed();
-        if std::mem::replace(&mut shared.has_uncommitted, has_uncommitted) != has_uncommitted {
-            env.log.count_uncommitted(has_uncommitted);
-        }
-        self.follow(env);
-    }
-
-    /// Replicates what one request changed in each group as one compound change.
-    fn replicate_compound(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
-        changes.sort_by_key(|(slot, ..)| group_of(*slot));
-        for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
-            let group = group_of(changes[0].0);
-            let is_requested = changes.iter().any(|(.., is_requested)| *is_requested);
-            let all = || changes.iter().map(|(_, change, _)| change);
-            let bytes: usize = all().map(Weight::bytes).sum();
-            let fits = bytes <= COMPOUND_CHANGE_BYTES_MAX
-                || bytes <= UNCOMMITTED_BYTES_MAX
-                    && all().map(Change::copied_len).sum::<usize>() <= COMPOUND_CHANGE_BYTES_MAX;
-            if changes.len() > 1 && fits {
-                self.replicate_change(env, group, Change::compound(all()), is_requested);
-            } else {
-                all().for_each(|it| self.replicate_change(env, group, it.clone(), is_requested));
+        if let Some(shared) = &mut self.replication.shared {
+            let has_uncommitted = self.engine.effects().transactions.has_any_changed();
+            if std::mem::replace(&mut shared.has_uncommitted, has_uncommitted) != has_uncommitted {
+                env.log.count_uncommitted(has_uncommitted);
             }
         }
-        changes.clear();
+        self.follow(env);
+        self.take_records(env).into_iter().for_each(|records| env.log.add_records(records));
     }
 
-    fn replicate_change(&mut self, env: &mut Env, group: u16, change: Change, is_requested: bool) {
+    /// Appends what one request has changed in a group to that group's own log, as one entry if a
+    /// message can take it.
+    fn replicate_in_group(&mut self, env: &mut Env, changes: &[RecordedChange]) {
+        let (group, all) = (group_of(changes[0].0), changes.iter().map(|(_, change, _)| change));
+        if !self.is_primary(group) {
+            return;
+        }
+        let is_requested = changes.iter().any(|(.., is_requested)| *is_requested);
         if !is_requested || !self.replication.changed.contains(group.into()) {
             // From now on the replicas owe an acknowledgement, so a live link no longer proves that
             // they are healthy.
             self.update_liveness(group);
         }
-        self.replication.read_leases.confirmed_until_ms[usize::from(group)] = 0;
-        self.step(env, group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
-    }
-
-    /// Whether a group that this shard was promoted for has just become writable.
-    fn have_replicas_joined(&mut self, env: &Env) -> bool {
-        let (before, now_ms) = (self.replication.newly_promoted.len(), env.ctx.now_ms);
-        let Replication { newly_promoted, replicas, .. } = &mut self.replication;
-        newly_promoted.retain(|group| {
-            let replica = replicas[usize::from(*group)].as_ref();
-            replica.is_some_and(|it| it.prepare(now_ms, Level::Quorum) == Err(Refusal::NoQuorum))
+        let joins = changes.len() > 1
+            && all.clone().map(Weight::bytes).sum::<usize>() <= UNCOMMITTED_BYTES_MAX
+            && all.clone().map(Change::copied_len).sum::<usize>() <= ENTRY_BYTES_MAX;
+        let (mut before, mut last) = (0, 0);
+        self.step(env, group, |replica, now_ms, actions| {
+            before = replica.position().seq();
+            match joins {
+                true => replica.follow(now_ms, Change::compound(all), actions),
+                false => all.for_each(|change| replica.follow(now_ms, change.clone(), actions)),
+            }
+            last = if Bug::UnconfirmedSlot.is_planted() { 0 } else { replica.position().seq() };
         });
-        self.replication.newly_promoted.len() < before
+        changes.iter().for_each(|(slot, ..)| env.log.last_entry(*slot).store(last, Relaxed));
+        let confirmed = &mut self.replication.read_status[usize::from(group)].confirmed;
+        *confirmed = Some(before).min(*confirmed);
     }
 
     /// Sends the turn's changes to the replicas, and releases the replies that they have
@@ -493,9 +486,7 @@ impl Store {
         }
         self.send_decided_replies(env);
         // After an interval, a migration that has timed out no longer blocks requests.
-        has_beaten
-            | self.have_replicas_joined(env)
-            | std::mem::take(&mut self.replication.read_leases.have_resumed)
+        has_beaten | std::mem::take(&mut self.replication.has_resumed)
     }
 
     /// The part of [`Store::replicate`] that a borrower does.
@@ -543,7 +534,8 @@ impl Store {
             if !replica.is_quiet() {
                 self.replication.active.add(group);
             }
-            self.settle_reads_of(env, group, &actions);
+            let proposes = actions.iter().any(|action| matches!(action, Action::Propose(_)));
+            self.update_read_status(env, group, proposes);
             for action in actions.drain(..) {
                 self.carry_out(env, group, action).expect("the end of a turn stores nothing");
             }

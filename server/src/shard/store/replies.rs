@@ -4,30 +4,22 @@
 
 use std::ops::Range;
 
-use smallvec::{SmallVec, smallvec};
-use velodrome_config::FsyncPolicy;
+use smallvec::SmallVec;
 use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
-use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Level, Outcome};
 
-use crate::cluster::log::waiters::{Condition, Waiting};
 use crate::cluster::replication::Groups;
-use crate::durability::handover::Unsynced;
-use crate::durability::records::Records;
+use crate::log::waiters::{Condition, Waiter};
 use crate::mail::batch::{Caller, Request};
 use crate::mail::deferred::{Counted, DeferredReply};
-use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
+use crate::transaction::job::slots_in;
 use crate::transaction::wait::Wait;
-
-/// The reply to a write whose changes found no room in the log.
-const MAY_NOT_LAST: &str =
-    "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
 
 pub(crate) const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
@@ -44,21 +36,19 @@ pub(crate) struct Acknowledgements {
 }
 
 impl Acknowledgements {
-    /// Those that prove that this shard is the primary of these groups, and that their state lasts.
-    pub(crate) fn of_groups(groups: GroupSet, level: Level, awaits_log: bool) -> Self {
-        let groups = groups.iter().filter(|_| level != Level::One).collect();
-        Self { groups, level, only_reads: true, awaits_log }
-    }
-
-    /// That of the append-only log, for all that the store has recorded.
-    pub(crate) fn of_log() -> Self {
-        Self { groups: Groups::new(), level: Level::One, only_reads: false, awaits_log: true }
-    }
-
-    /// Those of the shared log, for all its entries so far.
-    pub(crate) fn of_shared_log(level: Level, only_reads: bool, awaits_log: bool) -> Self {
-        let groups = if level == Level::One { Groups::new() } else { smallvec![FIRST_GROUP] };
-        Self { groups, level, only_reads, awaits_log }
+    #[inline]
+    pub(crate) fn new(
+        groups: impl IntoIterator<Item = u16>,
+        level: Level,
+        only_reads: bool,
+        awaits_log: bool,
+    ) -> Self {
+        let mut acks = Self { groups: Groups::new(), level: Level::One, only_reads, awaits_log };
+        for group in groups.into_iter().filter(|_| level != Level::One) {
+            acks.groups.push(group);
+            acks.level = level;
+        }
+        acks
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -90,7 +80,9 @@ impl Store {
     ) {
         if self.records_changes {
             let acks = self.acknowledgements(env, &request.caller, |it, env| {
-                it.doubtful_groups(env, request, command)
+                let mut groups = Groups::new();
+                it.note_reads(env, &request.caller, &slots_in(command, request.slot), &mut groups);
+                groups
             });
             return self.reply_after(env, &acks, to, request, start, tail);
         }
@@ -111,12 +103,8 @@ impl Store {
         if only_reads && self.replication.is_enabled() {
             groups = doubtful(self, env);
         }
-        let level = env.level_for(caller, only_reads);
-        if level == Level::One {
-            groups.clear();
-        }
         let awaits_log = self.count_changes(env) && self.awaits_log();
-        Acknowledgements { groups, level, only_reads, awaits_log }
+        Acknowledgements::new(groups, env.level_for(caller, only_reads), only_reads, awaits_log)
     }
 
     /// Sends the reply that begins at `start` of the batch for `to`, once it has its acknowledgements.
@@ -152,21 +140,22 @@ impl Store {
         if only_reads && !awaits_log {
             reply.uncertain_error = UNREAD;
         }
-        if self.shares_log() {
-            let is_sure = || caller.consistency.is_none() && self.is_leased(env, FIRST_GROUP);
-            let level = if groups.is_empty() { Level::One } else { level };
-            let needs_barrier = only_reads && level != Level::One && !is_sure();
-            return env
-                .log
-                .defer(Condition { level, needs_barrier, needs_fsync: awaits_log }, reply);
+        let needs_barrier = |it: &Self, env: &Env, group| {
+            only_reads && (caller.consistency.is_some() || !it.is_leased(env, group))
+        };
+        if self.shares_log() || groups.is_empty() {
+            let needs_barrier = groups.first().is_some_and(|it| needs_barrier(self, env, *it));
+            let condition =
+                Condition { level, needs_barrier, needs_fsync: awaits_log, until_ms: None };
+            return env.log.defer(condition, reply);
         }
         let number = self.deferred_replies.defer(self.id, reply);
         if awaits_log {
-            self.await_log(number);
+            env.log.defer_stored(Condition::FSYNC, self.id, number);
         }
         let now_ms = env.ctx.now_ms;
         for &group in groups {
-            let asks = only_reads && (caller.consistency.is_some() || !self.is_leased(env, group));
+            let asks = needs_barrier(self, env, group);
             if asks {
                 // While the replicas owe a reply, their links do not count as a sign of life.
                 self.update_liveness(group);
@@ -185,14 +174,10 @@ impl Store {
     /// WAIT and WAITAOF: answers once all that this shard has written so far is where it must be, or
     /// when time is up. Later writes do not count.
     pub(crate) fn wait(&mut self, env: &mut Env, to: u16, request: &Request, wait: Wait) {
-        let (buffers, until_ms) = (self.logged_buffers(), wait.until_ms(env.ctx.now_ms));
+        let (replicas, until_ms) =
+            (usize::try_from(wait.replicas).unwrap_or(0), wait.until_ms(env.ctx.now_ms));
         let number = self.deferred_replies.defer(self.id, DeferredReply::new(to, request));
         let mut pending_acks = 1;
-        if wait.local_fsync == Some(true) && !self.is_fsynced(buffers) {
-            pending_acks += 1;
-            self.awaiting_fsync.waits.push((buffers, number, until_ms));
-            self.request_fsync();
-        }
         let (mut positions, mut replicas_max) = (Vec::new(), None);
         for group in 0..self.replication.replicas.len() as u16 {
             let Some(replica) = self.replication.replica(group).filter(|it| it.is_primary()) else {
@@ -202,16 +187,19 @@ impl Store {
             replicas_max = Some(others.min(replicas_max.unwrap_or(others)));
             positions.extend((in_step < others).then(|| (group, replica.position())));
             // More replicas than there are would never confirm.
-            let count = usize::try_from(wait.replicas).unwrap_or(0).min(others);
+            let count = replicas.min(others);
             if in_step < count
                 && let Some(replica) = self.replication.replica_for_wait(group)
             {
                 pending_acks += u32::from(replica.wait_for_copies(number, count, until_ms).is_ok());
             }
         }
-        if self.replication.leads_log() {
-            let replicas = usize::try_from(wait.replicas).unwrap_or(0);
-            env.log.wait(self.id, Waiting::Count { id: number, replicas, until_ms });
+        let leads_log = self.replication.leads_log();
+        if leads_log || wait.local_fsync.is_some() && self.aof.is_some() {
+            let level = if leads_log { Level::Copies(replicas) } else { Level::One };
+            let (needs_fsync, until_ms) = (wait.local_fsync == Some(true), Some(until_ms));
+            let condition = Condition { level, needs_barrier: false, needs_fsync, until_ms };
+            env.log.defer_stored(condition, self.id, number);
             pending_acks += 1;
         }
         // A shard that is the primary of nothing must not lower the count of the others.
@@ -219,19 +207,35 @@ impl Store {
             let groups = env.routes.cluster.iter().flat_map(|cluster| &cluster.groups);
             groups.map(|it| it.configuration.copies.len().saturating_sub(1)).max().unwrap_or(0)
         });
-        let counted =
-            Counted { replicas_max, positions, buffers: wait.local_fsync.map(|_| buffers) };
+        let counted = Counted {
+            replicas_max,
+            positions,
+            reports_fsync: wait.local_fsync.is_some(),
+            submission: None,
+        };
         let answer = self.deferred_replies.get_mut(number).expect("it was just deferred");
         (answer.pending_acks, answer.counted) = (pending_acks, Some(Box::new(counted)));
         self.confirmed(env, number, Outcome::Confirmed);
     }
 
-    /// Takes the number of replicas that the shared log has counted for a `WAIT`.
-    pub(crate) fn count_replicas(&mut self, env: &mut Env, id: u64, replicas: usize) {
-        if let Some(counted) = self.deferred_replies.get_mut(id).and_then(|it| it.counted.as_mut())
-        {
-            counted.replicas_max = replicas;
+    /// Sends what has waited in the node's log.
+    pub(crate) fn end_wait(&mut self, env: &mut Env, waiter: Waiter) {
+        for mut reply in waiter.replies {
+            waiter.error.inspect(|error| reply.fail(error));
+            env.send_deferred(reply);
+        }
+        for id in waiter.stored {
+            let reply = self.deferred_replies.get_mut(id).expect("it waits for this");
+            waiter.error.inspect(|error| reply.fail(error));
+            if let Some(counted) = &mut reply.counted {
+                counted.replicas_max = waiter.replicas.unwrap_or(counted.replicas_max);
+                counted.submission = Some(waiter.submission);
+            }
             self.confirmed(env, id, Outcome::Confirmed);
+        }
+        // After an error, the primary's next heartbeat gets another.
+        for (to, (group, ack)) in waiter.acks.into_iter().filter(|_| waiter.error.is_none()) {
+            self.send_replication(env, to, group, ack);
         }
     }
 
@@ -255,9 +259,12 @@ impl Store {
             self.replication.replica(group).map_or(0, |replica| replica.copies_at(position))
         });
         let replicas = counts.fold(counted.replicas_max, usize::min) as i64;
-        let Some(buffers) = counted.buffers else { return out.integer(replicas) };
+        if !counted.reports_fsync {
+            return out.integer(replicas);
+        }
+        let logged = self.aof.as_ref().filter(|aof| !aof.is_incomplete()).zip(counted.submission);
         out.array(2);
-        out.integer(self.is_fsynced(buffers).into());
+        out.integer(logged.is_some_and(|(aof, submission)| submission <= aof.durable()).into());
         // Only under this policy does a replica fsync before it acknowledges.
         out.integer(if self.awaits_log() { replicas } else { 0 });
     }
@@ -285,7 +292,7 @@ impl Store {
     }
 
     /// Someone for whom a reply waits has confirmed it, or never will.
-    pub(super) fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
+    fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
         let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
         match &answer.counted {
             Some(it) => {
@@ -294,109 +301,6 @@ impl Store {
                 });
             }
             None => env.send_deferred(answer),
-        }
-    }
-
-    /// Whether replies to writes wait for the log.
-    pub(crate) fn awaits_log(&self) -> bool {
-        self.aof.as_ref().is_some_and(|end| end.aof.fsync_policy() == FsyncPolicy::Always)
-    }
-
-    /// Counts what the command that has just run has changed. A turn ends early if that is a lot: a few
-    /// bytes may change a long value, and the log gets all of it. Returns whether there was anything.
-    pub(crate) fn count_changes(&mut self, env: &mut Env) -> bool {
-        let bytes = self.engine.effects().aof_records.as_ref().map_or(0, Records::len);
-        let Some(end) = &mut self.aof else { return false };
-        let changed = bytes.saturating_sub(std::mem::replace(&mut end.counted_bytes, bytes));
-        env.budget.add_output(changed);
-        changed > 0
-    }
-
-    /// Confirms a deferred reply once everything so far is durable.
-    fn await_log(&mut self, number: u64) {
-        if let Some(end) = &mut self.aof {
-            let is_next = end.counted_bytes > 0 || !self.awaiting_fsync.transactions.is_empty();
-            let buffer = end.submitted + u64::from(is_next);
-            self.awaiting_fsync.queue.push_back((buffer, Unsynced::Reply(number)));
-        }
-    }
-
-    /// How many buffers replies need not wait for. After CONFIG SET they may wait for none.
-    fn durable_buffers(&self) -> u64 {
-        match &self.aof {
-            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(self.id),
-            _ => u64::MAX,
-        }
-    }
-
-    fn is_fsynced(&self, buffers: u64) -> bool {
-        let aof = self.aof.as_ref().map(|end| &end.aof);
-        aof.is_some_and(|aof| aof.durable(self.id) >= buffers && !aof.is_incomplete())
-    }
-
-    /// Asks for an fsync if WAITAOF waits for one.
-    pub(super) fn request_fsync(&self) {
-        if let Some(end) = self.aof.as_ref().filter(|_| !self.awaiting_fsync.waits.is_empty()) {
-            end.aof.request_sync();
-        }
-    }
-
-    /// Whether WAITAOF has its fsync, or never will.
-    fn is_wait_over(&self, buffers: u64) -> bool {
-        self.is_fsynced(buffers) || self.aof.as_ref().is_none_or(|end| end.aof.is_unwritable())
-    }
-
-    #[cold]
-    fn end_fsync_waits(&mut self, env: &mut Env) {
-        for (buffers, number, until_ms) in std::mem::take(&mut self.awaiting_fsync.waits) {
-            match self.is_wait_over(buffers) || until_ms <= env.ctx.now_ms {
-                true => self.confirmed(env, number, Outcome::Confirmed),
-                false => self.awaiting_fsync.waits.push((buffers, number, until_ms)),
-            }
-        }
-        self.request_fsync();
-    }
-
-    /// Whether the first in the queue has its fsync, or may never get it. `None` while it waits.
-    fn first_fsync(&self) -> Option<Result<(), &'static str>> {
-        let (buffer, _) = self.awaiting_fsync.queue.front()?;
-        if *buffer <= self.durable_buffers() {
-            return Some(Ok(()));
-        }
-        self.aof.as_ref()?.aof.is_unwritable().then_some(Err(MAY_NOT_LAST))
-    }
-
-    /// Whether replies can be sent that have waited.
-    pub(crate) fn has_durable_replies(&self) -> bool {
-        self.first_fsync().is_some()
-            || self.awaiting_fsync.waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
-    }
-
-    /// Sends the replies whose changes have become durable.
-    pub(crate) fn send_durable_replies(&mut self, env: &mut Env) {
-        if !self.awaiting_fsync.waits.is_empty() {
-            self.end_fsync_waits(env);
-        }
-        while let Some(result) = self.first_fsync()
-            && let Some((_, unsynced)) = self.awaiting_fsync.queue.pop_front()
-        {
-            match (unsynced, result) {
-                (Unsynced::Reply(id), Ok(())) => self.confirmed(env, id, Outcome::Confirmed),
-                (Unsynced::Reply(id), Err(error)) => {
-                    self.deferred_replies
-                        .get_mut(id)
-                        .into_iter()
-                        .for_each(|it| it.uncertain_error = error);
-                    self.confirmed(env, id, Outcome::Uncertain);
-                }
-                (Unsynced::Waiter(ticket), _) => env.with_log(|log| log.synced(ticket, result)),
-                (Unsynced::Ack(ack), Ok(())) => {
-                    let (to, (group, ack)) = *ack;
-                    self.send_replication(env, to, group, ack);
-                }
-                // The primary's next heartbeat gets another.
-                (Unsynced::Ack(_), Err(_)) => {}
-            }
         }
     }
 }

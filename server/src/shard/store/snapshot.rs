@@ -6,7 +6,7 @@ use std::sync::Arc;
 use velodrome_engine::{DatabaseMap, SLOT_COUNT, ValueRef, export_position, export_slot};
 use velodrome_transactions::{LockSet, Mode};
 
-use crate::durability::handover::{SavedString, SnapshotCursor};
+use crate::durability::cursor::{SavedString, SnapshotCursor};
 use crate::durability::records::Records;
 use crate::durability::snapshot::ItemChunk;
 use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
@@ -127,7 +127,7 @@ impl Store {
             self.save_positions(env, &mut items);
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
-        let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());
+        let end = self.snapshot_cursor.next.is_none().then(|| env.log.mark());
         snapshots.submit(env.id, ItemChunk { snapshot, items, end });
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;

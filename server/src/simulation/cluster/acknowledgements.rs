@@ -238,7 +238,7 @@ fn nothing_of_a_dead_nodes_clients_stays_on_the_others() {
             left.retain(|it| !it.ends_with("unsent message batches"));
             assert_eq!(left, [""; 0], "node {at}");
             assert!(shard.store.consumers().readers.is_idle());
-            assert!(shard.store.deferred_replies().ids().is_empty());
+            assert!(shard.store.deferred_replies().is_empty());
         }
     }
 }

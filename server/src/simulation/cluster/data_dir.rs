@@ -55,7 +55,7 @@ impl DataDir {
     pub(super) fn write_frame(&mut self, shards: &mut Shards, now_ms: u64) {
         let (_, thread) = self.current.as_mut().expect("the node is running");
         thread.work(now_ms * 1_000_000).expect("the disk works");
-        for turn in shards.turns.iter_mut().filter(|it| it.shard.store.has_durable_replies()) {
+        for turn in shards.turns.iter_mut().filter(|it| it.shard.env.log.has_synced()) {
             turn.wire.events.push_back(WireEvent::Mailbox);
         }
     }

@@ -97,8 +97,22 @@ fn reads_wait_for_the_writes_that_they_see() {
 }
 
 #[test]
+fn a_read_waits_for_no_other_slot_of_its_group() {
+    let (mut sim, [tag, _]) = cluster(0);
+    let is_neighbour = |key: &String| slot(key.as_bytes()) == slot(tag.as_bytes()) ^ 1;
+    let neighbour = (0..1_000_000).map(|it| it.to_string()).find(is_neighbour).unwrap();
+    let (writer, reader) = (sim.connect_to(0), sim.connect_to(0));
+    sim.request(writer, &format!("SET {neighbour} 1"));
+    isolate(&mut sim, 0);
+    send_in_vain(&mut sim, writer, &format!("INCR {tag}"));
+    let began_ms = sim.now_ms;
+    assert_eq!(sim.request(reader, &format!("GET {neighbour}")), "$1 1");
+    assert!(sim.now_ms - began_ms < RESEND_MS);
+}
+
+#[test]
 fn planted_early_replies_are_found() {
-    for bug in [Bug::UnconfirmedRead, Bug::TwoDependencies] {
+    for bug in [Bug::UnconfirmedRead, Bug::UnconfirmedSlot, Bug::TwoDependencies] {
         PLANTED.set(Some(bug));
         let found = (0..4).find(|seed| catch_unwind(|| read_unconfirmed_value(*seed)).is_err());
         PLANTED.set(None);

@@ -201,7 +201,7 @@ fn drop_leases(sim: &mut SimCluster<HistoryClient>, at: usize) {
         let replication = shard.store.replication_mut();
         replication.leases = Leases::default();
         replication.leases.configure(seals);
-        replication.read_leases.revoke_all();
+        replication.revoke_leases();
     }
 }
 

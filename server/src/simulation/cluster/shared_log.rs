@@ -150,7 +150,8 @@ fn later_entries_wait_for_a_reserved_one() {
 
 #[test]
 fn entries_of_borrowers_are_in_the_order_of_their_changes() {
-    let writes: [_; 8] = std::array::from_fn(|at| format!("SET a {at}"));
+    // Versions would put whole values in order again, but not the edits of a long list.
+    let writes: [_; 8] = std::array::from_fn(|at| format!("RPUSH a {at:0100}"));
     for seed in 0..8 {
         let (mut sim, primary) = cluster(seed, 4);
         let clients = [(); 8].map(|()| sim.connect_to(primary));

@@ -147,10 +147,8 @@ fn write_frame(
     aof: &Aof,
     thread: &mut AofThread<SimulatedDisk>,
 ) -> io::Result<()> {
-    let durable = |shard: usize| aof.durable(shard as u16);
-    let before: Vec<_> = (0..node.shard_count()).map(durable).collect();
     thread.work((node.wall_ms() - START_MS) * 1_000_000)?;
-    (0..before.len()).filter(|it| durable(*it) > before[*it]).for_each(|shard| node.wake(shard));
+    (0..node.shard_count()).filter(|it| aof.is_due(*it as u16)).for_each(|shard| node.wake(shard));
     Ok(())
 }
 

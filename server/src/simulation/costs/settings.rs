@@ -102,12 +102,11 @@ impl AofCpu {
 
     /// Writes one frame. Returns the shards whose replies have waited for it.
     pub(super) fn step(&mut self, now_ns: u64, shards: usize) -> Vec<usize> {
-        let durable = |shard: usize| self.aof.durable(shard as u16);
-        let before: Vec<_> = (0..shards).map(durable).collect();
+        let before = self.aof.durable();
         self.thread.work(now_ns).expect("the disk works");
         self.due_ns = now_ns + AOF_INTERVAL_NS;
-        let defers_replies = self.aof.fsync_policy() == FsyncPolicy::Always;
-        (0..shards).filter(|shard| defers_replies && durable(*shard) > before[*shard]).collect()
+        let is_woken = |shard| self.aof.is_due(shard) && self.aof.awaited(shard) > Some(before);
+        (0..shards).filter(|shard| is_woken(*shard as u16)).collect()
     }
 }
 

@@ -56,7 +56,7 @@ impl Shard {
         };
         self.store.count_changes(&mut self.env);
         let awaits_log = phase != Phase::Validate && self.store.awaits_log();
-        let acks = Acknowledgements::of_groups(confirming, level, awaits_log);
+        let acks = Acknowledgements::new(confirming.iter(), level, true, awaits_log);
         if acks.count() == 0
             && from == self.env.id
             && let Some((asker, part)) = ticket.transaction_part()

@@ -227,7 +227,7 @@ impl Shard {
         // `EXEC` finds out whether watched keys are current.
         if self.store.is_replicated() && !matches!(call.command, Command::Watch { .. }) {
             for key in keys_of(&call.command) {
-                self.depend_on(&mut dependency, &origin.caller, (slot(key), None), mode)?;
+                self.depend_on(&mut dependency, &origin.caller, slot(key), mode)?;
             }
         }
         Ok(dependency)
@@ -382,7 +382,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             .map_err(|it| self.wait_for(it))?;
         self.check_clock(owner)?;
         self.shard
-            .depend_on(&mut self.dependency, &self.origin.caller, (slot, None), mode)
+            .depend_on(&mut self.dependency, &self.origin.caller, slot, mode)
             .map_err(|it| self.wait_for(it))?;
         self.participant(owner).journal_mut().locks.add(slot, mode);
         Ok(owner)

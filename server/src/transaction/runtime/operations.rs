@@ -1,9 +1,8 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
 use velodrome_data::{self as data, ExecContext, Failure};
-use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::group_of;
 use velodrome_search::Progress as ScanProgress;
 use velodrome_transactions::Reply;
 
@@ -16,7 +15,7 @@ use crate::session::wire::Wire;
 use crate::shard::exports::save_written_keys;
 use crate::shard::store::operations::Stop;
 use crate::shard::{Shard, search};
-use crate::transaction::job::keys_of;
+use crate::transaction::job::{keys_of, slots_in};
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::runtime::watch::WATCHED_MUCH;
 use crate::transaction::sweep::Sweep;
@@ -242,16 +241,8 @@ impl Shard {
             let admitted = self.store.may_run(&mut self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
-            // Finding that out may search a group's unacknowledged changes.
-            if !matches!(command.route(), Route::Key(_))
-                || !participant.doubtful.contains(&group_of(op.request.slot))
-            {
-                participant.doubtful.extend(self.store.doubtful_groups(
-                    &self.env,
-                    &op.request,
-                    command,
-                ));
-            }
+            let slots = slots_in(command, op.request.slot);
+            self.store.note_reads(&self.env, &caller, &slots, &mut participant.doubtful);
         }
         if writes {
             participant.undo.save(self.store.engine(), command, caller.db);

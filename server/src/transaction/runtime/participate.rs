@@ -9,7 +9,7 @@ use velodrome_transactions::Position;
 use crate::limits::{OPS_PER_SLICE_MAX, SHORT_STEP_OPS_MAX};
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::deferred::UNCERTAIN;
-use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep, Unit};
+use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
@@ -196,7 +196,7 @@ impl Shard {
                     return Next::Ended;
                 }
             } else if is_over && step.can_commit() {
-                self.store.commit(&mut self.env, id, participant, Unit::Store, None);
+                self.store.commit(&mut self.env, participant, None, None);
                 self.report(participant, &mut step, is_over);
                 return Next::Ended;
             } else {
@@ -287,9 +287,9 @@ impl Shard {
         let Some(mut participant) = self.store.participants().take(id) else { return };
         match ending {
             Ending::RollBack => self.store.roll_back(&mut self.env, &mut participant),
-            Ending::Commit { unit, acknowledgement } => {
+            Ending::Commit { entry, acknowledgement } => {
                 let request = acknowledgement.as_ref();
-                let acks = self.store.commit(&mut self.env, id, &mut participant, unit, request);
+                let acks = self.store.commit(&mut self.env, &mut participant, entry, request);
                 if let Some((request, acks)) = acknowledgement.zip(acks) {
                     let bytes = &mut self.env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();

@@ -15,7 +15,7 @@ use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Op, OpResult, Task, TransactionStep, Unit};
+use crate::mail::step::{Abort, Op, OpResult, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
@@ -122,7 +122,7 @@ impl Shard {
         };
         let first = step.step.ops.first().map(|op| op.request);
         let acks = if step.commits {
-            self.store.commit(&mut self.env, id, participant, Unit::Store, first.as_ref())
+            self.store.commit(&mut self.env, participant, None, first.as_ref())
         } else {
             // A distributed transaction's reads are validated when it commits.
             self.store.follow(&mut self.env);

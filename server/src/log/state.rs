@@ -1,4 +1,5 @@
-//! This node's replica of the shared log. Any thread drives it, under the mutex of `handle.rs`.
+//! The node's log, with its replica of the shared log. Any thread drives it, under the mutex of
+//! `handle.rs`.
 //!
 //! ```text
 //!   Follower ── round: Promote ──► Primary ── its epoch has ended ──► Closing
@@ -7,6 +8,7 @@
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
@@ -15,15 +17,18 @@ use velodrome_ring::replication::{
 };
 use velodrome_sync::ShardSet;
 
-use crate::cluster::log::outbox::{Addressed, Outbox};
-use crate::cluster::log::positions::{Positions, group_at, skip_to};
-use crate::cluster::log::round::{Capacity, RangeRequest, Report, Stores, Task};
-use crate::cluster::log::sequencer::{Entry, Item, Sequencer};
-use crate::cluster::log::updates::{Update, Updates};
-use crate::cluster::log::waiters::{Waiters, Waiting};
+use crate::cluster::replication::RangeRequest;
 use crate::cluster::shortages::DeclineWarning;
-use crate::durability::aof::MultiShardTransaction;
+use crate::durability::aof::{Aof, Buffer};
+use crate::durability::positions::push_positions;
+use crate::durability::records::Records;
 use crate::limits::{LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
+use crate::log::outbox::{Addressed, Outbox};
+use crate::log::positions::{Positions, group_at, skip_to};
+use crate::log::round::{Capacity, Report, Stores, Task};
+use crate::log::sequencer::{Entry, Item, Sequencer};
+use crate::log::updates::{Update, Updates};
+use crate::log::waiters::{Waiter, Waiters};
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
@@ -35,22 +40,26 @@ pub(super) const FIRST_ITEM: u64 = 1;
 /// How often a follower whose disk is behind looks whether it can go on.
 const DISK_POLL_MS: u64 = 5;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Log {
     now_ms: u64,
     pool: BacklogPool,
     updates: Updates,
     /// The incarnation that the stores have adopted through the log.
     me: Option<Member>,
-    /// `None` while each group has a log of its own.
+    cluster_id: u128,
+    /// `None` on a standalone node, and while each group has a log of its own.
     replica: Option<Replica<Change>>,
     actions: Vec<Action<Change>>,
     role: Role,
     round: Option<Round>,
     stores: Stores,
     positions: Positions,
-    /// Entries and rounds that are complete, and that the append-only log waits for.
-    frames: Vec<MultiShardTransaction>,
+    aof: Option<Arc<Aof>>,
+    /// Its next submission.
+    unlogged: Vec<Buffer>,
+    /// Scratch buffer for positions.
+    records: Records,
     sequencer: Sequencer,
     waiters: Waiters,
     /// The threads that may write, and the stores that have uncommitted changes.
@@ -83,7 +92,6 @@ enum Role {
 #[derive(Debug)]
 struct Round {
     purpose: Purpose,
-    frame: MultiShardTransaction,
     /// What all stores have reported so far.
     report: Report,
 }
@@ -101,14 +109,11 @@ enum Purpose {
 pub(crate) struct Output {
     pub(crate) messages: Vec<Addressed>,
     pub(crate) proposals: Vec<(u16, Proposal)>,
-    /// The waiters that need an fsync of all entries so far.
-    pub(crate) unsynced: Vec<u64>,
 }
 
-/// What the log has for one shard, apart from tasks.
+/// What the log has for one shard, apart from tasks and waiters.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    pub(crate) ended: Vec<Waiting>,
     pub(crate) ranges: Vec<RangeRequest>,
     /// Requests that could not be served are worth another try.
     pub(crate) has_resumed: bool,
@@ -126,10 +131,11 @@ pub(super) struct Status {
 }
 
 impl Log {
-    pub(super) fn new(shards: usize, pool: BacklogPool) -> Self {
+    pub(super) fn new(shards: usize, pool: BacklogPool, aof: Option<Arc<Aof>>) -> Self {
         let notices = (0..shards).map(|_| Notices::default()).collect();
         let (updates, stores) = (Updates::new(shards), Stores::new(shards));
-        Self { pool, updates, stores, notices, ..Self::default() }
+        let waiters = Waiters::new(shards, aof.clone());
+        Self { aof, waiters, pool, updates, stores, notices, ..Self::default() }
     }
 
     pub(super) fn see_time(&mut self, now_ms: u64) {
@@ -164,25 +170,20 @@ impl Log {
         &mut self.sequencer
     }
 
-    /// Reserves an entry for a transaction that has run in `epoch`, if that is certain to last.
-    pub(super) fn reserve(&mut self, epoch: u32, missing: u16) -> Option<u64> {
-        let is_current = self.replica.as_ref()?.position().epoch() == epoch
-            && self.now_ms < self.status.leased_until_ms;
+    /// Reserves an entry for a transaction. In a cluster it has run in `epoch`, which must be certain
+    /// to last.
+    pub(super) fn reserve(&mut self, epoch: Option<u32>, missing: u16) -> Option<u64> {
+        let is_current = self.replica.as_ref().map(|it| it.position().epoch()) == epoch
+            && (epoch.is_none() || self.now_ms < self.status.leased_until_ms);
         let number = is_current.then(|| self.sequencer.next_number())?;
-        let entry = Entry::new(MultiShardTransaction::of_log(None, number));
-        self.sequencer.push(Item::Entry { number, entry, missing });
+        self.sequencer.push(Item::Entry { number, entry: Entry::default(), missing });
         Some(number)
     }
 
     /// Ends a shard's `WAIT` commands with these ids.
     pub(crate) fn cancel_counts(&mut self, shard: u16, ids: &[u64]) {
-        let is_cancelled = |ticket| self.waiters.is_count_of(ticket, shard, ids);
+        let is_cancelled = |ticket| self.waiters.is_for(ticket, shard, ids);
         self.replica.iter_mut().for_each(|it| it.cancel(is_cancelled, &mut self.actions));
-    }
-
-    /// Takes the outcome of the fsync for a waiter.
-    pub(crate) fn synced(&mut self, ticket: u64, result: Result<(), &'static str>) {
-        self.waiters.decide_fsync(ticket, result);
     }
 
     pub(crate) fn grant_lease(&mut self, to: Member, requested_ms: u64) -> Promise {
@@ -223,29 +224,26 @@ impl Log {
             _ if is_disk_behind && !self.inbox.0.is_empty() => Some(DISK_POLL_MS),
             replica => replica.as_ref().filter(|it| !it.is_quiet()).map(|_| BEAT_MS),
         };
-        let (proposals, unsynced) =
-            (std::mem::take(&mut self.proposals), self.waiters.take_unsynced());
+        let proposals = std::mem::take(&mut self.proposals);
         let due_ms = self.outbox.due_ms().or(due_in_ms.map(|ms| self.now_ms + ms));
-        (Output { messages, proposals, unsynced }, due_ms)
+        (Output { messages, proposals }, due_ms)
     }
 
     pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
         std::mem::take(&mut self.notices[usize::from(shard)])
     }
 
-    pub(super) fn take_tasks(
-        &mut self,
-        store: u16,
-        is_owner: bool,
-    ) -> Option<(Vec<Task>, MultiShardTransaction)> {
-        let (frame, tasks) = (self.round.as_ref()?.frame, self.stores.take_tasks(store, is_owner));
-        (!tasks.is_empty()).then_some((tasks, frame))
+    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64) -> Vec<Waiter> {
+        self.waiters.take_ended(shard, now_ms)
+    }
+
+    pub(super) fn take_tasks(&mut self, store: u16, is_owner: bool) -> Vec<Task> {
+        self.stores.take_tasks(store, is_owner)
     }
 
     /// Takes the report of a store that has done its tasks.
     pub(crate) fn finish_tasks(&mut self, mut part: Report) {
-        let Round { frame, report, .. } = self.round.as_mut().expect("it has had tasks");
-        frame.shards += u16::from(part.has_logged);
+        let Round { report, .. } = self.round.as_mut().expect("it has had tasks");
         report.groups.append(&mut part.groups);
         report.recovered = report.recovered.or(part.recovered);
         report.failed.merge(part.failed);
@@ -257,18 +255,9 @@ impl Log {
         self.stores.set_capacity(store, capacity);
     }
 
-    pub(super) fn has_unlogged(&self) -> bool {
-        self.positions.has_unlogged() || !self.frames.is_empty()
-    }
-
-    /// The positions that the append-only log lacks, and the frames that end with them.
-    pub(crate) fn take_unlogged(&mut self) -> (Vec<(u16, Standing)>, Vec<MultiShardTransaction>) {
-        (self.positions.take_unlogged(), std::mem::take(&mut self.frames))
-    }
-
     /// The positions for a snapshot.
     pub(crate) fn all_positions(&self) -> Vec<(u16, Standing)> {
-        self.replica.as_ref().map(|_| self.positions.of(GroupSet::ALL)).unwrap_or_default()
+        self.replica.iter().flat_map(|_| self.positions.of(GroupSet::ALL)).collect()
     }
 
     /// Does all that has become possible. Returns the shards to wake, and the stores whose tasks the
@@ -281,15 +270,16 @@ impl Log {
         while self.stores.are_done() {
             match self.round.take() {
                 Some(round) => self.end_round(round),
-                None if self.begin_round() => {}
-                None => break,
+                None => {
+                    self.submit_to_aof();
+                    if !self.begin_round() {
+                        break;
+                    }
+                }
             }
         }
-        self.notified.merge(self.waiters.decide_messages(self.replica.as_ref()));
-        for (shard, waiting) in self.waiters.take_ended() {
-            self.notices[usize::from(shard)].ended.push(waiting);
-            self.notified.insert(shard);
-        }
+        self.waiters.decide_messages(self.replica.as_ref());
+        self.notified.merge(self.waiters.take_notified());
         self.update_status();
         let (mut assigned, is_light) = self.stores.take_assigned();
         if !is_light {
@@ -307,7 +297,6 @@ impl Log {
     pub(super) fn has_output(&self) -> bool {
         self.outbox.has_new()
             || !self.proposals.is_empty()
-            || !self.frames.is_empty()
             || self.replica.as_ref().is_some_and(|it| it.is_beat_due(self.now_ms))
     }
 
@@ -315,6 +304,13 @@ impl Log {
         let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
         match item {
             Item::Entry { number, entry, .. } => {
+                self.unlogged.extend(entry.buffers);
+                if Bug::SeparateLogging.is_planted() {
+                    self.submit_to_aof();
+                }
+                if entry.changes.is_empty() {
+                    return;
+                }
                 let primary = self.replica.as_mut().filter(|it| it.is_primary());
                 let primary = primary.expect("only promoted stores make changes");
                 let bytes = entry.changes.iter().map(Weight::bytes).sum();
@@ -323,11 +319,13 @@ impl Log {
                 }
                 self.sequencer.appended(primary.position().seq(), number, bytes);
                 self.positions.advance(entry.groups, primary.position());
-                self.complete(entry.frame);
+                self.positions.complete(primary.standing());
             }
-            Item::Waiter(shard, waiting) => {
-                self.waiters.add(self.now_ms, (shard, waiting), self.replica.as_mut());
+            Item::Waiter(mut waiter) => {
+                waiter.submission = self.last_submission();
+                self.waiters.add(self.now_ms, waiter, self.replica.as_mut());
             }
+            Item::Mark(mark) => mark.set(self.last_submission()).expect("it is in the queue once"),
             Item::Messages(confirmation, shards) => {
                 self.waiters.add_messages(last, confirmation, shards);
             }
@@ -343,13 +341,24 @@ impl Log {
         }
     }
 
-    /// Records that all stores have reached the replica's position.
-    fn complete(&mut self, frame: MultiShardTransaction) {
-        self.replica.iter().for_each(|it| self.positions.complete(it.standing()));
-        if frame.shards > 0 {
-            // The positions are its last part.
-            self.frames.push(MultiShardTransaction { shards: frame.shards + 1, ..frame });
+    /// The submission that has or will have all entries so far.
+    fn last_submission(&self) -> u64 {
+        self.aof.as_ref().map_or(0, |aof| aof.submitted() + u64::from(!self.unlogged.is_empty()))
+    }
+
+    /// Gives the append-only log the entries so far, and the positions that they lead to. During a
+    /// round, the stores are at no common position.
+    fn submit_to_aof(&mut self) {
+        let Some(aof) = &self.aof else { return };
+        if let Some(positions) = self.positions.take_unlogged() {
+            // The stores stop logging one by one.
+            let is_on = aof.is_on();
+            if is_on || !self.unlogged.is_empty() {
+                push_positions(self.cluster_id, positions, !is_on, &mut self.records);
+                self.unlogged.extend(aof.take(&mut self.records));
+            }
         }
+        aof.submit(&mut self.unlogged);
     }
 
     fn send_entries(&mut self) {
@@ -377,7 +386,7 @@ impl Log {
                     self.notified.insert(store);
                 }
                 Action::Answer(ticket, outcome) => {
-                    self.waiters.decide(ticket, outcome, self.replica.as_ref());
+                    self.waiters.decide(self.now_ms, (ticket, outcome), self.replica.as_ref());
                 }
                 Action::Propose(proposal) => self.proposals.push((FIRST_GROUP, proposal)),
                 // The stores clear their groups as they adopt the same state.
@@ -407,9 +416,6 @@ impl Log {
         if let Some(update) = self.updates.take_due() {
             // An older state could break the promises of an earlier incarnation.
             if self.me == Some(update.me) || update.cluster.is_member(update.me) {
-                if !update.cluster.shares_log() {
-                    self.positions.end_log();
-                }
                 self.stores.assign_all(&Task::Adopt(update.clone(), standing));
                 self.open_round(Purpose::Adopt(update));
             }
@@ -434,8 +440,7 @@ impl Log {
     }
 
     fn open_round(&mut self, purpose: Purpose) {
-        let frame = MultiShardTransaction::of_log(None, self.sequencer.next_number());
-        self.round = Some(Round { purpose, frame, report: Report::default() });
+        self.round = Some(Round { purpose, report: Report::default() });
     }
 
     /// Whether an update ends this primary's epoch.
@@ -499,7 +504,7 @@ impl Log {
         }
     }
 
-    fn end_round(&mut self, Round { purpose, frame, report }: Round) {
+    fn end_round(&mut self, Round { purpose, report }: Round) {
         match purpose {
             Purpose::Adopt(update) => self.adopt(&update, &report),
             Purpose::Become(role) => self.role = role,
@@ -512,7 +517,7 @@ impl Log {
                 self.replica.iter_mut().for_each(|it| it.rewind(kept));
             }
         }
-        self.complete(frame);
+        self.replica.iter().for_each(|it| self.positions.complete(it.standing()));
     }
 
     /// Adopts a cluster state that all stores have.
@@ -520,6 +525,7 @@ impl Log {
         let (Update { cluster, me }, configuration) =
             (update, update.cluster.first_configuration());
         let is_first = self.me.replace(*me) != Some(*me) || self.replica.is_none();
+        self.cluster_id = cluster.id;
         self.leases.configure(cluster.seals());
         self.stores.place_groups(update);
         if is_first || !report.groups.is_empty() || !cluster.shares_log() {

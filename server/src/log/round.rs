@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
-use velodrome_ring::replication::{Member, Standing, Version};
+use velodrome_ring::replication::{Standing, Version};
 use velodrome_sync::ShardSet;
 
 use crate::cluster::ledger::Record;
-use crate::cluster::log::positions::group_at;
-use crate::cluster::log::updates::Update;
 use crate::limits::BORROWED_ROUND_BYTES_MAX;
+use crate::log::positions::group_at;
+use crate::log::updates::Update;
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 
@@ -32,8 +32,6 @@ pub(crate) enum Task {
 /// What has become of a store's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// It has given changes to the append-only log.
-    pub(crate) has_logged: bool,
     /// The groups that it has brought into the log or has cleared, with their positions.
     pub(crate) groups: Vec<(u16, Standing)>,
     /// The log's position on disk, if those have come from there.
@@ -42,14 +40,6 @@ pub(crate) struct Report {
     pub(crate) failed: GroupSet,
     /// A range has failed halfway, and has removed data that this replica had acknowledged.
     pub(crate) has_lost_data: bool,
-}
-
-/// A request for the primary's items from a position of its export on.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RangeRequest {
-    pub(crate) to: Member,
-    pub(crate) epoch: u32,
-    pub(crate) from: u64,
 }
 
 /// What a store could take when it last said so.

@@ -1,4 +1,4 @@
-//! A shard's access to the shared log.
+//! A shard's access to the node's log.
 //!
 //! A shard collects its changes and the replies that wait for them, and takes the log's mutex a few
 //! times in a turn that writes. Reads take none.
@@ -10,20 +10,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use velodrome_ring::SLOT_COUNT;
-use velodrome_ring::replication::{BacklogPool, Level, Message, Refusal, Version};
+use velodrome_ring::replication::{BacklogPool, Level, Member, Message, Refusal, Version};
 use velodrome_sync::ShardSet;
 
-use crate::cluster::log::round::{RangeRequest, Task};
-use crate::cluster::log::sequencer::{Entry, Item};
-use crate::cluster::log::state::{FIRST_ITEM, LEVELS, Log, Notices, Output};
-use crate::cluster::log::waiters::{Condition, Waiting};
-use crate::durability::aof::MultiShardTransaction;
+use crate::cluster::replication::{RangeRequest, ReadStatus};
+use crate::durability::aof::{Aof, Buffer, Mark};
+use crate::limits::ACKS_WAITING_MAX;
+use crate::log::round::Task;
+use crate::log::sequencer::{Entry, Item};
+use crate::log::state::{FIRST_ITEM, LEVELS, Log, Notices, Output};
+use crate::log::waiters::{Condition, Waiter};
 use crate::mail::deferred::DeferredReply;
-use crate::mail::replication::Change;
+use crate::mail::replication::{Change, GroupMessage};
 use crate::planted::Bug;
 use crate::pubsub::Confirmation;
 
-/// The shard whose links carry the log, and whose store writes its positions.
+/// The shard whose links carry the shared log, and whose store saves its positions in snapshots.
 pub(crate) const SENDER: u16 = 0;
 /// In place of the number of an entry that is still open.
 const OPEN: u64 = u64::MAX;
@@ -32,46 +34,61 @@ const REPLIES_EXPECTED: usize = 32;
 
 /// The log, with what its shards read without the mutex.
 #[derive(Default)]
-pub(crate) struct SharedLog {
+pub(crate) struct NodeLog {
     log: Mutex<Log>,
+    aof: Option<Arc<Aof>>,
     leased_until_ms: CachePadded<AtomicU64>,
     confirmed: CachePadded<AtomicU64>,
-    /// The number of each slot's last entry. Only the thread that has its store uses it.
+    /// The number of each slot's last entry, in this log or else in its group's own. Only the thread
+    /// that has its store uses it.
     last_entries: Box<[AtomicU64]>,
     is_congested: AtomicBool,
-    has_unlogged: CachePadded<AtomicBool>,
     has_output: CachePadded<AtomicBool>,
     /// By shard: the log has notices or tasks for it.
     has_work: Vec<CachePadded<AtomicBool>>,
 }
 
-impl SharedLog {
-    pub(crate) fn new(shards: usize, pool: BacklogPool) -> Self {
+impl NodeLog {
+    pub(crate) fn new(shards: usize, pool: BacklogPool, aof: Option<Arc<Aof>>) -> Self {
         Self {
-            log: Mutex::new(Log::new(shards, pool)),
+            log: Mutex::new(Log::new(shards, pool, aof.clone())),
+            aof,
             last_entries: (0..SLOT_COUNT).map(|_| AtomicU64::new(0)).collect(),
             has_work: (0..shards).map(|_| CachePadded::default()).collect(),
             ..Self::default()
+        }
+    }
+
+    /// Logs what waits behind a transaction that the shards have stopped in. Only the shared log
+    /// leaves that out, because its position would claim the whole transaction.
+    pub(crate) fn close(&self) {
+        let mut log = self.log.lock();
+        if log.replica().is_none() {
+            log.sequencer().close();
+            log.advance();
         }
     }
 }
 
 /// One shard's side of the log.
 pub(crate) struct LogHandle {
-    shared: Arc<SharedLog>,
+    shared: Arc<NodeLog>,
+    aof: Option<Arc<Aof>>,
     shard: u16,
-    /// The changes that have no number yet, their slots, and how many entries came before them.
+    /// The changes that have no number yet, and their slots.
     open: Entry,
     slots: Vec<u16>,
-    entries: u64,
     /// What follows them in the order.
     items: Vec<Item>,
+    waiters: Vec<Waiter>,
     /// The levels at which this thread may write until it next sends.
     permit: Option<[bool; LEVELS.len()]>,
     /// The change in the number of writers that the log has yet to learn.
     writers: isize,
     /// The replies to this shard's own clients that wait.
     local_replies: usize,
+    /// The acknowledgements to primaries that wait.
+    acks: usize,
     to_wake: ShardSet,
     /// Stores whose tasks this thread should do, or else leave to their owners.
     assigned: ShardSet,
@@ -80,33 +97,36 @@ pub(crate) struct LogHandle {
 }
 
 impl LogHandle {
-    pub(crate) fn new(shared: Arc<SharedLog>, shard: u16) -> Self {
+    pub(crate) fn new(shared: Arc<NodeLog>, shard: u16) -> Self {
         Self {
+            aof: shared.aof.clone(),
             shared,
             shard,
-            open: Entry::new(MultiShardTransaction::of_log(Some(shard), 0)),
+            open: Entry::default(),
             slots: Vec::new(),
-            entries: 0,
             items: Vec::new(),
+            waiters: Vec::new(),
             permit: None,
             writers: 0,
             local_replies: 0,
+            acks: 0,
             to_wake: ShardSet::default(),
             assigned: ShardSet::default(),
             due_ms: None,
         }
     }
 
-    /// Whether this node is the primary, and no other can be.
+    /// Whether the node has an append-only log, even a disabled one.
     #[inline]
-    pub(crate) fn is_leased(&self, now_ms: u64) -> bool {
-        now_ms < self.shared.leased_until_ms.load(Acquire)
+    pub(crate) fn has_aof(&self) -> bool {
+        self.aof.is_some()
     }
 
-    /// Whether a quorum has all changes to a slot.
+    /// That of the shared log.
     #[inline]
-    pub(crate) fn is_confirmed(&self, slot: u16) -> bool {
-        self.last_entry(slot).load(Relaxed) <= self.shared.confirmed.load(Acquire)
+    pub(crate) fn read_status(&self) -> ReadStatus {
+        let leased_until_ms = self.shared.leased_until_ms.load(Acquire);
+        ReadStatus { leased_until_ms, confirmed: Some(self.shared.confirmed.load(Acquire)) }
     }
 
     #[inline]
@@ -154,28 +174,55 @@ impl LogHandle {
     /// Whether the open entry has any.
     #[inline]
     pub(crate) fn has_changes(&self) -> bool {
-        !self.slots.is_empty()
+        !self.open.is_empty()
     }
 
-    /// The frame of the append-only log that the open entry belongs to.
-    pub(crate) fn frame(&mut self) -> &mut MultiShardTransaction {
-        &mut self.open.frame
+    /// Adds a store's records for the append-only log to the open entry.
+    pub(crate) fn add_records(&mut self, records: Buffer) {
+        self.open.buffers.push(records);
     }
 
     /// Sends a reply once the condition holds for all changes so far.
     #[inline]
     pub(crate) fn defer(&mut self, condition: Condition, reply: DeferredReply) {
         self.local_replies += usize::from(reply.is_for_client_of(self.shard));
-        for item in &mut self.items {
-            if let Item::Waiter(_, Waiting::Replies(other, replies)) = item
-                && *other == condition
-            {
-                return replies.push(reply);
-            }
+        let replies = &mut self.waiter(self.shard, condition).replies;
+        if replies.is_empty() {
+            replies.reserve(REPLIES_EXPECTED);
         }
-        let mut replies = Vec::with_capacity(REPLIES_EXPECTED);
         replies.push(reply);
-        self.wait(self.shard, Waiting::Replies(condition, replies));
+    }
+
+    /// The same for a reply that stays in a store.
+    pub(crate) fn defer_stored(&mut self, condition: Condition, store: u16, id: u64) {
+        self.waiter(store, condition).stored.push(id);
+    }
+
+    /// Sends a primary an acknowledgement once all changes so far are durable. If too many wait, it is
+    /// dropped, and the primary retransmits.
+    pub(crate) fn defer_ack(&mut self, to: Member, ack: GroupMessage) {
+        if self.acks < ACKS_WAITING_MAX {
+            self.acks += 1;
+            self.waiter(self.shard, Condition::FSYNC).acks.push((to, ack));
+        }
+    }
+
+    #[inline]
+    fn waiter(&mut self, shard: u16, condition: Condition) -> &mut Waiter {
+        // Each `WAIT` has its own, because it may be cancelled.
+        let is_alike = |it: &Waiter| it.shard == shard && it.condition == condition;
+        let found = condition.until_ms.is_none().then(|| self.waiters.iter().rposition(is_alike));
+        match found.flatten() {
+            Some(at) => &mut self.waiters[at],
+            None => self.waiters.push_mut(Waiter::new(shard, condition)),
+        }
+    }
+
+    /// Marks all changes so far in the append-only log.
+    pub(crate) fn mark(&mut self) -> Mark {
+        let mark = Mark::default();
+        self.items.push(Item::Mark(mark.clone()));
+        mark
     }
 
     /// The confirmation of all changes so far. These shards and this one are notified of it.
@@ -192,15 +239,15 @@ impl LogHandle {
         confirmation
     }
 
-    /// Has a shard notified at the end of a wait for all changes so far.
-    pub(crate) fn wait(&mut self, shard: u16, waiting: Waiting) {
-        self.items.push(Item::Waiter(shard, waiting));
-    }
-
-    /// Notes that a deferred reply has ended its wait.
-    #[inline]
-    pub(crate) fn release(&mut self, reply: &DeferredReply) {
-        self.local_replies -= usize::from(reply.is_for_client_of(self.shard));
+    /// This shard's waiters whose waits are over.
+    pub(crate) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
+        let ended = self.shared.log.lock().take_ended(self.shard, now_ms);
+        for Waiter { replies, acks, .. } in &ended {
+            self.local_replies -=
+                replies.iter().filter(|it| it.is_for_client_of(self.shard)).count();
+            self.acks -= acks.len();
+        }
+        ended
     }
 
     pub(crate) fn local_replies(&self) -> usize {
@@ -227,14 +274,20 @@ impl LogHandle {
         self.append(now_ms);
     }
 
-    /// Gives the open entry its number. No transaction may be in it in part.
+    /// Gives the open entry its number. It must have the changes of all stores that this thread has
+    /// acquired, or a transaction could be in it in part.
     #[inline]
     pub(crate) fn append(&mut self, now_ms: u64) {
-        if self.has_changes() || !self.items.is_empty() {
+        if self.has_changes() || self.has_items() {
             self.append_all(now_ms);
         } else if self.writers != 0 {
             self.report_writers();
         }
+    }
+
+    #[inline]
+    fn has_items(&self) -> bool {
+        !(self.items.is_empty() && self.waiters.is_empty())
     }
 
     fn report_writers(&mut self) {
@@ -248,27 +301,29 @@ impl LogHandle {
     }
 
     fn append_all(&mut self, now_ms: u64) {
-        self.entries += 1;
-        let next = Entry::new(MultiShardTransaction::of_log(Some(self.shard), self.entries));
-        let mut entry = std::mem::replace(&mut self.open, next);
+        let mut entry = std::mem::take(&mut self.open);
         entry.join();
+        let waiters = std::mem::take(&mut self.waiters).into_iter().map(Item::Waiter);
         let (items, writers) = (std::mem::take(&mut self.items), std::mem::take(&mut self.writers));
-        let number = self.with(now_ms, |log| {
+        let (number, is_primary) = self.with(now_ms, |log| {
             log.add_writers(writers);
             let number = log.sequencer().next_number();
-            if !entry.changes.is_empty() {
+            if !entry.is_empty() {
                 log.sequencer().push(Item::Entry { number, entry, missing: 0 });
             }
-            items.into_iter().for_each(|item| log.sequencer().push(item));
-            if Bug::UnconfirmedSlot.is_planted() { 0 } else { number }
+            items.into_iter().chain(waiters).for_each(|item| log.sequencer().push(item));
+            (number, log.replica().is_some_and(|it| it.is_primary()))
         });
+        let number = if Bug::UnconfirmedSlot.is_planted() { 0 } else { number };
         self.slots.iter().for_each(|slot| self.last_entry(*slot).store(number, Relaxed));
         self.slots.clear();
-        self.request_send();
+        if is_primary {
+            self.request_send();
+        }
     }
 
     /// Reserves an entry for a transaction that has run in `epoch`, and has changed this many stores.
-    pub(crate) fn reserve(&mut self, now_ms: u64, epoch: u32, stores: u16) -> Option<u64> {
+    pub(crate) fn reserve(&mut self, now_ms: u64, epoch: Option<u32>, stores: u16) -> Option<u64> {
         self.append(now_ms);
         self.with(now_ms, |log| log.reserve(epoch, stores))
     }
@@ -277,16 +332,21 @@ impl LogHandle {
     pub(crate) fn fill(
         &mut self,
         now_ms: u64,
-        (number, frame): (u64, MultiShardTransaction),
+        (number, records): (u64, Option<Buffer>),
         changes: impl Iterator<Item = (u16, Change)>,
     ) {
-        let mut part = Entry::new(frame);
+        let mut part = Entry { buffers: records.into_iter().collect(), ..Entry::default() };
         for (slot, change) in changes {
             self.last_entry(slot).fetch_max(number, Relaxed);
             part.push(slot, change);
         }
-        self.with(now_ms, |log| log.sequencer().fill(number, part));
-        self.request_send();
+        let is_shared = self.with(now_ms, |log| {
+            log.sequencer().fill(number, part);
+            log.replica().is_some()
+        });
+        if is_shared {
+            self.request_send();
+        }
     }
 
     /// Uses the log, and then lets it go on. The caller must wake [`LogHandle::take_to_wake`].
@@ -294,6 +354,7 @@ impl LogHandle {
         let shared = &*self.shared;
         let mut log = shared.log.lock();
         log.see_time(now_ms);
+        let submitted = self.aof.as_ref().map(|aof| aof.submitted());
         let result = change(&mut log);
         let (status, notified, assigned) = log.advance();
         // All shards read these, so they are written only when they change.
@@ -308,9 +369,9 @@ impl LogHandle {
         if self.is_congested() != status.is_congested {
             shared.is_congested.store(status.is_congested, Relaxed);
         }
-        shared.has_unlogged.store(log.has_unlogged(), Release);
         let has_output = log.has_output();
         drop(log);
+        self.aof.iter().filter(|aof| Some(aof.submitted()) != submitted).for_each(|aof| aof.wake());
         self.assigned.merge(assigned);
         notified.for_each(|shard| self.notify(shard));
         if has_output {
@@ -319,13 +380,13 @@ impl LogHandle {
         result
     }
 
-    /// What the log has for this shard, apart from tasks.
+    /// What the log has for this shard, apart from tasks and waiters.
     pub(crate) fn take_notices(&self) -> Notices {
         self.shared.log.lock().take_notices(self.shard)
     }
 
-    /// A store's tasks in the current round, and the frame that their changes belong to.
-    pub(crate) fn take_tasks(&self, store: u16) -> Option<(Vec<Task>, MultiShardTransaction)> {
+    /// A store's tasks in the current round.
+    pub(crate) fn take_tasks(&self, store: u16) -> Vec<Task> {
         self.shared.log.lock().take_tasks(store, store == self.shard)
     }
 
@@ -362,12 +423,20 @@ impl LogHandle {
     pub(crate) fn has_work(&self) -> bool {
         self.shared.has_work[usize::from(self.shard)].load(Acquire)
             || self.shard == SENDER && self.shared.has_output.load(Acquire)
-            || !(self.assigned.is_empty() && self.to_wake.is_empty() && self.items.is_empty())
+            || self.has_synced()
+            || !(self.assigned.is_empty() && self.to_wake.is_empty())
+            || self.has_items()
     }
 
-    /// Whether the append-only log lacks positions.
-    pub(crate) fn has_unlogged(&self) -> bool {
-        self.shared.has_unlogged.load(Acquire)
+    /// Whether this shard waits for an fsync.
+    pub(crate) fn awaits_fsync(&self) -> bool {
+        self.aof.as_ref().is_some_and(|aof| aof.awaited(self.shard).is_some())
+    }
+
+    /// Whether such a wait has ended.
+    #[inline]
+    pub(crate) fn has_synced(&self) -> bool {
+        self.aof.as_ref().is_some_and(|aof| aof.is_due(self.shard))
     }
 
     /// What the sender has to send, if anything.

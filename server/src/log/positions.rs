@@ -115,23 +115,14 @@ impl Positions {
         }
     }
 
-    /// Leaves the groups' positions on disk to their own logs.
-    pub(super) fn end_log(&mut self) {
-        self.unlogged = self.unlogged.map(|_| GroupSet::default());
-    }
-
-    pub(super) fn has_unlogged(&self) -> bool {
-        self.unlogged.is_some()
-    }
-
     /// The positions that the append-only log lacks.
-    pub(super) fn take_unlogged(&mut self) -> Vec<(u16, Standing)> {
-        self.unlogged.take().map(|groups| self.of(groups)).unwrap_or_default()
+    pub(super) fn take_unlogged(&mut self) -> Option<impl Iterator<Item = (u16, Standing)>> {
+        self.unlogged.take().map(|groups| self.of(groups))
     }
 
     /// The complete positions of these groups and of the log.
-    pub(super) fn of(&self, groups: GroupSet) -> Vec<(u16, Standing)> {
-        groups.iter().chain([SHARED_LOG]).map(|it| (it, self.complete[usize::from(it)])).collect()
+    pub(super) fn of(&self, groups: GroupSet) -> impl Iterator<Item = (u16, Standing)> {
+        groups.iter().chain([SHARED_LOG]).map(|it| (it, self.complete[usize::from(it)]))
     }
 }
 

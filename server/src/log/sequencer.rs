@@ -6,30 +6,33 @@
 
 use std::collections::VecDeque;
 
+use smallvec::SmallVec;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Member, Message};
 use velodrome_sync::ShardSet;
 
-use crate::cluster::log::waiters::Waiting;
-use crate::durability::aof::MultiShardTransaction;
+use crate::durability::aof::{Buffer, Mark};
 use crate::limits::{ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
+use crate::log::waiters::Waiter;
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
 use crate::pubsub::Confirmation;
 
-/// Changes that replicas apply together.
-#[derive(Debug)]
+/// Changes that are replicated and recovered together.
+#[derive(Debug, Default)]
 pub(super) struct Entry {
+    /// For the replicas of the shared log.
     pub(super) changes: Vec<Change>,
     pub(super) groups: GroupSet,
-    /// Counts the buffers of the append-only log that have parts of it.
-    pub(super) frame: MultiShardTransaction,
+    /// For the append-only log.
+    pub(super) buffers: SmallVec<[Buffer; 1]>,
 }
 
 impl Entry {
-    pub(super) fn new(frame: MultiShardTransaction) -> Self {
-        Self { changes: Vec::new(), groups: GroupSet::default(), frame }
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.buffers.is_empty()
     }
 
     #[inline]
@@ -61,7 +64,9 @@ pub(super) enum Item {
     /// `missing` participants have yet to fill it.
     Entry { number: u64, entry: Entry, missing: u16 },
     /// A shard's replies, which wait for all entries before them.
-    Waiter(u16, Waiting),
+    Waiter(Waiter),
+    /// The end of a shard's part of a snapshot.
+    Mark(Mark),
     /// Pub/sub messages at these shards, which wait likewise.
     Messages(Confirmation, ShardSet),
     /// A range of a resynchronisation, which includes exactly the entries before it.
@@ -98,7 +103,7 @@ impl Sequencer {
         let (entry, missing) = found.expect("an entry stays until it is complete");
         entry.changes.append(&mut part.changes);
         entry.groups.merge(part.groups);
-        entry.frame.shards += part.frame.shards;
+        entry.buffers.append(&mut part.buffers);
         *missing -= 1;
         if *missing == 0 {
             entry.join();
@@ -112,6 +117,15 @@ impl Sequencer {
             return self.queue.remove(self.queue.iter().position(is_complete)?);
         }
         self.queue.pop_front_if(|item| is_complete(item))
+    }
+
+    /// Ends all reservations, whose participants have stopped.
+    pub(super) fn close(&mut self) {
+        for item in &mut self.queue {
+            if let Item::Entry { missing, .. } = item {
+                *missing = 0;
+            }
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,0 +1,197 @@
+//! What waits for earlier entries: first for the shared log's replicas, then for the append-only log.
+//! Both positions are fixed when the wait begins, so the round trip and the fsync overlap.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use velodrome_ring::replication::{Level, Member, Outcome, Replica, Version, WAITING_MAX};
+use velodrome_sync::ShardSet;
+
+use crate::durability::aof::Aof;
+use crate::mail::deferred::DeferredReply;
+use crate::mail::replication::{Change, GroupMessage};
+use crate::pubsub::Confirmation;
+
+/// The reply to a write whose changes could not be logged.
+const MAY_NOT_LAST: &str =
+    "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
+
+/// What must have happened to all earlier entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Condition {
+    pub(crate) level: Level,
+    /// The replicas must also confirm that this node is still their primary.
+    pub(crate) needs_barrier: bool,
+    pub(crate) needs_fsync: bool,
+    /// The time limit of `WAIT` or `WAITAOF`, which report what they have got instead of failing.
+    pub(crate) until_ms: Option<u64>,
+}
+
+impl Condition {
+    pub(crate) const FSYNC: Self =
+        Self { level: Level::One, needs_barrier: false, needs_fsync: true, until_ms: None };
+}
+
+/// What one turn has deferred for one shard, on one condition.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(super) shard: u16,
+    pub(super) condition: Condition,
+    pub(crate) replies: Vec<DeferredReply>,
+    /// The ids of replies in the shard's store, where they may wait for groups' own logs too.
+    pub(crate) stored: Vec<u64>,
+    /// Acknowledgements to primaries.
+    pub(crate) acks: Vec<(Member, GroupMessage)>,
+    /// Its position in the append-only log.
+    pub(crate) submission: u64,
+    /// How many replicas of the shared log a `WAIT` has got.
+    pub(crate) replicas: Option<usize>,
+    /// Why the fsync will not come.
+    pub(crate) error: Option<&'static str>,
+}
+
+impl Waiter {
+    pub(super) fn new(shard: u16, condition: Condition) -> Self {
+        let (replies, stored, acks, submission, replicas, error) = Default::default();
+        Self { shard, condition, replies, stored, acks, submission, replicas, error }
+    }
+
+    /// Whether its wait for the append-only log is over. If not, that will wake its shard.
+    fn poll(&mut self, aof: Option<&Aof>, now_ms: u64) -> bool {
+        let Some(aof) = aof.filter(|_| self.condition.needs_fsync) else { return true };
+        let durable = aof.durable();
+        let is_synced = self.submission <= durable;
+        let is_over = match self.condition.until_ms {
+            Some(ms) => is_synced && !aof.is_incomplete() || now_ms >= ms || !aof.is_on(),
+            None => is_synced || !aof.defers_replies(),
+        };
+        self.error = (!is_over && aof.is_unwritable()).then_some(MAY_NOT_LAST);
+        self.condition.needs_fsync = !is_over && self.error.is_none();
+        if self.condition.needs_fsync {
+            aof.wake_at(self.shard, self.submission.max(durable + 1));
+        }
+        !self.condition.needs_fsync
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Waiters {
+    aof: Option<Arc<Aof>>,
+    /// Those that wait for replicas, each with its position.
+    by_ticket: BTreeMap<u64, (Version, Waiter)>,
+    last_ticket: u64,
+    /// All others, by shard.
+    replicated: Vec<Vec<Waiter>>,
+    /// Pub/sub messages, each with its last entry. They have no time limit, as their writes may last.
+    messages: VecDeque<(Version, Confirmation, ShardSet)>,
+    notified: ShardSet,
+}
+
+impl Waiters {
+    pub(super) fn new(shards: usize, aof: Option<Arc<Aof>>) -> Self {
+        Self { aof, replicated: (0..shards).map(|_| Vec::new()).collect(), ..Self::default() }
+    }
+
+    /// Waits for all that a primary has appended. Without one, the outcome is uncertain.
+    pub(super) fn add(
+        &mut self,
+        now_ms: u64,
+        waiter: Waiter,
+        replica: Option<&mut Replica<Change>>,
+    ) {
+        let Condition { level, needs_barrier, until_ms, .. } = waiter.condition;
+        if level == Level::One {
+            return self.await_fsync(now_ms, waiter);
+        }
+        self.last_ticket += 1;
+        let (ticket, position) = (self.last_ticket, replica.as_ref().map(|it| it.position()));
+        self.by_ticket.insert(ticket, (position.unwrap_or_default(), waiter));
+        let begun = replica.map(|replica| match (level, until_ms) {
+            // More replicas than there are would never confirm.
+            (Level::Copies(count), Some(until_ms)) => {
+                replica.wait_for_copies(ticket, count.min(replica.lags().count()), until_ms)
+            }
+            _ if needs_barrier => replica.read(now_ms, ticket, level),
+            _ => replica.confirm(now_ms, ticket, level),
+        });
+        if begun != Some(Ok(())) {
+            self.decide(now_ms, (ticket, Outcome::Uncertain), None);
+        }
+    }
+
+    /// Takes the replicas' outcome of a ticket.
+    pub(super) fn decide(
+        &mut self,
+        now_ms: u64,
+        (ticket, outcome): (u64, Outcome),
+        replica: Option<&Replica<Change>>,
+    ) {
+        let (position, mut waiter) = self.by_ticket.remove(&ticket).expect("it has one outcome");
+        if waiter.condition.until_ms.is_some() {
+            waiter.replicas = Some(replica.map_or(0, |it| it.copies_at(position)));
+        } else if outcome == Outcome::Uncertain {
+            waiter.replies.iter_mut().for_each(|it| it.uncertain = true);
+            waiter.condition.needs_fsync = false;
+        }
+        self.await_fsync(now_ms, waiter);
+    }
+
+    fn await_fsync(&mut self, now_ms: u64, mut waiter: Waiter) {
+        let aof = self.aof.as_deref();
+        // The fsync may have ended just before the wake-up was requested.
+        if waiter.poll(aof, now_ms) || aof.is_some_and(|it| it.is_due(waiter.shard)) {
+            self.notified.insert(waiter.shard);
+        }
+        self.replicated[usize::from(waiter.shard)].push(waiter);
+    }
+
+    /// Those of a shard that are over.
+    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64) -> Vec<Waiter> {
+        let (aof, all) = (self.aof.as_deref(), &mut self.replicated[usize::from(shard)]);
+        aof.inspect(|it| it.cancel_wake(shard));
+        all.extract_if(.., |it| it.poll(aof, now_ms)).collect()
+    }
+
+    pub(super) fn add_messages(
+        &mut self,
+        last: Version,
+        confirmation: Confirmation,
+        shards: ShardSet,
+    ) {
+        self.messages.push_back((last, confirmation, shards));
+    }
+
+    /// Confirms the messages whose entries a quorum has, and gives up those of an epoch that has
+    /// ended. If too many wait, the oldest leave without a quorum.
+    pub(super) fn decide_messages(&mut self, replica: Option<&Replica<Change>>) {
+        while let Some((last, confirmation, shards)) = self.messages.front() {
+            let primary =
+                replica.filter(|it| it.is_primary() && it.position().epoch() == last.epoch());
+            if primary.is_some_and(|it| it.commit_index() < Some(last.seq()))
+                && self.messages.len() <= WAITING_MAX
+            {
+                break;
+            }
+            confirmation.set(primary.is_some()).expect("it is in the queue once");
+            self.notified.merge(*shards);
+            self.messages.pop_front();
+        }
+    }
+
+    /// The shards at which a wait has ended since the last call.
+    pub(super) fn take_notified(&mut self) -> ShardSet {
+        std::mem::take(&mut self.notified)
+    }
+
+    /// Whether a ticket is for one of these replies in a shard's store.
+    pub(super) fn is_for(&self, ticket: u64, shard: u16, ids: &[u64]) -> bool {
+        let (_, waiter) = &self.by_ticket[&ticket];
+        waiter.shard == shard && waiter.stored.iter().any(|id| ids.contains(id))
+    }
+
+    /// Whether any needs more than a quorum, or gains from the replica with the faster fsync.
+    pub(super) fn need_all_replicas(&self) -> bool {
+        let mut conditions = self.by_ticket.values().map(|(_, waiter)| waiter.condition);
+        conditions.any(|it| it.level != Level::Quorum || it.needs_fsync)
+    }
+}
