@@ -26,6 +26,7 @@ use crate::shard::exports::{save_keys_if, save_written_keys};
 use crate::shard::kept::may_exceed_quota;
 use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
+use crate::shard::store::replica_memory::is_full_of_replicas;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::Participant;
 
@@ -132,7 +133,8 @@ impl Step<'_> {
             true => !data::may_need_memory(self.spec),
             false => {
                 !self.spec.flags.contains(flags::DENYOOM)
-                    || error.starts_with(data::OUT_OF_MEMORY.as_bytes()) && may_exceed_quota(engine)
+                    || error.starts_with(data::OUT_OF_MEMORY.as_bytes())
+                        && (may_exceed_quota(engine) || is_full_of_replicas(engine))
             }
         };
         if !(may_exceed && data::is_out_of_memory(error)) {

@@ -30,7 +30,7 @@ pub(crate) mod operations;
 mod packed;
 mod queues;
 mod quota;
-mod replica_memory;
+pub(crate) mod replica_memory;
 mod replication;
 pub(crate) mod replies;
 mod snapshot;

@@ -23,6 +23,7 @@ use crate::limits::{
 use crate::log::round::Capacity;
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
+use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::kept;
 use crate::shard::store::Store;
@@ -30,6 +31,14 @@ use crate::shard::store::Store;
 /// For each report, a primary evicts the replica's shortfall divided by this. More reports are in
 /// flight, also to other primaries.
 const EVICTED_SHARE: u64 = 16;
+
+/// Whether a cache is full of items that only other primaries can evict. A write to its own groups may
+/// then exceed the limit as theirs do; the next one can evict it.
+pub(crate) fn is_full_of_replicas(engine: &Engine) -> bool {
+    let target_headroom = engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
+    !(engine.policy().can_reject_writes() || kept::is_enabled(engine) || engine.can_evict_any())
+        && engine.replica_headroom() < 2 * target_headroom.cast_signed()
+}
 
 impl Store {
     /// Whether this store can take a primary's changes to a group. They may replace a range of it.

@@ -77,7 +77,7 @@ fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
 
 #[test]
 fn primaries_evict_for_a_small_replica() {
-    each_seed("small replicas", 2, |seed| {
+    each_seed("small replicas", 6, |seed| {
         let mut sim = cluster_with_small_node(seed, Policy::default());
         let client = sim.connect_to(0);
         for round in 0..80 {
