@@ -97,13 +97,6 @@ pub(crate) struct Replication {
     pub(crate) changed: GroupSet,
     /// Outcomes that groups have reported for deferred replies, by reply id.
     pub(crate) outcomes: Vec<(u64, Outcome)>,
-    /// Groups that were recently active and must be polled at every heartbeat.
-    pub(crate) active: GroupSet,
-    /// Idle groups are polled round-robin; this one is next.
-    pub(crate) next_idle: u16,
-    pub(crate) idle_ms: u64,
-    /// The live peers, and when each was last seen.
-    pub(crate) alive: Vec<(Member, u64)>,
     /// Groups whose replication position is not in the append-only log yet.
     pub(crate) unlogged_positions: GroupSet,
     /// Replication positions recovered from disk, kept until this node has joined its cluster.
@@ -117,6 +110,8 @@ pub(crate) struct Replication {
     lagging: HashMap<u16, (u64, u64)>,
     /// The age of the oldest of those versions at the last sample.
     pub(crate) lag_ms: u64,
+    /// The sum over all logs of the slowest replica's lag then.
+    pub(crate) lag_entries: u64,
 }
 
 /// A store's role in the shared log.
@@ -128,8 +123,6 @@ pub(crate) struct SharedRole {
     pub(crate) has_uncommitted: bool,
     /// The requests for its items that wait for a transaction to end.
     pub(crate) ranges: Vec<RangeRequest>,
-    /// The slowest replica's lag in entries at the last sample. Only one store has it.
-    lag: u64,
 }
 
 /// A request for the primary's items from a position of its export on.
@@ -182,6 +175,19 @@ impl Replication {
         self.replicas.get(usize::from(group))?.as_ref()
     }
 
+    /// The groups that have a log of their own, with their replicas.
+    pub(crate) fn own_logs(&self) -> impl Iterator<Item = (u16, &Replica<Change>)> {
+        let groups = self.hosted.iter().take_while(|_| self.shared.is_none());
+        groups.filter_map(|group| Some((group, self.replica(group)?)))
+    }
+
+    /// Visits those replicas.
+    pub(crate) fn for_each(&mut self, mut visit: impl FnMut(&mut Replica<Change>)) {
+        for group in self.hosted.iter().take_while(|_| self.shared.is_none()) {
+            self.replicas[usize::from(group)].iter_mut().for_each(&mut visit);
+        }
+    }
+
     /// Adds or removes the replica of a group.
     pub(crate) fn set_replica(&mut self, group: u16, replica: Option<Replica<Change>>) {
         match replica {
@@ -199,24 +205,17 @@ impl Replication {
         Some(replica)
     }
 
-    /// The replication lag in changes: the sum over all groups of the slowest replica's lag.
-    pub(crate) fn unconfirmed(&self) -> u64 {
-        let replicas = self.active.iter().filter_map(|group| self.replica(group));
-        let lags = replicas.filter_map(lag_of).map(|(_, lag)| lag);
-        lags.chain(self.shared.as_ref().map(|it| it.lag)).sum()
-    }
-
-    /// Measures the replication lag as a time. It is short by at most the interval between two calls.
+    /// Measures the replication lag. As a time, it is short by at most the interval between two calls.
     pub(crate) fn sample_lag(&mut self, now_ms: u64, of_log: Option<(u64, u64)>) {
-        let before = std::mem::take(&mut self.lagging);
-        self.shared.iter_mut().for_each(|it| it.lag = of_log.map_or(0, |(_, lag)| lag));
-        for group in self.hosted.iter().chain([SHARED_LOG]) {
-            let lag =
-                if group == SHARED_LOG { of_log } else { self.replica(group).and_then(lag_of) };
-            let Some((latest, lag)) = lag else { continue };
-            let still_lacked = before.get(&group).filter(|(version, _)| *version > latest - lag);
-            self.lagging.insert(group, still_lacked.copied().unwrap_or((latest, now_ms)));
+        let of_groups = self.own_logs().filter_map(|(group, it)| Some((group, lag_of(it)?)));
+        let (mut lagging, mut entries) = (HashMap::new(), 0);
+        for (log, (latest, lag)) in of_groups.chain(of_log.map(|it| (SHARED_LOG, it))) {
+            let still_lacked =
+                self.lagging.get(&log).filter(|(version, _)| *version > latest - lag);
+            lagging.insert(log, still_lacked.copied().unwrap_or((latest, now_ms)));
+            entries += lag;
         }
+        (self.lagging, self.lag_entries) = (lagging, entries);
         let oldest_ms = self.lagging.values().map(|(_, since_ms)| *since_ms).min();
         self.lag_ms = oldest_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
     }

@@ -70,7 +70,7 @@ impl Shard {
             waiting: consumers.transactions.locks.waiting() as u64,
             gathers: (transactions.len() - transactions.parked()) as u64,
             replicated_effects: self.store.replication().effects,
-            unconfirmed_effects: self.store.replication().unconfirmed(),
+            unconfirmed_effects: self.store.replication().lag_entries,
             replication_lag_ms: self.store.replication().lag_ms,
             evicted_queues: consumers.queues.evicted(),
             queue_reads: QUEUE_READS.iter().map(|id| metrics.calls.called[*id]).sum(),

@@ -130,7 +130,6 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        self.store.replication_mut().alive.retain(|(member, _)| cluster.is_member(*member));
         let (id, update) = (self.env.id, Update { cluster: cluster.clone(), me });
         let is_for_log = self.env.with_log(|log| log.take_update(id, update.clone()));
         if !is_for_log {

@@ -7,7 +7,7 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use velodrome_transactions::Mode;
 
-use crate::cluster::replication::{Replication, Unavailable};
+use crate::cluster::replication::Unavailable;
 use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::{Caller, Request, Ticket};
 use crate::session::Session;
@@ -185,19 +185,12 @@ impl Store {
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
-        let mut prepare = |replication: &Replication| match replication.shared {
-            Some(_) if replication.primary_epoch(group).is_some() => env.log.prepare(now_ms, level),
-            _ => replication
-                .replica(group)
-                .ok_or(Refusal::NotPrimary)?
-                .prepare(now_ms, level)
-                .map(drop),
+        let prepared = if self.shares_log() && self.is_primary(group) {
+            env.log.prepare(now_ms, level)
+        } else {
+            let replica = self.replication.replica(group).ok_or(Refusal::NotPrimary);
+            replica.and_then(|it| it.prepare(now_ms, level)).map(drop)
         };
-        let mut prepared = prepare(&self.replication);
-        if matches!(prepared, Err(Refusal::NoQuorum | Refusal::Isolated)) {
-            self.update_liveness(group);
-            prepared = prepare(&self.replication);
-        }
         match prepared {
             Ok(()) => Ok(()),
             Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),

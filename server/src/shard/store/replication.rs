@@ -14,9 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
 use velodrome_engine::{Effect, EngineError, Item, Key};
-use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{
-    Action, BEAT_MS, Member, Message as ReplicationMessage, QUIET_BEAT_MS, Replica, Version, Weight,
+    Action, BEAT_MS, Member, Message as ReplicationMessage, Replica, Version, Weight,
 };
 
 use crate::cluster::replication::{Replication, prefetch_replicas, slots_of};
@@ -33,9 +33,6 @@ use crate::planted::Bug;
 use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-
-/// The number of rounds over which the heartbeats of all idle groups are spread.
-const IDLE_HEARTBEAT_ROUNDS: u64 = 4;
 
 /// The initial capacity of a list of messages, beyond those that are known to follow.
 const MESSAGES_EXPECTED: usize = 8;
@@ -356,18 +353,13 @@ impl Store {
     pub(crate) fn replica_reconnected(&mut self, env: &mut Env, to: Member) {
         self.record_liveness(env, to);
         self.tell_log(env, |replica, _| replica.reconnected(to));
-        self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
-        self.replication.hosted.iter().for_each(|group| self.replication.active.add(group));
+        self.replication.for_each(|replica| replica.reconnected(to));
     }
 
-    /// Records that another node is alive.
+    /// Records that another node is alive, of which an idle log learns nothing by itself.
     pub(crate) fn record_liveness(&mut self, env: &mut Env, from: Member) {
         self.tell_log(env, |replica, now_ms| replica.heard(now_ms, from));
-        let now_ms = env.ctx.now_ms;
-        match self.replication.alive.iter_mut().find(|(member, _)| *member == from) {
-            Some((_, last_seen_ms)) => *last_seen_ms = now_ms,
-            None => self.replication.alive.push((from, now_ms)),
-        }
+        self.replication.for_each(|replica| replica.heard(env.ctx.now_ms, from));
     }
 
     /// Uses the shared log's replica, if this shard's links carry it.
@@ -378,14 +370,6 @@ impl Store {
     ) -> Option<R> {
         let (now_ms, is_sender) = (env.ctx.now_ms, env.id == SENDER && self.shares_log());
         is_sender.then(|| env.with_log(|log| Some(tell(log.replica()?, now_ms))))?
-    }
-
-    /// Passes node liveness on to a group, because an idle group receives no messages of its own.
-    pub(super) fn update_liveness(&mut self, group: u16) {
-        let Replication { replicas, alive, .. } = &mut self.replication;
-        if let Some(replica) = &mut replicas[usize::from(group)] {
-            alive.iter().for_each(|(member, last_seen_ms)| replica.heard(*last_seen_ms, *member));
-        }
     }
 
     /// A reachable shard that has a replica of a slot. Local shards are preferred.
@@ -449,12 +433,6 @@ impl Store {
         if !self.is_primary(group) {
             return;
         }
-        let is_requested = changes.iter().any(|(.., is_requested)| *is_requested);
-        if !is_requested || !self.replication.changed.contains(group.into()) {
-            // From now on the replicas owe an acknowledgement, so a live link no longer proves that
-            // they are healthy.
-            self.update_liveness(group);
-        }
         let joins = changes.len() > 1
             && all.clone().map(Weight::bytes).sum::<usize>() <= UNCOMMITTED_BYTES_MAX
             && all.clone().map(Change::copied_len).sum::<usize>() <= ENTRY_BYTES_MAX;
@@ -503,17 +481,14 @@ impl Store {
         let is_due = env.ctx.now_ms >= self.replication.heartbeat_ms + BEAT_MS;
         if is_due {
             self.replication.heartbeat_ms = env.ctx.now_ms;
-            while let Some(group) = self.replication.active.take() {
-                self.replication.changed.add(group);
-            }
-        }
-        // Batched, so that idle nodes seldom wake each other.
-        if env.ctx.now_ms >= self.replication.idle_ms + QUIET_BEAT_MS / IDLE_HEARTBEAT_ROUNDS {
-            self.replication.idle_ms = env.ctx.now_ms;
-            for _ in 0..GROUP_COUNT / IDLE_HEARTBEAT_ROUNDS as usize {
-                self.replication.changed.add(self.replication.next_idle);
-                self.replication.next_idle = (self.replication.next_idle + 1) % GROUP_COUNT as u16;
-            }
+            let beats = |it: &Replica<Change>| !it.is_quiet() || it.is_beat_due(env.ctx.now_ms);
+            let due = self
+                .replication
+                .own_logs()
+                .filter(|(_, it)| beats(it))
+                .map(|(group, _)| group)
+                .collect();
+            self.replication.changed.merge(due);
         }
         is_due
     }
@@ -524,16 +499,7 @@ impl Store {
             let Some(replica) = &mut self.replication.replicas[usize::from(group)] else {
                 continue;
             };
-            if replica.is_beat_due(env.ctx.now_ms) {
-                // After a heartbeat, the replicas owe an acknowledgement.
-                for (member, last_seen_ms) in &self.replication.alive {
-                    replica.heard(*last_seen_ms, *member);
-                }
-            }
             replica.end_turn(env.ctx.now_ms, &mut actions);
-            if !replica.is_quiet() {
-                self.replication.active.add(group);
-            }
             let proposes = actions.iter().any(|action| matches!(action, Action::Propose(_)));
             self.update_read_status(env, group, proposes);
             for action in actions.drain(..) {

@@ -156,10 +156,6 @@ impl Store {
         let now_ms = env.ctx.now_ms;
         for &group in groups {
             let asks = needs_barrier(self, env, group);
-            if asks {
-                // While the replicas owe a reply, their links do not count as a sign of life.
-                self.update_liveness(group);
-            }
             let waits =
                 self.replication.replica_for_wait(group).is_some_and(|replica| match asks {
                     true => replica.read(now_ms, number, level).is_ok(),

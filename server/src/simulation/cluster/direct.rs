@@ -16,7 +16,7 @@ type Sim = SimCluster<HistoryClient>;
 const SHARDS: usize = 3;
 
 /// Three nodes, and two hash tags of different groups whose primary is the first.
-fn cluster(seed: u64) -> (Sim, [String; 2]) {
+pub(super) fn cluster(seed: u64) -> (Sim, [String; 2]) {
     let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, SHARDS..=SHARDS);
     let tags: Vec<String> = (0..24).map(|number| format!("{{{number}}}")).collect();
     (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);

@@ -5,10 +5,12 @@ use std::panic::catch_unwind;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use velodrome_net::{Chunk, Event};
 use velodrome_ring::cluster::Change;
 use velodrome_ring::replication::Leases;
 
-use super::{HistoryClient, SimCluster};
+use super::shared_log::assert_found;
+use super::{HistoryClient, SimCluster, direct};
 use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv, wrap_in_script};
 use crate::simulation::seeds::each_seed;
@@ -185,13 +187,14 @@ fn pipelines_keep_their_order_under_faults() {
 
 #[test]
 fn planted_reorderings_are_found() {
-    for bug in [Bug::OvertakenRetry, Bug::OvertakingScript, Bug::LentWithRetries] {
+    for bug in [Bug::OvertakenRetry, Bug::OvertakingScript] {
         PLANTED.set(Some(bug));
         let found = (0..50).find(|seed| catch_unwind(|| run_pipelines(*seed)).is_err());
         PLANTED.set(None);
         println!("{bug:?} is found by seed {found:?}");
         assert!(found.is_some(), "no seed has found {bug:?}");
     }
+    assert_found(Bug::LentWithRetries, a_borrower_does_not_overtake_a_read_that_waits_for_a_lease);
 }
 
 /// Makes a node forget its leases, until their next renewal.
@@ -217,5 +220,19 @@ fn later_commands_do_not_overtake_a_read_that_waits_for_a_lease() {
             let replies = sim.request(client, &format!("LLEN @\n{later}").replace('@', &key));
             assert!(replies.starts_with(":1 ") && replies.ends_with(reply), "{later}: {replies}");
         }
+    }
+}
+
+#[test]
+fn a_borrower_does_not_overtake_a_read_that_waits_for_a_lease() {
+    let (mut sim, [key, _]) = direct::cluster(0);
+    sim.delay_ms_max = 1;
+    for len in 0..24 {
+        let client = sim.connect_to(len % 3);
+        drop_leases(&mut sim, 0);
+        let bytes = Chunk::copied(format!("LLEN {key}\n").as_bytes());
+        sim.wire_of(client).events.push_back(Event::Received { conn: client.conn, bytes });
+        sim.advance_time(10);
+        assert_eq!(sim.request(client, &format!("RPUSH {key} a")), format!(":{len} :{}", len + 1));
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn depose(sim: &mut Sim, at: usize) {
     sim.nodes[at].as_mut().unwrap().paused_until_ms = 0;
 }
 
-fn assert_found(bug: Bug, test: fn()) {
+pub(super) fn assert_found(bug: Bug, test: fn()) {
     PLANTED.set(Some(bug));
     let is_found = catch_unwind(test).is_err();
     PLANTED.set(None);
