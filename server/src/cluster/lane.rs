@@ -26,7 +26,8 @@ use hashbrown::HashMap;
 use velodrome_engine::LongValue;
 use velodrome_net::ConnId;
 
-use crate::cluster::links::write_frame;
+use crate::cluster::links::{frame_header, write_frame};
+use crate::cluster::pieces::Pieces;
 use crate::cluster::slices::Transfers;
 use crate::mail::batch::{
     BatchEntry, ForwardedRequest, LockRequest, Message, MessageBatch, OpKind, Ticket,
@@ -59,8 +60,6 @@ pub(crate) struct BulkLane {
     bytes: usize,
     /// The length of the other strings that `frames` reference.
     strings_len: usize,
-    /// Bytes of the first frame that have been sent.
-    front_sent_bytes: usize,
     /// The number of frames sent completely.
     frames_sent: u64,
     /// The sequence number of the last frame of each stream.
@@ -75,7 +74,7 @@ struct Frame {
     transfers: Transfers,
     /// The receiving core.
     to: u16,
-    bytes: Vec<u8>,
+    bytes: Pieces,
 }
 
 impl Frame {
@@ -115,11 +114,10 @@ impl BulkLane {
     pub(crate) fn push(
         &mut self,
         transfers: Transfers,
-        large: &MessageBatch,
+        large: &mut MessageBatch,
         (to, from): (u16, u16),
     ) {
-        let mut bytes = Vec::new();
-        write_frame(&mut bytes, to, from, |out| large.write(out));
+        let bytes = Pieces::new(large, |len| frame_header(len, to, from));
         self.bytes += bytes.len() + transfers.replies_len();
         self.strings_len += transfers.strings_len();
         self.frames.push_back(Frame { transfers, to, bytes });
@@ -274,18 +272,16 @@ impl BulkLane {
             && let Some(out) = wire.output(conn)
         {
             if !frame.write_slice(from, self.chunk_bytes, out) {
-                let chunk = &frame.bytes[self.front_sent_bytes..];
-                let chunk = &chunk[..chunk.len().min(self.chunk_bytes)];
-                write_frame(out, CHUNK, from, |out| out.extend_from_slice(chunk));
-                (self.front_sent_bytes, self.bytes) =
-                    (self.front_sent_bytes + chunk.len(), self.bytes - chunk.len());
-                if self.front_sent_bytes == frame.bytes.len() {
+                write_frame(out, CHUNK, from, |out| {
+                    self.bytes -= frame.bytes.write_chunk(self.chunk_bytes, out)
+                });
+                if frame.bytes.is_sent() {
                     complete_bytes += frame.bytes.len();
                     self.bytes -= frame.transfers.replies_len();
                     self.strings_len -= frame.transfers.strings_len();
                     std::mem::take(&mut frame.transfers).into_values().for_each(&mut release);
                     self.frames.pop_front();
-                    (self.frames_sent, self.front_sent_bytes) = (self.frames_sent + 1, 0);
+                    self.frames_sent += 1;
                 }
             }
             self.sent_offset = sent + wire.unsent_bytes(conn) as u64;

@@ -117,7 +117,7 @@ impl Link {
     ) {
         if let Some(mut large) = self.lane.split_off_large(batch) {
             let transfers = self.slice_sender.detach(&mut large, (to, self.features), sliced_count);
-            self.lane.push(transfers, &large, (to, from));
+            self.lane.push(transfers, &mut large, (to, from));
         }
         if !batch.is_empty() {
             write_frame(out, to, from, |out| batch.write(out));
@@ -163,10 +163,12 @@ pub(crate) fn node_lost_reply(writes: bool, proto: Proto) -> Vec<u8> {
 /// Appends a link frame from core `from` to core `to`; `write` produces its payload.
 pub(crate) fn write_frame(out: &mut Vec<u8>, to: u16, from: u16, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
-    out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(&to.to_le_bytes());
-    out.extend_from_slice(&from.to_le_bytes());
+    out.extend_from_slice(&[0; HEADER_LEN]);
     write(out);
-    let len = (out.len() - start - HEADER_LEN) as u32;
-    out[start..start + 4].copy_from_slice(&len.to_le_bytes());
+    let header = frame_header(out.len() - start - HEADER_LEN, to, from);
+    out[start..start + HEADER_LEN].copy_from_slice(&header);
+}
+
+pub(super) fn frame_header(len: usize, to: u16, from: u16) -> [u8; HEADER_LEN] {
+    (u64::from(len as u32) | u64::from(to) << 32 | u64::from(from) << 48).to_le_bytes()
 }

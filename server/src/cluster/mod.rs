@@ -8,6 +8,7 @@ pub(crate) mod coalescing;
 pub(crate) mod lane;
 pub(crate) mod ledger;
 pub(crate) mod links;
+mod pieces;
 pub(crate) mod replication;
 pub(crate) mod shortages;
 pub(crate) mod slices;
