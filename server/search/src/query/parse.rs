@@ -8,6 +8,8 @@
 //! attributes   nothing, or =>{$name: value; …}
 //! ```
 //!
+//! A minus directly before a digit is the sign of a number, which is a word.
+//!
 //! This is the precedence of Redis's dialect 2. Dialect 1 binds `|`, `-` and field names differently,
 //! so there a query that depends on it is refused.
 
@@ -125,7 +127,7 @@ impl<'a> Parser<'a> {
         let is_word = |byte: &u8| is_in_word(*byte) || b"\\\"'$*".contains(byte);
         let reaches_on = match clause {
             _ if matches!(self.rest, [] | [b')', ..] | [b'=', b'>', ..]) => false,
-            [b'-', ..] => true,
+            [b'-', ..] => !starts_negative_number(clause),
             [b'@', .., b'}' | b']'] => false,
             [b'@', ..] => next.iter().find(|it| !b"(- ".contains(it)).is_some_and(is_word),
             _ => false,
@@ -135,7 +137,7 @@ impl<'a> Parser<'a> {
 
     fn clause(&mut self, scope: Option<&[usize]>) -> Clause {
         let first = self.peek();
-        if matches!(first, Some(b'-' | b'(' | b'@')) {
+        if matches!(first, Some(b'-' | b'(' | b'@')) && !starts_negative_number(self.rest) {
             if self.depth == QUERY_DEPTH_MAX {
                 return Err(format!("ERR a query has at most {QUERY_DEPTH_MAX} levels").into());
             }
@@ -211,6 +213,7 @@ impl<'a> Parser<'a> {
 
     fn word(&mut self, scope: Option<&[usize]>) -> Clause {
         let is_open_before = self.accept("*");
+        let is_negative = starts_negative_number(self.rest) && self.accept("-");
         let mut text = match self.parameter()? {
             Some(value) => self.expand(value)?,
             None => self.take_while(is_in_word),
@@ -222,6 +225,9 @@ impl<'a> Parser<'a> {
             && text.iter().all(u8::is_ascii_digit)
         {
             text.extend(self.take_while(|byte| byte == b'.' || byte.is_ascii_digit()));
+        }
+        if is_negative {
+            text.insert(0, b'-');
         }
         let is_open_after = self.rest.starts_with(b"*") && self.accept("*");
         match self.rest {
@@ -527,4 +533,13 @@ fn starts_word(text: &[u8]) -> bool {
 
 fn join(mut clauses: Vec<Filter>, several: fn(Vec<Filter>) -> Filter) -> Option<Filter> {
     if clauses.len() > 1 { Some(several(clauses)) } else { clauses.pop() }
+}
+
+/// Whether a minus comes next that is a sign, and no negation.
+fn starts_negative_number(text: &[u8]) -> bool {
+    match text {
+        [b'-', b'0'..=b'9', ..] => true,
+        [b'-', b'i', b'n', b'f', rest @ ..] => !starts_word(rest),
+        _ => false,
+    }
 }

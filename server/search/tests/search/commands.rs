@@ -81,6 +81,30 @@ fn filters_select_their_documents() {
 }
 
 #[test]
+fn a_minus_before_a_digit_is_a_sign() {
+    let mut shard = hashes();
+    for (key, text) in [("d:5", r"\-100123"), ("d:6", "100123"), ("d:7", r"\-1\.5 \-inf fox")] {
+        shard.run(["HSET", key, "text", text].map(Vec::from).into());
+    }
+    for (query, expected) in [
+        ("@text:-100123", "1 d:5"),
+        ("@text:(-100123)", "1 d:5"),
+        ("-100123", "1 d:5"),
+        ("-100*", "1 d:5"),
+        ("-1.5 fox", "1 d:7"),
+        ("-inf", "1 d:7"),
+        ("-7", "0"),
+        ("100123 -(-100123)", "1 d:6"),
+    ] {
+        for dialect in [1, 2] {
+            let mut request = words(&format!("FT.SEARCH i _ NOCONTENT DIALECT {dialect}"));
+            request[2] = query.into();
+            assert_eq!(plain(&shard.run(request)), expected, "{query}");
+        }
+    }
+}
+
+#[test]
 fn options_shape_the_reply() {
     let mut shard = hashes();
     shard.load(&["HSET d:5 n 7 extra yes"]);
