@@ -4,6 +4,10 @@
 //! segment, which is at the head of one of its queues; the other policies sample. Each choice reads
 //! the counters of a few hundred segments and at most `STEP_ITEMS_MAX` records, and frees memory
 //! for a segment's worth of writes.
+//!
+//! A segment should free a share of its size, but never at the cost of items that are in use while
+//! much colder ones exist (`PolicyState::evictable_score_max`). Its first records, which are all that is
+//! sampled, may well be the hottest of the dataset.
 
 use rand::Rng;
 
@@ -49,6 +53,8 @@ pub(crate) struct Victim {
     pub(super) compression: Option<CompressionPass>,
     /// Segment number at which the next search begins.
     hand: usize,
+    /// The latest victim was the least recently used segment, and seemed to have only items in use.
+    was_hot: bool,
     /// A survivor did not fit, so another attempt now would fail too.
     pub(crate) is_stuck: bool,
     /// Maintenance evicts nothing, because the memory limit is about to rise.
@@ -82,9 +88,7 @@ impl<E: Effects> Engine<E> {
         if dead * COMPACT_SHARE >= self.segments.segment_len() {
             return self.evacuate(most_dead, SurvivalRule::KeepAll);
         }
-        let can_evict_all = self.policy.can_evict_all();
         match self.policy.kind.order() {
-            Order::Recency if can_evict_all => self.choose_lru(),
             Order::Recency if self.policy.evicts_in_order() => {
                 self.choose_lru() || self.choose_sampled(candidates, most_dead)
             }
@@ -102,7 +106,8 @@ impl<E: Effects> Engine<E> {
         self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX))
     }
 
-    /// Chooses the least recently used segment.
+    /// Chooses the least recently used segment. In a row of segments whose items are in use, it declines
+    /// every other time, so that no write waits until all of them are copied.
     ///
     /// On a recorded trace, the miss ratio is then 0.008 above that of exact LRU; choosing the
     /// segment that frees the most memory makes it 0.017.
@@ -130,8 +135,13 @@ impl<E: Effects> Engine<E> {
             return false;
         }
         self.policy.lru.set_horizon(segment.mean_access_tick());
-        let cutoff = estimate.cutoff_for(segment.newest, LRU_RECLAIM_SHARE);
-        self.evacuate(number, SurvivalRule::EvictUpTo(cutoff))
+        let score_max = self.policy.evictable_score_max(segment.mean_access_tick());
+        let cutoff = estimate.cutoff_for(segment.newest, LRU_RECLAIM_SHARE).min(score_max);
+        let is_hot = estimate.reclaimable_bytes(cutoff) < estimate.used / LRU_RECLAIM_SHARE
+            && cutoff == score_max;
+        let declines = is_hot && self.victim.was_hot;
+        self.victim.was_hot = is_hot && !declines;
+        !declines && self.evacuate(number, SurvivalRule::EvictUpTo(cutoff))
     }
 
     /// Samples for the segment that frees the most memory by evicting low-scored items. With
@@ -153,8 +163,10 @@ impl<E: Effects> Engine<E> {
         }
         shortlist.push(most_dead);
         let estimates = shortlist.into_iter();
-        let estimates =
-            estimates.map(|sample| self.estimate(sample, VICTIM_SAMPLES_MAX, &mut work));
+        let estimates: Vec<_> =
+            estimates.map(|sample| self.estimate(sample, VICTIM_SAMPLES_MAX, &mut work)).collect();
+        let score_max = self.policy.evictable_score_max(cold_score(&estimates));
+        let cutoff = cutoff.min(score_max);
         // Beside protected queues, a segment that is mostly evictable qualifies regardless of scores.
         let (can_evict_all, has_protected_queues) =
             (self.policy.can_evict_all(), self.policy.has_protected_queues);
@@ -163,11 +175,12 @@ impl<E: Effects> Engine<E> {
                 || sample.reclaimable_bytes(cutoff) * SAMPLED_SHARE >= sample.used
                 || has_protected_queues && sample.reclaimable_bytes(u64::MAX) * 2 >= sample.used
         };
-        let best =
-            estimates.filter(worthwhile).max_by_key(|estimate| estimate.reclaimable_bytes(cutoff));
+        let gain =
+            |it: &ReclaimEstimate| (it.reclaimable_bytes(cutoff), it.reclaimable_bytes(score_max));
+        let best = estimates.into_iter().filter(worthwhile).max_by_key(gain);
         self.counters.longest_step.record_max(work);
         let Some(mut best) = best else { return false };
-        let cutoff = best.cutoff_for(cutoff, SAMPLED_SHARE);
+        let cutoff = best.cutoff_for(cutoff, SAMPLED_SHARE).min(score_max);
         self.evacuate(best.number, SurvivalRule::EvictUpTo(cutoff))
     }
 
@@ -281,6 +294,14 @@ impl<E: Effects> Engine<E> {
         let used = (segment.used - segment.front) as usize;
         ReclaimEstimate { number, used, live: segment.live as usize, scores, sample_count }
     }
+}
+
+/// A score that one segment's worth of these samples does not exceed. Unlike the index, segments are a
+/// sample by size, which many small items do not dominate.
+fn cold_score(estimates: &[ReclaimEstimate]) -> u64 {
+    let mut scores: Vec<u64> = estimates.iter().flat_map(|it| &it.scores).copied().collect();
+    scores.sort_unstable();
+    scores.iter().take(VICTIM_SAMPLES_MAX).next_back().copied().unwrap_or(u64::MAX)
 }
 
 impl ReclaimEstimate {

@@ -10,6 +10,7 @@ mod evicted_collections;
 mod fields;
 mod growth;
 mod hit_ratio;
+mod hot_items;
 mod kept_databases;
 mod large;
 mod lru;

@@ -13,7 +13,7 @@ const COUNTER_BITS: u32 = 8;
 const COUNTER_MAX: u32 = (1 << COUNTER_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (ACCESS_BITS - COUNTER_BITS)) - 1;
 /// Start value of a new item, so that it is not evicted before it can be used.
-const COUNTER_START: u32 = 5;
+pub(super) const COUNTER_START: u32 = 5;
 /// The counter after about a hundred accesses.
 const COUNTER_HOT: u32 = 10;
 /// Like Redis's `lfu-log-factor`: a higher value lets the counter distinguish larger access counts.

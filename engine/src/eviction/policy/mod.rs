@@ -327,6 +327,16 @@ impl PolicyState {
         }
     }
 
+    /// The highest score that may be evicted while there are items as cold as `cold`. Those above it are in
+    /// use: their age is less than half, or their counter is above that of a new item.
+    pub(super) fn evictable_score_max(&self, cold: u64) -> u64 {
+        match self.kind.order() {
+            Order::Recency => cold.midpoint(self.lru.now()),
+            Order::Frequency => cold.max(lfu::COUNTER_START.into()),
+            _ => u64::MAX,
+        }
+    }
+
     /// Whether an item of a primary slot may be evicted now.
     #[inline]
     pub(crate) fn can_evict(&self, record: Record<'_>) -> bool {
