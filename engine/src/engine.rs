@@ -323,9 +323,9 @@ impl<E: Effects> Engine<E> {
         self.directory(db).map_or(0, Directory::ttl_items)
     }
 
-    /// Number of items of a slot in database 0.
-    pub fn slot_len(&self, slot: u16) -> u64 {
-        self.directory(0).map_or(0, |directory| directory.slot_len(slot))
+    /// Number of items of a slot in a database.
+    pub fn slot_len(&self, db: u8, slot: u16) -> u64 {
+        self.directory(db).map_or(0, |directory| directory.slot_len(slot))
     }
 
     /// The tables of a database; `None` if it was never written to.

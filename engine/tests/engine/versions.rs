@@ -86,7 +86,7 @@ fn a_slot_migrates_with_versions_and_ttls() {
         assert!(content(&mut to, db, START_MS) == sent);
     }
     from.drop_slot(slot);
-    assert_eq!((from.slot_len(slot), from.len(2)), (0, 0));
+    assert_eq!((from.slot_len(0, slot), from.len(2)), (0, 0));
     assert!(content(&mut from, 0, START_MS).keys().all(|key| slot_of(key) != slot));
     while from.maintain(START_MS, 10).more {}
     assert_eq!((from.stats().items, from.stats().large_bytes), (3000, 0));

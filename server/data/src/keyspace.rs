@@ -28,10 +28,10 @@ pub fn on_shard(
         Command::HotKeys { .. } => ranking::hot_keys(engine, ctx.now_ms, out),
         Command::BigKeys { count } => ranking::big_keys(engine, *count, ctx.now_ms, out),
         Command::Cluster(ClusterCommand::CountKeysInSlot { slot }) => {
-            out.integer(engine.slot_len(*slot) as i64);
+            out.integer(engine.slot_len(db, *slot) as i64);
         }
         Command::Cluster(ClusterCommand::GetKeysInSlot { slot, count }) => {
-            slot_keys(engine, *slot, *count, ctx, out);
+            slot_keys(engine, (db, *slot), *count, ctx, out);
         }
         _ => return false,
     }
@@ -76,17 +76,17 @@ fn random_key(
 /// CLUSTER GETKEYSINSLOT: writes up to `count` keys of a slot.
 fn slot_keys(
     engine: &mut Engine<impl CommandEffects>,
-    slot: u16,
+    (db, slot): (u8, u16),
     count: u64,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let count_max = count.min(engine.slot_len(slot)) as usize;
+    let count_max = count.min(engine.slot_len(db, slot)) as usize;
     let mut keys: Vec<Vec<u8>> = Vec::new();
     if count_max == 0 {
         return out.array(0);
     }
-    engine.slot_keys(0, slot, count_max, ctx.now_ms, &mut |key| keys.push(key.into()));
+    engine.slot_keys(db, slot, count_max, ctx.now_ms, &mut |key| keys.push(key.into()));
     out.bulks(keys.iter());
 }
 

@@ -62,8 +62,9 @@ impl Store {
         now_ms: u64,
     ) -> Option<Box<[u8]>> {
         while swap.keys.is_empty() {
+            let has_keys = |slot| dbs.iter().any(|db| self.engine().slot_len(*db, slot) > 0);
             let next = (swap.next_slot..SLOT_COUNT as u16)
-                .find(|slot| self.owns(env, *slot) && self.engine().slot_len(*slot) > 0)?;
+                .find(|slot| self.owns(env, *slot) && has_keys(*slot))?;
             swap.next_slot = next + 1;
             for db in dbs {
                 let mut cursor = Some(Cursor::at(next.into()));
