@@ -75,7 +75,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Requests fail: {{ $value }} slots are not served'
-          description: 'Start the nodes that are down, or repair the network to them. For each one that is lost for good, run velodrome cluster forget NODE.'
+          description: 'Start the nodes that are down, or repair the network to them. Run velodrome cluster forget NODE only for a node that is known to be stopped for good: one that is cut off may still be serving.'
 
       - alert: NodeDownInCluster
         expr: max by (job) (velodrome_nodes_down and on (job, instance) velodrome_alert_firing{alert="node-down"} == 1)
@@ -83,7 +83,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Nodes down: {{ $value }}'
-          description: 'Restart the node, or repair the network to it. If it will not come back, run velodrome cluster forget NODE and add a new one.'
+          description: 'Restart the node, or repair the network to it. If it is known to be stopped for good, run velodrome cluster forget NODE and add a new one.'
 
       - alert: NoRaftLeader
         expr: max by (job, instance) (velodrome_alert_firing{alert="no-leader"} == 1)
@@ -212,6 +212,22 @@ groups:
         annotations:
           summary: 'The nodes run different versions'
           description: 'Finish the rolling upgrade, or roll it back.'
+
+      - alert: UncleanFailover
+        expr: max by (job) (velodrome_alert_firing{alert="unclean-failover"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A failover may have lost acknowledged writes'
+          description: 'Reload or check the data that must not be lost. To prevent this, use three replicas with --appendonly, and leave --unclean-failover at auto.'
+
+      - alert: FlagOverridden
+        expr: max by (job) (velodrome_alert_firing{alert="flag-overridden"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A flag has no effect: velodrome cluster settings names it'
+          description: 'Start all nodes with the value that you want. If the cluster keeps its own, run velodrome cluster unset with the name of the setting.'
 
       - alert: CertificateEnds
         expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expires"} == 1)

@@ -83,14 +83,14 @@ tests:
           - exp_labels: {severity: critical, job: velodrome}
             exp_annotations:
               summary: 'Nodes down: 2'
-              description: 'Restart the node, or repair the network to it. If it will not come back, run velodrome cluster forget NODE and add a new one.'
+              description: 'Restart the node, or repair the network to it. If it is known to be stopped for good, run velodrome cluster forget NODE and add a new one.'
       - eval_time: 10s
         alertname: SlotsUnserved
         exp_alerts:
           - exp_labels: {severity: critical, job: velodrome}
             exp_annotations:
               summary: 'Requests fail: 16384 slots are not served'
-              description: 'Start the nodes that are down, or repair the network to them. For each one that is lost for good, run velodrome cluster forget NODE.'
+              description: 'Start the nodes that are down, or repair the network to them. Run velodrome cluster forget NODE only for a node that is known to be stopped for good: one that is cut off may still be serving.'
       - eval_time: 5s
         alertname: DiskFull
         exp_alerts:

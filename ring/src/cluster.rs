@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::circle::Circle;
+use crate::flags::{Flags, NodeFlags};
 use crate::indexes::{IndexDefinitions, IndexEdit};
 use crate::limits::{
     COPIES_MAX, CORES_MAX, NODES_MAX, USERS_BYTES_MAX, VIRTUAL_NODES, VIRTUAL_NODES_MAX,
@@ -20,7 +21,7 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal};
-use crate::settings::{Settings, SettingsEdit};
+use crate::settings::{Settings, SettingsEdit, UNCLEAN_FAILOVER};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 use crate::weights::Weights;
 
@@ -150,6 +151,10 @@ pub struct Cluster {
     /// until then. Serialised separately, like `programs`.
     #[serde(skip)]
     pub logs: Option<Logs>,
+    /// `None` until the first `Change::Flags`, which release 0.2.0 cannot read. Serialised separately,
+    /// like `programs`.
+    #[serde(skip)]
+    pub flags: Option<Flags>,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -208,6 +213,8 @@ pub enum Change {
     Indexes(IndexEdit),
     /// Lets the groups share a replication log whenever their primaries are together.
     AllowSharedLog,
+    /// Reports what a member was started with.
+    Flags(Member, NodeFlags),
 }
 
 impl Cluster {
@@ -228,6 +235,7 @@ impl Cluster {
             settings: None,
             indexes: None,
             logs: None,
+            flags: None,
         }
     }
 
@@ -246,6 +254,9 @@ impl Cluster {
     pub fn apply(&mut self, change: Change) -> bool {
         self.revision += 1;
         let has_changed = self.apply_change(change);
+        if has_changed {
+            self.follow_flags();
+        }
         let next = self.is_together().then(|| self.choose_sole_primary()).flatten();
         next.is_some_and(|node| self.placement.lead_all(node)) || has_changed
     }
@@ -292,6 +303,7 @@ impl Cluster {
             }
             Change::Forget(node) => {
                 self.clear_cores(node);
+                self.flags.iter_mut().for_each(|flags| flags.forget(node));
                 self.nodes.remove(&node).is_some_and(|_| self.update_placement())
             }
             Change::Groups(proposals) => self.configure(proposals),
@@ -320,9 +332,19 @@ impl Cluster {
                 true
             }
             Change::Settings(edit) => {
-                self.settings.get_or_insert_default().edit(edit, self.revision);
+                let settings = self.settings.get_or_insert_default();
+                match &mut self.flags {
+                    Some(flags) => flags.edit(edit, settings, self.revision),
+                    None => settings.edit(edit, self.revision),
+                }
                 true
             }
+            Change::Flags(member, flags) if self.is_member(member) => {
+                let settings = self.settings.get_or_insert_default();
+                self.flags.get_or_insert_default().report((member, flags), settings, self.revision);
+                true
+            }
+            Change::Flags(..) => false,
             Change::Replicas(replicas) if (1..=COPIES_MAX).contains(&replicas) => {
                 self.layout.copies = replicas;
                 // As a setting too, so that it replaces each node's `--replicas`.
@@ -337,6 +359,14 @@ impl Cluster {
                 let lead = |(group, node)| self.placement.lead(group, node);
                 assignments.into_iter().map(lead).fold(false, |any, changed| any | changed)
             }
+        }
+    }
+
+    /// Updates the settings that follow the members' flags.
+    fn follow_flags(&mut self) {
+        if let (Some(flags), Some(settings)) = (&self.flags, &mut self.settings) {
+            let members = self.nodes.values().map(|it| (!it.is_down).then_some(it.info.member));
+            settings.edit(SettingsEdit::Set(flags.changes(settings, members)), self.revision);
         }
     }
 
@@ -408,6 +438,21 @@ impl Cluster {
     pub fn sole_primary(&self) -> Option<&NodeInfo> {
         let state = self.nodes.get(&self.placement.sole_primary()?)?;
         (self.is_together() && !state.is_down).then_some(&state.info)
+    }
+
+    /// Whether groups go on without this node's replicas once it has been down for long, even if that
+    /// loses acknowledged writes. Only then must the node stop serving when it is cut off. By default
+    /// that holds for a pure cache: fewer than three replicas, and no persistence.
+    #[must_use]
+    pub fn allows_unclean_failover(&self, node: NodeId) -> bool {
+        match self.settings.as_ref().and_then(|it| it.get(UNCLEAN_FAILOVER)) {
+            Some("yes") => true,
+            Some("auto") | None => {
+                self.layout.copies < 3
+                    && self.nodes.get(&node).is_some_and(|it| !it.info.is_durable)
+            }
+            Some(_) => false,
+        }
     }
 
     /// Whether no group has had replicas yet.

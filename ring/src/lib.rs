@@ -9,10 +9,10 @@
 //! Everything in this documentation is stable: slots, [`Circle`], [`Placement`], [`spread()`],
 //! [`Weight`], [`NodeId`] and [`RingError`]. Later versions keep the names, signatures and trait
 //! implementations, and add no variant or public field. The constants in [`limits`] keep their names
-//! and types. `tests/api.rs` is a program that uses all of it.
+//! and types. `tests/ring/api.rs` is a program that uses all of it.
 //!
-//! The modules `affinity`, `cluster`, `indexes`, `logs`, `planner`, `programs`, `replication` and `settings`, and the
-//! function `even_out_cores`, are the server's internals. They are public only because the server is another
+//! The modules `affinity`, `cluster`, `flags`, `indexes`, `logs`, `planner`, `programs`, `replication` and `settings`,
+//! and the function `even_out_cores`, are the server's internals. They are public only because the server is another
 //! crate. They are hidden from this documentation, and any version may change them.
 
 #![forbid(unsafe_code)]
@@ -39,6 +39,9 @@ pub mod programs;
 // Cluster-wide definitions of search indexes.
 #[doc(hidden)]
 pub mod indexes;
+// The members' flags, which cluster-wide settings follow.
+#[doc(hidden)]
+pub mod flags;
 // Cluster-wide settings.
 #[doc(hidden)]
 pub mod settings;

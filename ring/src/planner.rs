@@ -11,6 +11,11 @@
 //! 5. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
 //! 6. A surplus replica is removed.
 //!
+//! **Silence is not death.** A node that is down may be serving behind a partition, or rebooting with
+//! its disk. A group that has lost its majority therefore waits until a majority of its replicas has
+//! reported data, or until every missing one has returned empty or is forgotten. Only
+//! `Cluster::allows_unclean_failover` lets it go on without a silent replica.
+//!
 //! Every proposal names the revision that it was planned for, so duplicates are harmless.
 
 use std::cmp::Reverse;
@@ -32,6 +37,13 @@ pub const SEALED_MS_MAX: u64 = 500;
 pub const JOIN_MS_MAX: u64 = 10_000;
 /// A node that handed over its primaries but is still running after this time gets them back.
 pub const YIELD_MS_MAX: u64 = 60_000;
+/// How long a node may be down before its replicas are rebuilt on other nodes.
+pub const REPLACE_AFTER_MS: u64 = 30_000;
+/// Where unclean failovers are allowed, a node stops serving after this long without contact with
+/// enough Raft voters.
+pub const CONTACT_MS_MAX: u64 = 10_000;
+// It must have stopped before it is replaced, although two clocks may differ in rate by 10 %.
+const _: () = assert!(REPLACE_AFTER_MS > CONTACT_MS_MAX + CONTACT_MS_MAX / 9);
 
 /// After a node has been down for this long, its groups are spread evenly over their other replicas.
 /// A failover picks the most advanced replica, which tends to be the same node for all of them.
@@ -62,9 +74,8 @@ pub struct Planner {
 pub struct Plan {
     /// The changes.
     pub changes: Vec<Change>,
-    /// Groups in which too many replicas have lost their data or have been down beyond the
-    /// replacement timeout. The changes assign them to the surviving replicas, and writes may be
-    /// lost.
+    /// Groups with an unclean failover: too many of their replicas have returned empty, were forgotten
+    /// or were given up. The changes assign them to the remaining replicas, and writes may be lost.
     pub lost: Vec<u16>,
 }
 
@@ -290,19 +301,22 @@ impl<'a> GroupView<'a> {
         !self.cluster.is_member(member) || self.cluster.nodes[&member.node].is_replaced
     }
 
-    /// The member that may have this replica's data.
-    fn successor(&self, replica: Member) -> Option<Member> {
-        self.cluster
-            .heir(replica)
-            .filter(|successor| !self.cluster.nodes[&successor.node].is_replaced)
+    /// Whether the group may go on without this node, whatever data it has.
+    fn is_given_up(&self, node: NodeId) -> bool {
+        self.cluster.nodes[&node].is_replaced && self.cluster.allows_unclean_failover(node)
     }
 
     /// For the last resort, which also follows a full cluster restart: the replicas that have data,
-    /// most advanced first. `None` while another may still return with its data.
+    /// most advanced first. `None` while the group must wait for another.
     fn recovered(&self) -> Option<Vec<Recovered>> {
-        let mut all = Vec::new();
+        let (mut all, mut has_silent) = (Vec::new(), false);
         for &former in &self.configuration.copies {
-            let Some(current) = self.successor(former) else { continue };
+            let Some(current) = self.cluster.heir(former) else { continue };
+            // Until then even a majority waits, because its disks may have lost their last writes.
+            if self.cluster.nodes[&current.node].is_replaced {
+                has_silent |= !self.is_given_up(current.node);
+                continue;
+            }
             let position = self.configuration.reported(current).filter(|_| self.is_up(current))?;
             all.extend((position > Version::default()).then_some(Recovered {
                 position,
@@ -314,7 +328,7 @@ impl<'a> GroupView<'a> {
         all.sort_unstable_by_key(|it| Reverse((it.position, is_target(it), it.current, it.former)));
         // Two replicas may be earlier incarnations of the same node.
         all.dedup_by_key(|it| it.current);
-        Some(all)
+        (!has_silent || all.len() >= self.configuration.reports_needed()).then_some(all)
     }
 
     /// A disk may have lost acknowledged writes, so the replicas that lag should be enough to complete
@@ -347,9 +361,11 @@ impl<'a> GroupView<'a> {
         (!replicas.is_empty()).then_some(Proposal::Appoint { revision, copies: replicas })
     }
 
-    /// Whether the primary is down, or so many replicas are permanently lost that it has no quorum.
+    /// Whether the primary is down, or so many replicas are permanently lost that it has no quorum. A
+    /// primary whose replicas are only silent stays: it has every write, and learners restore its quorum.
     fn must_depose(&self, primary: Member) -> bool {
-        let surviving = self.configuration.copies.iter().filter(|it| !self.is_lost(**it)).count();
+        let may_return = |it: &&Member| self.cluster.is_member(**it) && !self.is_given_up(it.node);
+        let surviving = self.configuration.copies.iter().filter(may_return).count();
         !self.is_up(primary) || surviving < self.configuration.reports_needed()
     }
 

@@ -1,8 +1,14 @@
-//! The settings that belong to the cluster state. Their names and values are opaque to this crate.
+//! The settings that belong to the cluster state. Apart from those named here, their names and values
+//! are opaque to this crate.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+/// The databases that are never evicted, as numbers that are separated by commas.
+pub const KEEP_DATABASES: &str = "keep-databases";
+/// `yes`, `no` or `auto`; see `Cluster::allows_unclean_failover`.
+pub const UNCLEAN_FAILOVER: &str = "unclean-failover";
 
 /// Values as text, by the name of their setting.
 pub type Values = BTreeMap<String, String>;
@@ -26,7 +32,7 @@ pub enum SettingsEdit {
     Set(Values),
     /// Sets those of these values that the cluster has none for.
     SetIfAbsent(Values),
-    /// Leaves a setting to each node again.
+    /// Leaves a setting to the nodes' flags again.
     Unset(String),
 }
 
@@ -43,6 +49,12 @@ impl Settings {
             }
             SettingsEdit::Unset(name) => _ = self.0.remove(&name),
         }
+    }
+
+    /// The value of a setting.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|entry| entry.value.as_str())
     }
 
     /// All values.

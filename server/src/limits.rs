@@ -251,9 +251,6 @@ pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(4);
 /// How long a stopping node keeps forwarding requests after that failover.
 pub(crate) const LINGER: Duration = Duration::from_millis(300);
 
-/// How long a node may be down before its replicas are rebuilt on other nodes.
-pub(crate) const REPLACE_AFTER_MS: u64 = 30_000;
-
 /// The largest message batch accepted from another node.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 30;
 

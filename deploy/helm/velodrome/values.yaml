@@ -19,7 +19,8 @@ memory: 2Gi
 # Requests and limits that override `cores` and `memory`. A CPU limit throttles the event loops.
 resources: {}
 
-# Any other settings, such as `eviction: noeviction`.
+# Any other settings, such as `eviction: noeviction`. Keys that have lost most of their replicas wait for those pods. A pure
+# cache may prefer `unclean-failover: "yes"`, which serves them again after 30 s and can lose writes.
 settings: {}
 
 # A Secret with the keys `password` and `cluster-secret`, and NAME-password for each user. If empty, the chart creates one

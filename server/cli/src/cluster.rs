@@ -64,7 +64,7 @@ enum Action {
     /// Remove a failed node that will not come back
     Forget {
         node: String,
-        /// Do not ask on a terminal before going on without a majority of the nodes
+        /// Do not ask on a terminal before going on without a majority of the nodes or of some keys' replicas
         #[arg(long)]
         yes: bool,
     },
@@ -77,7 +77,7 @@ enum Action {
     Replicas { count: String },
     /// Show the cluster-wide settings, and those in which nodes differ
     Settings,
-    /// Remove a cluster-wide setting, so that each node's own value applies again
+    /// Remove a cluster-wide setting, so that the nodes' flags apply again
     Unset { setting: String },
     /// Print a new cluster secret that can replace the current one without a stop
     NextSecret {
@@ -121,9 +121,9 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let mut connection = node.open()?;
     if let Action::Forget { node, yes: false } = action
         && io::stdin().is_terminal()
-        && is_majority_lost(&mut connection, node)?
+        && let Some(reason) = lost_majority(&mut connection, node)?
     {
-        confirm_forget(node)?;
+        confirm_forget(node, reason)?;
     }
     let reply = connection.call(&args)?;
     Ok(match action {
@@ -143,23 +143,28 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     })
 }
 
-/// Whether the cluster has no Raft leader that could remove this member.
-fn is_majority_lost(connection: &mut Connection, name: &str) -> Result<bool, Failure> {
+/// Says which majority the cluster lacks, if it would go on without one once this member is forgotten.
+fn lost_majority(connection: &mut Connection, name: &str) -> Result<Option<&'static str>, Failure> {
     for _ in 0..FAILURE_POLLS_MAX {
         let status: Status = serde_json::from_str(&connection.call(&["CLUSTER", "STATUS"])?)?;
         match status.nodes.iter().find(|node| node.name == name || name.starts_with(&node.id)) {
             Some(node) if node.name == status.this_node => break,
-            Some(_) if status.leader.is_none() => return Ok(true),
+            Some(_) if status.leader.is_none() => {
+                return Ok(Some("The cluster has no Raft leader."));
+            }
             // If it has just failed, the cluster has yet to find out whether a majority is left.
             Some(node) if node.state != "down" => std::thread::sleep(FAILURE_POLL_INTERVAL),
+            Some(_) if status.groups_unserved > 0 => {
+                return Ok(Some("Some keys lack a majority of their replicas."));
+            }
             _ => break,
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
-fn confirm_forget(name: &str) -> Result<(), Failure> {
-    eprint!("The cluster has no Raft leader. {MAJORITY_LOSS}\nForget node {name}? [y/N] ");
+fn confirm_forget(name: &str, reason: &str) -> Result<(), Failure> {
+    eprint!("{reason} {MAJORITY_LOSS}\nForget node {name}? [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|error| error.to_string())?;
     match answer.trim().to_ascii_lowercase().as_str() {
@@ -242,7 +247,12 @@ fn status(status: &Status) -> String {
     if status.leader.is_none() && status.nodes.len() > 1 {
         text.push_str(
             "The cluster has no Raft leader. If this persists, start the nodes that are down, \
-             or run velodrome cluster forget for each one that will not come back.\n",
+             or run velodrome cluster forget for each one that is known to be stopped for good.\n",
+        );
+    } else if status.groups_unserved > 0 && status.nodes.iter().any(|node| node.state == "down") {
+        text.push_str(
+            "If this persists, start the nodes that are down, or run velodrome cluster forget for \
+             each one that is known to be stopped for good.\n",
         );
     }
     if status.groups_misplaced > 0 {

@@ -46,7 +46,12 @@ pub(crate) fn show(report: &SettingsReport) -> String {
         [name, if value.is_empty() { "-" } else { value }, nodes].map(str::to_owned)
     };
     let (mut rows, differences) = (vec![row("setting", "value", "set on")], report.differences());
-    rows.extend(report.cluster.iter().map(|(name, value)| row(name, value, "the cluster")));
+    rows.extend(report.cluster.iter().map(
+        |(name, value)| match report.from_flags.contains(name) {
+            true => row(name, value, "the cluster, from flags"),
+            false => row(name, value, "the cluster"),
+        },
+    ));
     let secret = report.nodes.values().find_map(|values| values.get(SECRET));
     if let Some(secret) = secret.filter(|_| differences.iter().all(|it| it.name != SECRET)) {
         rows.push(row(SECRET, secret, "each node"));
@@ -56,10 +61,12 @@ pub(crate) fn show(report: &SettingsReport) -> String {
     }
     let mut text = table(&rows, 0) + "\n";
     let names: Vec<&str> = differences.iter().map(|it| it.name).collect();
-    text += &match names.is_empty() {
-        true => "The nodes agree.\n".to_owned(),
-        false => format!("The nodes differ in {}.\n", names.join(", ")),
-    };
+    if !names.is_empty() {
+        text += &format!("The nodes differ in {}.\n", names.join(", "));
+    } else if report.overridden.is_empty() {
+        text += "The nodes agree.\n";
+    }
+    text.extend(report.overridden.iter().map(|flag| format!("{flag}\n")));
     if !report.missing.is_empty() {
         text += &format!(
             "Down or on an older release, and not compared: {}.\n",

@@ -121,6 +121,18 @@ choice! {
     }
 }
 
+choice! {
+    /// Whether the cluster takes over from nodes that stay down, even if that loses writes.
+    UncleanFailover {
+        /// With fewer than three replicas and no persistence.
+        Auto = "auto",
+        /// Always.
+        Yes = "yes",
+        /// Never.
+        No = "no",
+    }
+}
+
 impl From<PrimariesChoice> for Primaries {
     fn from(choice: PrimariesChoice) -> Primaries {
         match choice {

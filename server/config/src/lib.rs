@@ -48,6 +48,7 @@ pub use bloom::BloomConfig;
 pub use choice::{
     ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
     LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
+    UncleanFailover,
 };
 pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
@@ -203,6 +204,8 @@ pub struct Config {
     pub replicas: usize,
     /// Where a new cluster places its primaries.
     pub primaries: PrimariesChoice,
+    /// Whether a failover may lose writes rather than wait for nodes that are down.
+    pub unclean_failover: UncleanFailover,
     /// How many replicas must acknowledge a write before the client gets its reply.
     pub consistency: Consistency,
     /// Where reads at `Consistency::One` are served.
@@ -312,6 +315,7 @@ impl Default for Config {
             node_id: None,
             replicas: 3,
             primaries: PrimariesChoice::Together,
+            unclean_failover: UncleanFailover::Auto,
             consistency: Consistency::Quorum,
             read_preference: ReadPreference::Primary,
             on_uncertain: OnUncertain::Close,

@@ -573,6 +573,7 @@ mod tests {
                 "cluster-secret" => "fedcba9876543210",
                 "cluster-secret-file" => "secret",
                 "primaries" => "spread",
+                "unclean-failover" => "yes",
                 "consistency" => "all",
                 "read-preference" => "nearest",
                 "on-uncertain" => "error",

@@ -29,6 +29,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("max-items", Mutable("max-items")),
     ("keep-databases", Mutable("keep-databases")),
     ("keep-memory-max", Mutable("keep-memory-max")),
+    ("unclean-failover", Mutable("unclean-failover")),
     ("compression", Mutable("compression")),
     ("compression-level", Mutable("compression-level")),
     ("compression-threshold", Mutable("compression-threshold")),

@@ -14,6 +14,7 @@ use super::address::{
 use super::choice::{
     self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
     FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
+    UncleanFailover,
 };
 use super::events::EventClasses;
 use super::kept;
@@ -450,7 +451,7 @@ const CPU: [Setting; 5] = [
     ),
 ];
 
-const CLUSTER: [Setting; 19] = [
+const CLUSTER: [Setting; 20] = [
     Setting::new(
         "peers",
         "LIST",
@@ -512,6 +513,14 @@ const CLUSTER: [Setting; 19] = [
          replicas; spread gives every node a share. Read when the cluster is bootstrapped; \
          velodrome cluster primaries changes it later",
         field!(primaries, PrimariesChoice::parse),
+    ),
+    Setting::new(
+        "unclean-failover",
+        "MODE",
+        "yes serves keys again 30 s after most of their replicas went down, even if that loses \
+         acknowledged writes; no waits until these return or are forgotten; auto is yes with fewer \
+         than three replicas and no persistence",
+        field!(unclean_failover, UncleanFailover::parse),
     ),
     Setting::new(
         "consistency",

@@ -231,12 +231,16 @@ async fn create_cluster(
         }
         // Older releases are shut out anyway, so no CONFIG SET has to find out who runs one.
         if others.iter().all(|features| features.contains(Features::SETTINGS)) {
-            let offered = SettingsEdit::Set(local.config.offered_settings.clone());
-            context.write(local, Change::Settings(offered).into()).await.map_err(failed)?;
+            let none = SettingsEdit::Set(Default::default());
+            context.write(local, Change::Settings(none).into()).await.map_err(failed)?;
         }
     }
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;
+    if others.iter().all(|features| features.contains(Features::FLAGS)) {
+        let flags = Change::Flags(context.member, local.config.flags.clone());
+        context.write(local, flags.into()).await.map_err(failed)?;
+    }
     let users = Change::Users(local.config.users.get().to_cluster());
     context.write(local, users.into()).await.map_err(failed)?;
     for change in local.config.scripts.get().lessons() {

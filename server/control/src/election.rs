@@ -5,7 +5,8 @@
 //! sends nothing while it syncs its log. So they are off, and this module triggers both:
 //!
 //! - A node that misses heartbeats probes the leader's control thread, which never waits for a disk.
-//!   It stays patient while that responds.
+//!   It stays patient while that responds. A candidate that responds may have given up, or be
+//!   unable to win, so it gets only as much time as the disks are slow.
 //! - A candidate first *canvasses*: it sends its vote requests itself, and waits as long as the
 //!   voters need to persist them. openraft's election then gets its answers at once. As with a
 //!   pre-vote, a node that cannot win does not raise its term.
@@ -35,6 +36,8 @@ const ELECTION_MS: Range<u64> = 650..1000;
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// A leader or candidate that responds to probes may make no progress for this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+/// The same for a candidate, as its voters see it while their disks are fast.
+const CANDIDATE_PATIENCE: Duration = Duration::from_millis(500);
 /// How long a voter may take to persist its vote, or a leader to respond to a probe.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -61,12 +64,16 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext) {
             (deadline, signs_at) = (latest + election_timeout(), latest);
         }
         let is_only_voter = view.membership.voter_ids().eq([context.raft_id]);
+        let patience = match view.vote.committed {
+            true => PATIENCE,
+            false => local.extend(CANDIDATE_PATIENCE).min(PATIENCE),
+        };
         if view.is_leader {
             let _ = context.raft.trigger().heartbeat().await;
         } else if is_only_voter || Instant::now() >= deadline {
             campaign(&local, &context, view).await;
             deadline = Instant::now() + election_timeout();
-        } else if (PROBE_AFTER..PATIENCE).contains(&progress_at.elapsed()) && probes.is_empty() {
+        } else if (PROBE_AFTER..patience).contains(&progress_at.elapsed()) && probes.is_empty() {
             probes.spawn(probe(local.clone(), context.clone(), view));
         }
         let until_deadline = deadline.saturating_duration_since(Instant::now());

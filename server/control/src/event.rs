@@ -37,6 +37,14 @@ pub enum ControlEvent {
         /// Its TLS session, if any.
         session: Option<Box<rustls::Connection>>,
     },
+    /// No unclean failover had begun to replace this node at this time (`contact.rs`). Sent to every
+    /// shard.
+    Contact {
+        /// On the boot clock.
+        at_ns: u64,
+        /// The number of ended epochs. A shard that knows of fewer may serve groups that it has lost.
+        seals: u64,
+    },
     /// A client waits until the settings of this state are in effect. Sent to every shard.
     Settings {
         /// The current state.
@@ -107,7 +115,7 @@ pub enum Operation {
     /// Sets settings on all nodes. The reply is 1, or 0 if nothing was set because a member runs an
     /// older release.
     Configure(Values),
-    /// Leaves a cluster-wide setting to each node again.
+    /// Leaves a cluster-wide setting to the nodes' flags again.
     Unset {
         /// The setting's name in CONFIG SET.
         parameter: String,

@@ -53,8 +53,12 @@ impl Features {
     /// The Raft log may contain `Change::AllowSharedLog` and `Proposal::Regroup`, and all groups may
     /// share a replication log: the server's `log/`.
     pub const SHARED_LOG: Features = Features(1 << 33);
+    /// The Raft log may contain `Change::Flags`, and `unclean-failover` is obeyed.
+    pub const FLAGS: Features = Features(1 << 34);
+    /// Nodes share the scripts of `EVAL`: `Message::Script` and `Request::FlushScripts`.
+    pub const SCRIPTS: Features = Features(1 << 35);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 34) - 1);
+    pub const SUPPORTED: Features = Features((1 << 36) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

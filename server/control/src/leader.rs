@@ -11,7 +11,7 @@ use velodrome_ring::planner::{Planner, Progress};
 
 use super::features::Features;
 use super::handshake::{Process, Purpose};
-use super::local::{LocalNode, NO_LEADER, RaftContext};
+use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
@@ -192,9 +192,12 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
     let awaits_voters = cluster.is_new() && !voters::are_complete(context, &cluster);
     if term.settled_revision != Some(cluster.revision) && !awaits_voters {
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
-        if !plan.lost.is_empty() {
-            let groups = plan.lost.len();
-            tracing::error!(groups, "too few replicas survive: the latest writes may be lost");
+        let groups = lock(&local.unclean_failovers).record(&cluster, &plan.lost);
+        if groups > 0 {
+            tracing::error!(
+                groups,
+                "unclean failover: too few replicas survive, so acknowledged writes may be lost"
+            );
         }
         // The planner's timers matter only while a change is in progress.
         let is_settled = plan.changes.is_empty()

@@ -9,10 +9,12 @@
 //! | `election` | triggers heartbeats and elections |
 //! | `voters` | chooses the Raft voters |
 //! | `leader` | admits nodes, marks nodes down and plans migrations |
+//! | `proposals` | commits what the shards propose |
 //! | `balance` | moves primaries off overloaded nodes, or to their clients |
 //! | `weights` | places groups by the sizes of the nodes |
 //! | `metrics` | broadcasts this node's metrics |
 //! | `recovery` | recovers from the loss of a Raft quorum |
+//! | `contact`, `unclean` | stop a node before an unclean failover replaces it, and count those failovers |
 //! | `gossip` | detects unresponsive nodes |
 //! | `probes` | measures the network paths to the other nodes |
 //! | `links` | opens connections for the shards |
@@ -26,7 +28,8 @@
 //! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
 //!
 //! Invariants:
-//! - Safety never depends on gossip or on a clock. Gossip raises suspicion; Raft decides.
+//! - Safety never depends on gossip or, without `unclean-failover`, on a clock. Gossip raises
+//!   suspicion; Raft decides.
 //! - A node that lost its Raft log rejoins with a new Raft id and a new incarnation.
 //! - All input is authenticated and length-checked before it is used.
 
@@ -34,6 +37,7 @@ mod balance;
 mod bootstrap;
 mod capacity;
 mod catch_up;
+mod contact;
 mod election;
 mod event;
 pub mod features;
@@ -49,6 +53,7 @@ mod operate;
 mod peer;
 mod port;
 mod probes;
+mod proposals;
 mod raft;
 mod raft_log;
 mod reach;
@@ -63,6 +68,7 @@ mod state_machine;
 pub mod status;
 #[cfg(test)]
 mod tests;
+mod unclean;
 mod voters;
 mod weights;
 
@@ -75,7 +81,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_access::users::LatestUsers;
@@ -83,7 +89,7 @@ use velodrome_config::ClusterSecrets;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Layout, NodeInfo, Primaries};
-use velodrome_ring::replication::Proposal;
+use velodrome_ring::flags::NodeFlags;
 use velodrome_ring::settings::Values;
 use velodrome_tls::Certificates;
 
@@ -102,9 +108,7 @@ use self::registry::{IndexRegistry, ScriptStore};
 const REQUESTS_MAX: usize = 1024;
 /// Capacity of the queue of proposal batches. Shards resend lost proposals.
 const PROPOSALS_MAX: usize = 256;
-/// Maximum Raft entries with shard proposals in flight. Each takes a disk sync of its own.
-const ENTRIES_MAX: usize = 2;
-/// How long to batch proposals into one Raft entry, and cluster changes into one event.
+/// How long to batch cluster changes into one event.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// How long to wait for Raft to shut down when the node stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,8 +133,8 @@ pub struct ControlConfig {
     pub secrets: ClusterSecrets,
     /// The file from which it is reloaded.
     pub secret_file: Option<PathBuf>,
-    /// The values that the cluster adopts from this node, unless it has its own.
-    pub offered_settings: Values,
+    /// The cluster-wide settings that this node was started with.
+    pub flags: NodeFlags,
     /// Encrypts connections between nodes.
     pub certificates: Option<Arc<Certificates>>,
     /// The directory in which the Raft log is persisted.
@@ -182,6 +186,9 @@ pub trait Shards: Send + Sync {
     /// The requests that a node has received from its clients, according to its latest metrics.
     fn requests_of(&self, node: NodeId) -> Option<u64>;
 
+    /// Empties the script cache, for a `SCRIPT FLUSH` on another node.
+    fn flush_scripts(&self);
+
     /// The settings to compare with those of other nodes.
     fn settings(&self) -> Values;
 
@@ -222,6 +229,10 @@ pub struct ControlHealth {
     pub paths: Vec<(NodeId, PathQuality)>,
     /// The version and commit of the other nodes that have named them.
     pub versions: BTreeMap<NodeId, String>,
+    /// The failovers of groups that may have lost writes, which this node has decided as Raft leader.
+    pub unclean_failovers: u64,
+    /// The number of groups that have had one in the last 10 minutes.
+    pub recently_unclean_groups: usize,
 }
 
 impl ControlHandle {
@@ -230,7 +241,10 @@ impl ControlHandle {
     pub fn take_health(&self) -> ControlHealth {
         let Some(context) = self.local.context() else { return ControlHealth::default() };
         let paths = lock(&self.local.probes).qualities(Now::read());
+        let unclean = lock(&self.local.unclean_failovers);
         ControlHealth {
+            unclean_failovers: unclean.count(),
+            recently_unclean_groups: unclean.recent_groups(),
             lacks_leader: !self.local.has_leader(&context, recovery::LEADER_TIMEOUT),
             slowest_write_us: context.raft_log.take_slowest_write_us(),
             paths,
@@ -436,9 +450,10 @@ async fn serve(
     tasks.spawn(leader::serve(local.clone(), context.clone()));
     tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
     tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
-    tasks.spawn(settings::offer(local.clone(), context.clone()));
+    tasks.spawn(settings::report_flags(local.clone(), context.clone()));
+    tasks.spawn(contact::confirm(local.clone(), context.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
-    tasks.spawn(propose(local.clone(), proposed));
+    tasks.spawn(proposals::commit(local.clone(), proposed));
     let mut links = Links::new(local.clone(), context.clone());
     let mut changes = context.machine.changes();
     changes.mark_changed();
@@ -482,26 +497,6 @@ async fn serve(
                 ControlRequest::LinkLost { peer, link } => links.lost(peer, link),
             },
         }
-    }
-}
-
-/// Commits the shards' proposals, batching many into one Raft entry.
-async fn propose(local: Arc<LocalNode>, mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>) {
-    let entries = Arc::new(Semaphore::new(ENTRIES_MAX));
-    while let Some(mut batch) = proposed.recv().await {
-        let Ok(permit) = entries.clone().acquire_owned().await else { return };
-        tokio::time::sleep(BATCH_DELAY).await;
-        while let Ok(more) = proposed.try_recv() {
-            batch.extend(more);
-        }
-
-        let local = local.clone();
-        tokio::spawn(async move {
-            if let Err(error) = local.commit(vec![Change::Groups(batch)]).await {
-                tracing::debug!(error, "could not commit proposals from shards");
-            }
-            drop(permit);
-        });
     }
 }
 

@@ -22,6 +22,7 @@ use super::probes::Probes;
 use super::raft_log::RaftLog;
 use super::secrets::Keys;
 use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
+use super::unclean::UncleanFailovers;
 use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
 use crate::features::Features;
@@ -79,6 +80,7 @@ pub(crate) struct LocalNode {
     /// Wakes the leader when gossip reports a change.
     pub(crate) suspicion: Notify,
     pub(crate) probes: Mutex<Probes>,
+    pub(crate) unclean_failovers: Mutex<UncleanFailovers>,
 }
 
 /// What this thread has observed about a peer.
@@ -150,6 +152,7 @@ impl LocalNode {
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
             probes: Mutex::default(),
+            unclean_failovers: Mutex::default(),
         })
     }
 

@@ -50,6 +50,8 @@ pub(crate) enum Request {
     Settings,
     /// Saves the cluster-wide settings to the receiver's configuration file, if it has one.
     SaveSettings,
+    /// Empties the receiver's cache of the scripts that `EVAL` has sent.
+    FlushScripts,
 }
 
 /// A message of the Raft protocol.

@@ -272,6 +272,15 @@ async fn change_scripts(
     }
     local.config.scripts.sync_from(&context.machine.cluster().programs);
     catch_up::wait_for_others(local, context).await;
+    // The scripts of EVAL are not in the cluster state. By now, those that were in flight have arrived.
+    if change == Lesson::Forget {
+        let has_shared = |state: &&NodeState| {
+            let features = local.features_of(state.info.member.node);
+            !state.is_down && features.is_some_and(|it| it.contains(Features::SCRIPTS))
+        };
+        let others = cluster.peers(local.node()).filter(has_shared);
+        local.broadcast(others, || Request::FlushScripts, APPLY_TIMEOUT).join_all().await;
+    }
     Ok(())
 }
 

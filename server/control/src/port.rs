@@ -142,6 +142,10 @@ async fn handle_request(
         }
         Request::Settings => Response::Settings(settings::own_values(local)),
         Request::SaveSettings => settings::save_cluster_wide(local).await,
+        Request::FlushScripts => {
+            local.shards.flush_scripts();
+            Response::Done
+        }
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {
             local.shards.record_metrics(sender, metrics);
@@ -163,6 +167,7 @@ fn missing_feature(local: &LocalNode, features: Features) -> Option<&'static str
         (cluster.settings.is_some(), Features::SETTINGS, "cluster-wide settings"),
         (cluster.indexes.is_some(), Features::SEARCH, "search indexes"),
         (cluster.logs.is_some(), Features::SHARED_LOG, "a shared replication log"),
+        (cluster.flags.is_some(), Features::FLAGS, "settings that follow flags"),
     ];
     let missing = uses.into_iter().find(|(is_used, it, _)| *is_used && !features.contains(*it));
     missing.map(|(.., name)| name)

@@ -1,7 +1,7 @@
 //! Cluster-wide settings and the replication factor: changes them, and compares the nodes.
 //!
-//! Release 9101214 cannot read these changes. So none is committed while it is a member, and it is
-//! not admitted after the first. A cluster that never changes a setting can still be rolled back.
+//! Release 9101214 cannot read these changes, and 0.2.0 cannot read a node's flags. So none is
+//! committed while such a release is a member, and it is not admitted after the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use velodrome_config::cluster_wide::{self, Sharing};
+use velodrome_config::cluster_wide::{self, OverriddenFlag, Sharing};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Change, Cluster, NodeState};
 use velodrome_ring::limits::COPIES_MAX;
-use velodrome_ring::settings::{Settings, SettingsEdit, Values};
+use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER, Values};
 
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
@@ -24,19 +24,27 @@ use crate::features::Features;
 /// The name under which a node reports the fingerprints of its cluster secrets.
 pub const SECRET: &str = "cluster-secret";
 
+const NEEDS_UPGRADE: &str = "a node runs an older release: finish the upgrade first";
+
 /// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a node checks whether the cluster can adopt its values by now.
-const OFFER_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a node checks whether it can report its flags by now.
+const FLAGS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long another node may take to report or to save its settings.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply to CLUSTER SETTINGS.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SettingsReport {
-    /// The values in the cluster state.
+    /// The values in the cluster state, except for defaults that have come from flags.
     pub cluster: Values,
+    /// Those of them that follow the nodes' flags.
+    #[serde(default)]
+    pub from_flags: Vec<String>,
+    /// The flags that these values override.
+    #[serde(default)]
+    pub overridden: Vec<OverriddenFlag>,
     /// The values in effect on each node, by its name.
     pub nodes: BTreeMap<String, Values>,
     /// The nodes that are down, did not respond, or run an older release.
@@ -55,9 +63,14 @@ pub struct Difference<'a> {
 impl SettingsReport {
     /// A report without nodes.
     pub fn new(cluster: &Cluster) -> Self {
-        let mut values = cluster.settings.as_ref().map(Settings::values).unwrap_or_default();
+        let (mut values, mut from_flags) = cluster_wide::by_origin(cluster);
+        let defaults = cluster_wide::flags(&Default::default()).shared;
+        from_flags.retain(|name, value| defaults.get(name) != Some(value));
+        values.extend(from_flags.clone());
         values.insert("replicas".to_owned(), cluster.layout.copies.to_string());
-        Self { cluster: values, ..Self::default() }
+        let (from_flags, overridden) =
+            (from_flags.into_keys().collect(), cluster_wide::overridden(cluster));
+        Self { cluster: values, from_flags, overridden, ..Self::default() }
     }
 
     /// The settings in which the nodes differ.
@@ -103,7 +116,11 @@ pub(crate) async fn configure(
     let failed = |reason| {
         format!("CONFIG SET failed - {reason}. On the cluster port it changes only this node")
     };
-    match find_obstacle(local, &context.machine.cluster()).await {
+    let cluster = context.machine.cluster();
+    if values.contains_key(UNCLEAN_FAILOVER) {
+        check_unclean_failover(&cluster).map_err(|it| format!("CONFIG SET failed - {it}"))?;
+    }
+    match find_obstacle(local, &cluster).await {
         Some(obstacle @ Obstacle::Older(_)) => {
             tracing::warn!("CONFIG SET changes only this node, because {obstacle}");
             Ok(SimpleReply::Count(0))
@@ -116,6 +133,20 @@ pub(crate) async fn configure(
     }
 }
 
+/// `unclean-failover` changes only while every member learns of that. One that does not would go on
+/// serving after it has been replaced.
+fn check_unclean_failover(cluster: &Cluster) -> Result<(), String> {
+    match cluster.nodes.values().find(|node| node.is_down) {
+        Some(node) => Err(is_down(node)),
+        None if cluster.flags.is_none() => Err(NEEDS_UPGRADE.to_owned()),
+        None => Ok(()),
+    }
+}
+
+fn is_down(node: &NodeState) -> String {
+    format!("node {} is down: start it or forget it first", node.info.name)
+}
+
 /// CLUSTER UNSET. Describes the outcome.
 pub(crate) async fn unset(
     local: &Arc<LocalNode>,
@@ -124,13 +155,18 @@ pub(crate) async fn unset(
 ) -> Result<String, String> {
     let setting = cluster_wide::setting_of(parameter.as_bytes(), true);
     let name = setting.ok_or_else(|| format!("'{parameter}' is not a cluster-wide setting"))?.name;
-    if cluster_wide::sharing(name) == Some(Sharing::Always) {
-        return Err(format!("all nodes must have the same {name}: change it with CONFIG SET"));
+    let (cluster, is_shared) =
+        (context.machine.cluster(), cluster_wide::sharing(name) == Some(Sharing::Always));
+    if is_shared && cluster.flags.is_none() {
+        return Err(NEEDS_UPGRADE.to_owned());
     }
-    if context.machine.cluster().settings.is_some() {
+    if cluster.settings.is_some() {
         commit(local, context, Change::Settings(SettingsEdit::Unset(name.to_owned()))).await?;
     }
-    Ok(format!("each node has the {name} that it was started with"))
+    Ok(match is_shared {
+        true => format!("{name} follows the flags of the nodes, once they agree"),
+        false => format!("each node has the {name} that it was started with"),
+    })
 }
 
 /// CLUSTER REPLICATION. Describes the outcome.
@@ -143,8 +179,8 @@ pub(crate) async fn set_replicas(
     let replicas = replicas.ok_or(format!("the replication factor must be 1 to {COPIES_MAX}"))?;
     let cluster = context.machine.cluster();
     // Its replicas could be the ones that stay.
-    if let Some(NodeState { info, .. }) = cluster.nodes.values().find(|node| node.is_down) {
-        return Err(format!("node {} is down: start it or forget it first", info.name));
+    if let Some(node) = cluster.nodes.values().find(|node| node.is_down) {
+        return Err(is_down(node));
     }
     if let Some(obstacle) = find_obstacle(local, &cluster).await {
         return Err(obstacle.to_string());
@@ -167,7 +203,7 @@ pub(crate) async fn rewrite(
 ) -> Result<(), String> {
     let mut responses = BTreeMap::new();
     // They go first, because nodes may share a file.
-    if is_cluster_wide && cluster.settings.as_ref().is_some_and(|it| !it.values().is_empty()) {
+    if is_cluster_wide && !cluster_wide::by_origin(cluster).0.is_empty() {
         responses = ask_others(local, cluster, || Request::SaveSettings).await;
     }
     save(local, None).await?;
@@ -182,8 +218,8 @@ pub(crate) async fn rewrite(
 
 /// Responds to `Request::SaveSettings`.
 pub(crate) async fn save_cluster_wide(local: &LocalNode) -> Response {
-    let settings = local.context().and_then(|context| context.machine.cluster().settings.clone());
-    let saved = save(local, Some(settings.unwrap_or_default().values())).await;
+    let values = local.context().map(|it| cluster_wide::by_origin(&it.machine.cluster()).0);
+    let saved = save(local, Some(values.unwrap_or_default())).await;
     saved.map_or_else(Response::Failed, |()| Response::Done)
 }
 
@@ -194,23 +230,26 @@ async fn save(local: &LocalNode, only: Option<Values>) -> Result<(), String> {
     saved.await.map_err(|error| error.to_string())?
 }
 
-/// Makes the cluster adopt this node's values of the settings in which nodes must never differ,
-/// unless it has its own. During an upgrade, that waits for the last node.
-pub(crate) async fn offer(local: Arc<LocalNode>, context: RaftContext) {
-    let offered = &local.config.offered_settings;
+/// Commits this node's flags. During an upgrade, that waits for the last node.
+pub(crate) async fn report_flags(local: Arc<LocalNode>, context: RaftContext) {
+    context.machine.wait_until(|cluster| cluster.is_member(context.member)).await;
     loop {
         let cluster = context.machine.cluster();
-        let known = SettingsReport::new(&cluster).cluster;
-        if offered.keys().all(|name| known.contains_key(name)) {
-            return;
-        }
-        if cluster.is_member(context.member) && find_obstacle(&local, &cluster).await.is_none() {
-            let change = Change::Settings(SettingsEdit::SetIfAbsent(offered.clone()));
-            if let Err(error) = local.commit(vec![change]).await {
-                tracing::debug!(error, "could not commit this node's settings");
+        let may_report = match &cluster.flags {
+            Some(flags) if flags.of(context.member).is_some() => return,
+            Some(_) => true,
+            // A founding member may have yet to join, and a node that is down may be rolled back.
+            None => {
+                !cluster.is_new()
+                    && cluster.nodes.values().all(|node| !node.is_down)
+                    && member_without(Features::FLAGS, &local, &cluster).await.is_none()
             }
+        };
+        let change = Change::Flags(context.member, local.config.flags.clone());
+        if may_report && let Err(error) = local.commit(vec![change]).await {
+            tracing::debug!(error, "could not commit this node's flags");
         }
-        sleep(OFFER_INTERVAL).await;
+        sleep(FLAGS_INTERVAL).await;
     }
 }
 

@@ -152,7 +152,8 @@ impl State {
         let (settings, rest) = read_optional(rest)?;
         (cluster.primaries, cluster.settings) = (primaries, settings);
         let (indexes, rest) = read_optional(rest)?;
-        (cluster.indexes, cluster.logs) = (indexes, read_optional(rest)?.0);
+        let (logs, rest) = read_optional(rest)?;
+        (cluster.indexes, cluster.logs, cluster.flags) = (indexes, logs, read_optional(rest)?.0);
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -270,6 +271,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             &cluster.settings,
             &cluster.indexes,
             &cluster.logs,
+            &cluster.flags,
         ))
         .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {

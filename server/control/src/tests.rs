@@ -74,7 +74,9 @@ impl Shards for MockShards {
         let mut observed = lock(&self.observed);
         match event {
             ControlEvent::Cluster { cluster, .. } if shard == 0 => observed.cluster = Some(cluster),
-            ControlEvent::Cluster { .. } | ControlEvent::Settings { .. } => {}
+            ControlEvent::Cluster { .. }
+            | ControlEvent::Contact { .. }
+            | ControlEvent::Settings { .. } => {}
             ControlEvent::Link { peer, link, socket, .. } => {
                 assert_eq!(link % 2, shard);
                 observed.links.insert((peer, link), socket);
@@ -105,6 +107,8 @@ impl Shards for MockShards {
         }
         costs_us
     }
+
+    fn flush_scripts(&self) {}
 
     fn settings(&self) -> Values {
         Values::new()
@@ -181,7 +185,7 @@ impl Node {
             join: Vec::new(),
             secrets: ClusterSecrets::of("secret"),
             secret_file: None,
-            offered_settings: Values::new(),
+            flags: Default::default(),
             certificates: None,
             data_dir: None,
             users: Arc::default(),
@@ -548,22 +552,24 @@ fn primaries_are_together_from_the_start_and_in_a_snapshot() {
 }
 
 #[test]
-fn cluster_adopts_the_first_offer_of_each_setting_and_keeps_it_in_snapshots() {
+fn settings_follow_the_flags_of_all_nodes_and_keep_their_origin_in_snapshots() {
     let values = |pairs: &[(&str, &str)]| -> Values {
         pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
     };
     let has = |cluster: &Cluster, pairs: &[(&str, &str)]| {
         cluster.settings.as_ref().map(Settings::values) == Some(values(pairs))
+            && cluster.flags.as_ref().is_some_and(|flags| flags.is_followed("x"))
     };
-    let first = Node::start("a", 0, |setup| setup.offered_settings = values(&[("x", "a")]));
-    first.wait_cluster("first offer", |cluster| has(cluster, &[("x", "a")]));
+    let own = [("x", "a"), ("keep-databases", "1")];
+    let first = Node::start("a", 0, |setup| setup.flags.shared = values(&own));
+    first.wait_cluster("the founder's flags", |cluster| has(cluster, &own));
     let second = Node::start("b", 0, |setup| {
         setup.join = vec![first.address()];
-        setup.offered_settings = values(&[("x", "b"), ("y", "b")]);
+        setup.flags.shared = values(&[("x", "b"), ("keep-databases", "2")]);
     });
-    let both = [("x", "a"), ("y", "b")];
-    second.wait_cluster("second offer", |cluster| has(cluster, &both));
-    let cluster = first.wait_cluster("second offer", |cluster| has(cluster, &both));
+    let both = [("x", "a"), ("keep-databases", "1,2")];
+    second.wait_cluster("the flags of both", |cluster| has(cluster, &both));
+    let cluster = first.wait_cluster("the flags of both", |cluster| has(cluster, &both));
 
     let control = first.control.as_ref().expect("it runs");
     let mut context = control.local.context().expect("a member");

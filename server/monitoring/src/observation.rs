@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use velodrome_config::cluster_wide::OverriddenFlag;
 use velodrome_ring::cluster::{Cluster, SLOTS_PER_GROUP};
 use velodrome_ring::planner::Progress;
 
@@ -20,6 +21,12 @@ pub struct Observation {
     pub awaits_cluster: bool,
     /// The node is a member, and has no contact with a Raft leader.
     pub lacks_leader: bool,
+    /// The failovers of groups that may have lost writes, which the node has decided as Raft leader.
+    pub unclean_failovers: u64,
+    /// The number of groups that have had one in the last 10 minutes.
+    pub recently_unclean_groups: usize,
+    /// The members' flags that the cluster's settings override.
+    pub overridden_flags: Vec<OverriddenFlag>,
     /// The network paths to the other nodes that are up.
     pub paths: Vec<NetworkPath>,
     /// The version of each node that is up, by name; `None` for a release before 0.2.0.

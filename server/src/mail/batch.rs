@@ -288,6 +288,11 @@ pub(crate) enum Message {
     Report { conn: ConnId, client: u64, report: Report },
     /// A Sentinel client on this host has been given the address of the receiver's node.
     Referral { host: IpAddr },
+    /// A script for the cache of the receiver's node.
+    Script {
+        #[serde(with = "serde_bytes")]
+        source: Vec<u8>,
+    },
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

@@ -36,6 +36,7 @@ use velodrome_process::signals::StopSignals;
 use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
+use velodrome_ring::planner::REPLACE_AFTER_MS;
 use velodrome_ring::settings::Values;
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
@@ -50,7 +51,7 @@ use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
 use crate::limits::{
     AOF_FILE_BYTES_MAX, HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, MEMORY_PER_SHARD_MIN,
-    REPLACE_AFTER_MS, REPLICA_HEADROOM_SHARE, TICK_MS,
+    REPLICA_HEADROOM_SHARE, TICK_MS,
 };
 use crate::mail::event::ShardEvent;
 use crate::node::context::{NodeContext, random_u64};
@@ -339,6 +340,10 @@ impl control::Shards for NodeContext {
         Some(self.reading_of(node)?.shards.iter().map(|shard| shard.commands).sum())
     }
 
+    fn flush_scripts(&self) {
+        self.node_state.scripts.clear();
+    }
+
     fn settings(&self) -> Values {
         cluster_wide::compared(&self.node_state.config())
     }
@@ -433,7 +438,7 @@ fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
         join: config.join_addresses(),
         secrets: config.cluster_secrets(),
         secret_file: config.cluster_secret_file.clone(),
-        offered_settings: cluster_wide::offered(config),
+        flags: cluster_wide::flags(config),
         certificates: config.tls_cluster.then(|| node_state.certificates.clone()),
         layout: Layout { copies: config.replicas, virtual_nodes: config.virtual_nodes },
         primaries: config.primaries.into(),

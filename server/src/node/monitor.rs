@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, UNIX_EPOCH};
 
-use velodrome_config::{Config, version};
+use velodrome_config::{Config, cluster_wide, version};
 use velodrome_control::{ControlHandle, ControlHealth, PathQuality};
 use velodrome_monitoring::alerts::{PastAlert, Transition};
 use velodrome_monitoring::health::Health;
@@ -99,8 +99,8 @@ impl MonitorThread {
 
     fn observe(&self, config: &Config, cluster: &Cluster) -> Observation {
         let node_state = &*self.node_state;
-        let ControlHealth { lacks_leader, slowest_write_us, paths, mut versions } =
-            self.control.as_ref().map(ControlHandle::take_health).unwrap_or_default();
+        let control = self.control.as_ref().map(ControlHandle::take_health).unwrap_or_default();
+        let ControlHealth { lacks_leader, slowest_write_us, paths, mut versions, .. } = control;
         let is_member = node_state.is_member();
         let paths = paths.into_iter().filter_map(|(node, quality)| {
             let PathQuality { is_silent, answered, lost, round_trip_us, clock_offset_ms } = quality;
@@ -120,6 +120,9 @@ impl MonitorThread {
             cluster: ClusterHealth::of(cluster),
             awaits_cluster: config.is_clustered() && !is_member && !node_state.is_loading(),
             lacks_leader: is_member && lacks_leader,
+            unclean_failovers: control.unclean_failovers,
+            recently_unclean_groups: control.recently_unclean_groups,
+            overridden_flags: cluster_wide::overridden(cluster),
             paths: paths.collect(),
             versions,
             persistence: config

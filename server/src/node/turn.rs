@@ -331,6 +331,9 @@ impl<W: Wire> Turn<W> {
                     self.shard.adopt_cluster(cluster, me);
                     self.shard.worker.announce_topology(&self.shard.env, &mut self.wire);
                 }
+                ShardEvent::Control(ControlEvent::Contact { at_ns, seals }) => {
+                    self.shard.env.record_contact(self.clock.ms_at(at_ns), seals);
+                }
                 ShardEvent::Control(ControlEvent::Settings { cluster, receipt }) => {
                     admin::adopt_settings(&mut self.shard, &cluster);
                     drop(receipt);

@@ -10,7 +10,7 @@ use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode, Position, Reply};
 
-use crate::cluster::replication::Unavailable;
+use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket};
 use crate::mail::client::Client;
@@ -22,6 +22,7 @@ use crate::request::step::{Step, Stores, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
+use crate::shard::store::replies::Acknowledgements;
 use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
@@ -297,7 +298,7 @@ impl Shard {
             Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
         if let Command::Scan(scan) = command {
-            return self.scan_slot(from, request, scan);
+            return self.scan_slot(from, request, (spec, scan), args);
         }
         let (Self { env, store, .. }, caller) = (&mut *self, &request.caller);
         let is_observed = store.is_observed(caller);
@@ -328,16 +329,25 @@ impl Shard {
 
     /// SCAN with a slot, the only forwarded request that needs the shard's routes.
     #[cold]
-    fn scan_slot(&mut self, from: u16, request: &Request, scan: &Scan<'_>) {
-        let (mut page, caller) = (Vec::new(), &request.caller);
-        self.store.scan(
-            &self.env,
-            caller,
-            scan,
-            &self.env.context_of(caller),
-            &mut Encoder::new(&mut page, caller.proto),
-        );
-        self.env.answer(from, request.ticket, caller.proto, |out| out.encoded(&page));
+    fn scan_slot(
+        &mut self,
+        from: u16,
+        request: &Request,
+        (spec, scan): (&'static Spec, &Scan<'_>),
+        args: Args<'_>,
+    ) {
+        let (Self { env, store, worker, .. }, caller) = (self, &request.caller);
+        let (mut page, mut groups) = (Vec::new(), Groups::new());
+        let out = &mut Encoder::new(&mut page, caller.proto);
+        let slots = store.scan(env, caller, scan, &env.context_of(caller), out);
+        if store.note_range_read(env, caller, slots, &mut groups).is_err() {
+            return worker.queue_retry(env, from, request, spec, args);
+        }
+        let replies = &mut env.mail.outbox[from].reply_bytes;
+        let start = replies.len();
+        replies.extend_from_slice(&page);
+        let acks = Acknowledgements::new(groups, env.level_for(caller, true), true, false);
+        store.reply_after(env, &acks, from, request, start, None);
     }
 
     /// Ends a request of another node whose reply is long. All of it is copied into the link, so a read is refused

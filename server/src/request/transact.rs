@@ -3,7 +3,7 @@
 //! It begins as a direct transaction if it is probably short. What that cannot finish goes to a
 //! coordinator: on this shard, or for a script that has not begun, on the shard of its keys.
 
-use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, Spec};
+use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, ScriptRef, Spec};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::Call;
@@ -79,7 +79,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> bool {
         match call.command {
-            Command::Eval { keys, .. } => return !self.forward_script(session, call, keys),
+            Command::Eval { keys, .. } => return !self.forward_script(session, call, keys, wire),
             // The HTTP thread checks the permissions for the command within.
             Command::Cluster(ClusterCommand::Call { .. }) if !session.profile().is_http => {
                 self.fail(session, call.spec, INTERNAL_CALL, wire);
@@ -109,7 +109,13 @@ impl Shard {
 
     /// Sends a script to the shard that has its keys, or its client to that node. Returns false if
     /// this shard must coordinate it.
-    fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
+    fn forward_script(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        keys: Keys<'_>,
+        wire: &mut impl Wire,
+    ) -> bool {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
         let (routes, slots) = (&self.env.routes, keys.iter().map(|(key, _)| slot(key)));
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
@@ -131,6 +137,15 @@ impl Shard {
         if !is_forwarded {
             let moved = self.redirection(session, first);
             return moved.map(|text| self.reply_with_error(session, &text)).is_some();
+        }
+        // The cache of the client's node must learn the script, and decides whether it exists.
+        if is_clustered
+            && !matches!(call.command, Command::Eval { script: ScriptRef::Function(_), .. })
+            && self.redirection(session, first).is_none()
+            && let Err(text) = self.worker.host().script_of(&call.command)
+        {
+            self.fail(session, call.spec, &text, wire);
+            return true;
         }
         self.forward_transaction(session, first, (call.spec, call.args), is_pipelined);
         true
@@ -156,6 +171,7 @@ impl Shard {
             self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
         } else {
             home = self.link_end_at(home).unwrap_or(home);
+            self.worker.send_script_of(&mut self.env, home, spec, args);
         }
         self.forward(session, home, slot, spec, args);
         // It may restart at a later position, and must still precede the next request.

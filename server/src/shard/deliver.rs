@@ -8,6 +8,7 @@ use velodrome_engine::Key;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, Route, Spec};
 use velodrome_protocol::resp::Args;
+use velodrome_scripts::sha1_of;
 use velodrome_transactions::{Mode, Position, Reply};
 
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
@@ -542,6 +543,9 @@ impl Shard {
                 self.take_long_reply(conn, reply_index, reply, wire);
             }
             Message::Report { conn, client, report } => self.take_report(conn, client, &report),
+            Message::Script { source } => {
+                self.env.node_state.scripts.add_evaluated(&sha1_of(&source), &source);
+            }
             Message::Referral { host } => {
                 self.env.node_state.referrals.lock().add(host, self.env.ctx.now_ms)
             }

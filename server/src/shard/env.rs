@@ -14,6 +14,7 @@ use velodrome_metrics::hot_keys::Moment;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_ring::planner::CONTACT_MS_MAX;
 use velodrome_ring::replication::Level;
 use velodrome_ring::settings::Settings;
 use velodrome_sync::ShardSet;
@@ -50,6 +51,9 @@ pub(crate) struct Env {
     pub(crate) cluster_settings: Settings,
     pub(crate) node_state: Arc<NodeState>,
     pub(crate) routes: Arc<Routes>,
+    /// While an unclean failover could replace this node: the end of its time to serve keys, which each
+    /// contact with the Raft voters extends.
+    serves_until_ms: u64,
     pub(crate) ctx: ExecContext,
     pub(crate) budget: TurnBudget,
     pub(crate) client_budget: ClientBudget,
@@ -108,6 +112,7 @@ impl Env {
             deferred_messages: DeferredMessages::default(),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),
+            serves_until_ms: u64::MAX,
             metrics: Metrics::default(),
             thresholds: Thresholds::default(),
             allowed_routes: AllowedRoutes { borrow, direct: allows("direct") },
@@ -151,6 +156,27 @@ impl Env {
     /// Uses the shared replication log.
     pub(crate) fn with_log<R>(&mut self, change: impl FnOnce(&mut Log) -> R) -> R {
         self.log.with(self.ctx.now_ms, change)
+    }
+
+    /// Whether this node has been cut off for so long that an unclean failover may replace it.
+    #[inline]
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.ctx.now_ms >= self.serves_until_ms
+    }
+
+    /// Starts or stops to depend on contact with the Raft voters, as a new cluster state requires.
+    pub(super) fn require_contact(&mut self, is_required: bool) {
+        self.serves_until_ms = match is_required {
+            true => self.serves_until_ms.min(self.ctx.now_ms + CONTACT_MS_MAX),
+            false => u64::MAX,
+        };
+    }
+
+    /// Takes a `ControlEvent::Contact`.
+    pub(crate) fn record_contact(&mut self, at_ms: u64, seals: u64) {
+        if self.routes.cluster.as_ref().is_some_and(|cluster| cluster.seals() >= seals) {
+            self.serves_until_ms = self.serves_until_ms.max(at_ms + CONTACT_MS_MAX);
+        }
     }
 
     /// How many replicas must confirm a request.

@@ -1,9 +1,11 @@
 //! What a transaction's future may use of its shard and node without waiting.
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashbrown::HashSet;
 use velodrome_process::clock::boot_ns;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::{Command, ScriptRef};
@@ -21,14 +23,19 @@ pub(crate) struct ShardHost {
     /// `None` until a client needs it.
     machine: RefCell<Option<Box<LuaVm>>>,
     functions: RefCell<Functions>,
-    /// How many SCRIPT FLUSH commands the interpreter has followed.
-    flushes: Cell<u64>,
+    /// The generation of the node's script cache that the interpreter's scripts are from.
+    generation: Cell<u64>,
+    /// Those of them that shards of other nodes have been sent, with their addresses.
+    sent: RefCell<HashSet<(Rc<str>, u16)>>,
+    /// The scripts that this shard has added to the node's cache in this turn.
+    new_sources: RefCell<Vec<Vec<u8>>>,
     node_state: Arc<NodeState>,
 }
 
 impl ShardHost {
     pub(crate) fn new(node_state: Arc<NodeState>) -> Self {
-        Self { machine: None.into(), functions: RefCell::default(), flushes: 0.into(), node_state }
+        let (machine, functions, generation, sent, new_sources) = Default::default();
+        Self { machine, functions, generation, sent, new_sources, node_state }
     }
 
     /// SCRIPT LOAD. Returns the script's SHA-1.
@@ -51,19 +58,45 @@ impl ShardHost {
                 if let Some(script) = machine.find_by_source(source) {
                     return Ok(script);
                 }
-                machine.load(source).inspect(|script| scripts.add_evaluated(&script.name, source))
+                let script = machine.load(source)?;
+                if scripts.add_evaluated(&script.name, source) {
+                    self.new_sources.borrow_mut().push(source.to_vec());
+                }
+                Ok(script)
             }
             ScriptRef::Sha1(sha1) => {
                 let mut machine = self.machine()?;
                 match machine.find(sha1) {
                     Some(script) => Ok(script),
-                    None => machine.load(&scripts.get(sha1, script_store).ok_or(NO_SCRIPT)?),
+                    None => {
+                        let source = scripts.get(sha1, script_store).ok_or(NO_SCRIPT)?;
+                        machine.load(&source).inspect(|script| scripts.touch(&script.name))
+                    }
                 }
             }
             ScriptRef::Function(name) => {
                 Ok(self.functions()?.find(name).ok_or("ERR Function not found")?.clone())
             }
         }
+    }
+
+    /// The source of an `EVAL` or `EVALSHA`, unless it was taken for this address before.
+    pub(super) fn take_unsent_source(&self, command: &Command<'_>, to: u16) -> Option<Arc<[u8]>> {
+        let name = self.script_of(command).ok()?.name;
+        let is_unsent = self.sent.borrow_mut().insert((name.clone(), to));
+        let NodeState { scripts, script_store, .. } = &*self.node_state;
+        if is_unsent { scripts.get(name.as_bytes(), script_store) } else { None }
+    }
+
+    /// Treats all scripts as unsent, because a link is new.
+    pub(super) fn forget_sent_sources(&self) {
+        self.sent.borrow_mut().clear();
+    }
+
+    /// One of the scripts that this shard has added to the node's cache.
+    #[inline]
+    pub(super) fn take_new_source(&self) -> Option<Vec<u8>> {
+        self.new_sources.borrow_mut().pop()
     }
 
     /// The node's current function libraries.
@@ -79,6 +112,7 @@ impl ShardHost {
         machine.load_library(source).inspect(|library| machine.remove_library(library))
     }
 
+    /// The interpreter, without the scripts that the node's cache may have dropped.
     #[inline]
     fn machine(&self) -> Result<RefMut<'_, LuaVm>, String> {
         let mut machine = self.machine.borrow_mut();
@@ -90,9 +124,10 @@ impl ShardHost {
             }
         }
         let mut machine = RefMut::map(machine, |it| it.as_deref_mut().expect("created above"));
-        let flushes = self.node_state.scripts.flushes();
-        if self.flushes.replace(flushes) != flushes {
+        let generation = self.node_state.scripts.generation();
+        if self.generation.replace(generation) != generation {
             machine.flush_scripts();
+            self.forget_sent_sources();
         }
         Ok(machine)
     }
@@ -104,7 +139,10 @@ impl Host for ShardHost {
             unreachable!("{command:?} is no script")
         };
         let script = self.script_of(command)?;
-        self.machine()?.start(&script, (0..keys.len()).map(|at| keys.key(at)), args.iter())
+        // Not `machine()`, which could drop that script again.
+        let mut machine = self.machine.borrow_mut();
+        let machine = machine.as_deref_mut().expect("it has the script");
+        machine.start(&script, (0..keys.len()).map(|at| keys.key(at)), args.iter())
     }
 
     fn indexes(&self) -> Arc<IndexDefinitions> {

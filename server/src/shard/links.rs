@@ -39,6 +39,7 @@ impl Shard {
             // Requests move to the new link, and must not overtake those on the old one.
             self.worker.drain_pipelines();
         }
+        self.worker.host().forget_sent_sources();
         self.env.links.all.push(Link {
             conn,
             peer,

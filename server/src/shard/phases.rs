@@ -50,6 +50,7 @@ impl Shard {
                 self.serve_touched(Start::Later, wire);
             }
         }
+        self.worker.broadcast_new_scripts(&mut self.env);
         self.worker.send_to_monitors(&mut self.env, wire);
         self.store.notify_clients(&mut self.env);
         // Otherwise there are seldom any, and their owners are woken for them.

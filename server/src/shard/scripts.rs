@@ -1,6 +1,7 @@
 //! The node's script cache.
 //!
-//! The node stores the sources, and each shard compiles those that it runs (`host.rs`).
+//! The node stores the sources, and each shard compiles those that it runs (`host.rs`). In a
+//! cluster, the nodes send them to each other (`worker/scripts.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,10 +15,16 @@ use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX
 
 const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
+/// After this many new scripts, shards fetch those that they still use again. So a script in use is
+/// never the oldest, and one that a shard has compiled is still cached.
+const SCRIPTS_PER_GENERATION: u64 = EVALUATED_SCRIPTS_MAX as u64 / 4;
+
 /// Script sources, shared by all shards.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptSources {
     table: Mutex<SourceTable>,
+    /// Changes whenever shards must drop the scripts that they have compiled.
+    generation: AtomicU64,
     flushes: AtomicU64,
     /// Flushes that have also removed the scripts on disk and on other nodes. Those scripts are
     /// ignored while a flush is pending.
@@ -28,16 +35,24 @@ pub(crate) struct ScriptSources {
 struct SourceTable {
     sources: HashMap<String, Arc<[u8]>>,
     len_bytes: usize,
-    /// Scripts cached by EVAL, oldest first. They may be evicted, so clients must be ready to
-    /// resend them.
+    /// Scripts cached by EVAL, least recently fetched first. They may be evicted, so clients must be
+    /// ready to resend them.
     evaluated: VecDeque<String>,
+    /// How many there have been.
+    evaluated_count: u64,
 }
 
 impl ScriptSources {
-    /// SCRIPT FLUSH: removes all scripts, on every shard.
+    /// Begins a SCRIPT FLUSH of this node's client.
     pub(crate) fn flush(&self) {
-        *self.table.lock() = SourceTable::default();
         self.flushes.fetch_add(1, Ordering::Relaxed);
+        self.clear();
+    }
+
+    /// Removes all scripts, on every shard.
+    pub(crate) fn clear(&self) {
+        *self.table.lock() = SourceTable::default();
+        self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records that another thread has completed its part of a flush.
@@ -45,9 +60,8 @@ impl ScriptSources {
         self.finished_flushes.fetch_add(1, Ordering::Release);
     }
 
-    /// How many flushes have begun.
-    pub(super) fn flushes(&self) -> u64 {
-        self.flushes.load(Ordering::Relaxed)
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// The number of cached scripts.
@@ -59,7 +73,8 @@ impl ScriptSources {
     pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
         let cached = self.table.lock().sources.get(&sha1).cloned();
-        let is_flushing = self.finished_flushes.load(Ordering::Acquire) < self.flushes();
+        let is_flushing =
+            self.finished_flushes.load(Ordering::Acquire) < self.flushes.load(Ordering::Relaxed);
         if cached.is_some() || is_flushing {
             return cached;
         }
@@ -76,19 +91,32 @@ impl ScriptSources {
         names.into_iter().filter_map(with_source).collect()
     }
 
-    /// Caches the source of a script sent with EVAL.
-    pub(super) fn add_evaluated(&self, sha1: &str, source: &[u8]) {
+    /// Caches the source of a script sent with EVAL. Returns whether it is new.
+    pub(super) fn add_evaluated(&self, sha1: &str, source: &[u8]) -> bool {
         let mut table = self.table.lock();
         if table.sources.contains_key(sha1) {
-            return;
+            table.touch(sha1);
+            return false;
         }
         table.add(sha1, source);
         table.evaluated.push_back(sha1.to_owned());
+        table.evaluated_count += 1;
+        if table.evaluated_count.is_multiple_of(SCRIPTS_PER_GENERATION)
+            || table.len_bytes > SCRIPTS_BYTES_MAX
+        {
+            self.generation.fetch_add(1, Ordering::Relaxed);
+        }
         while (table.evaluated.len() > EVALUATED_SCRIPTS_MAX || table.len_bytes > SCRIPTS_BYTES_MAX)
             && let Some(oldest) = table.evaluated.pop_front()
         {
             table.len_bytes -= table.sources.remove(&oldest).map_or(0, |source| source.len());
         }
+        true
+    }
+
+    /// Records that a script is in use, so that it is evicted last.
+    pub(super) fn touch(&self, sha1: &str) {
+        self.table.lock().touch(sha1);
     }
 
     /// Adds the source of a script that is kept until SCRIPT FLUSH.
@@ -112,11 +140,39 @@ impl SourceTable {
         self.len_bytes += source.len();
         self.sources.insert(sha1.to_owned(), source.into());
     }
+
+    fn touch(&mut self, sha1: &str) {
+        let at = self.evaluated.iter().rposition(|it| it == sha1);
+        let touched = at.and_then(|at| self.evaluated.remove(at));
+        self.evaluated.extend(touched);
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use velodrome_scripts::sha1_of;
+
+    use crate::limits::EVALUATED_SCRIPTS_MAX;
+    use crate::shard::host::NO_SCRIPT;
     use crate::simulation::test_client::TestClient;
+
+    #[test]
+    fn a_script_in_use_is_not_evicted_and_script_exists_agrees() {
+        let (mut client, [used, idle]) = (TestClient::new(), ["return 1", "return 2"]);
+        client
+            .check(&[(&format!("EVAL \"{used}\" 0"), ":1"), (&format!("EVAL \"{idle}\" 0"), ":2")]);
+        let [used, idle] = [used, idle].map(|source| sha1_of(source.as_bytes()));
+        for number in 3..3 * EVALUATED_SCRIPTS_MAX {
+            client.check(&[(&format!("EVAL \"return {number}\" 0"), &format!(":{number}"))]);
+            if number % 100 == 0 {
+                client.check(&[(&format!("EVALSHA {used} 0"), ":1")]);
+            }
+        }
+        client.check(&[
+            (&format!("SCRIPT EXISTS {used} {idle}"), "*2 :1 :0"),
+            (&format!("EVALSHA {idle} 0"), &format!("-{NO_SCRIPT}")),
+        ]);
+    }
 
     #[test]
     fn an_endless_script_ends_after_a_minute_unless_it_has_written() {

@@ -8,8 +8,8 @@ use velodrome_config::cluster_wide;
 use velodrome_data as data;
 use velodrome_engine::{DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, ExportCommand, Keys, MemcachedCommand, Route,
-    ScriptCommand, SearchCommand, Spec, flags,
+    ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
+    Route, ScriptCommand, SearchCommand, Spec, flags,
 };
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
@@ -276,6 +276,7 @@ pub(crate) fn slots_in(command: &Command<'_>, known: u16) -> SmallVec<[u16; 8]> 
     match command.route() {
         Route::Key(_) => smallvec![known],
         Route::Keys(keys) => keys.iter().map(|(key, _)| slot(key)).collect(),
+        Route::Slot(slot) => smallvec![slot],
         _ => SmallVec::new(),
     }
 }
@@ -381,6 +382,13 @@ pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -
         Command::Info { .. } if seen == Scope::Core => Scope::Node,
         // Cluster clients ask each node, and add up themselves.
         Command::PubSub(_) | Command::TrackHotKeys(_) => seen,
+        // A client's script runs where its keys are.
+        Command::Script(ScriptCommand::Kill)
+        | Command::Function(FunctionCommand::Kill | FunctionCommand::Stats)
+            if seen == Scope::Cluster && source == Source::Client =>
+        {
+            seen
+        }
         // Clients that see the cluster as one server could otherwise write through the other nodes.
         _ if command.is_pause() && seen == Scope::Cluster && source == Source::Client => seen,
         _ if concerns_keys(command) => seen,

@@ -32,7 +32,7 @@ fn formats_of_the_previous_release_are_unchanged() {
         // These fields follow the bytes, so an old snapshot has neither.
         check::check(RELEASED, "snapshot", |value: &(Cluster, BTreeMap<NodeId, u64>)| {
             format!("{value:?}").replace(
-                ", weights: {}, primaries: None, settings: None, indexes: None, logs: None",
+                ", weights: {}, primaries: None, settings: None, indexes: None, logs: None, flags: None",
                 "",
             )
         }),

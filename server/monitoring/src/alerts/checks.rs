@@ -94,6 +94,20 @@ pub(super) fn under_replicated(second: &Second<'_>, _: &Trends) -> Option<String
     })
 }
 
+pub(super) fn unclean_failover(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let groups = second.observation.recently_unclean_groups;
+    (groups > 0).then(|| {
+        let keys = keys(groups as f64 / GROUP_COUNT as f64);
+        format!("Acknowledged writes may be lost: {keys} failed over without a majority of their replicas.")
+    })
+}
+
+pub(super) fn flag_overridden(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let flags: Vec<_> =
+        second.observation.overridden_flags.iter().map(ToString::to_string).collect();
+    (!flags.is_empty()).then(|| flags.join(" "))
+}
+
 pub(super) fn rebalance(second: &Second<'_>, _: &Trends) -> Option<String> {
     let cluster = &second.observation.cluster;
     (cluster.down.is_empty() && cluster.misplaced > 0).then(|| {

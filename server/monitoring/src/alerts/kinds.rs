@@ -64,16 +64,17 @@ pub static KINDS: &[Kind] = &[
         severity: Critical,
         scope: Scope::Cluster,
         check: Check::Fault(checks::slots_unserved, Delay::Seconds(2)),
-        cure: "Start the nodes that are down, or repair the network to them. For each one that is \
-               lost for good, run velodrome cluster forget NODE.",
+        cure: "Start the nodes that are down, or repair the network to them. Run velodrome cluster \
+               forget NODE only for a node that is known to be stopped for good: one that is cut off \
+               may still be serving.",
     },
     Kind {
         name: "node-down",
         severity: Critical,
         scope: Scope::Cluster,
         check: Check::Fault(checks::nodes_down, Delay::Setting(|it| it.node_down_ms)),
-        cure: "Restart the node, or repair the network to it. If it will not come back, run \
-               velodrome cluster forget NODE and add a new one.",
+        cure: "Restart the node, or repair the network to it. If it is known to be stopped for \
+               good, run velodrome cluster forget NODE and add a new one.",
     },
     Kind {
         name: "no-leader",
@@ -129,6 +130,14 @@ pub static KINDS: &[Kind] = &[
         scope: Scope::Node,
         check: Check::Fault(checks::certificate_expired, Delay::Seconds(0)),
         cure: "Replace the certificate files: the node reloads them automatically.",
+    },
+    Kind {
+        name: "unclean-failover",
+        severity: Warning,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::unclean_failover, Delay::Seconds(0)),
+        cure: "Reload or check the data that must not be lost. To prevent this, use three replicas \
+               with --appendonly, and leave --unclean-failover at auto.",
     },
     Kind {
         name: "under-replicated",
@@ -197,6 +206,14 @@ pub static KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         check: Check::Fault(checks::mixed_versions, Delay::Seconds(3)),
         cure: "Finish the rolling upgrade, or roll it back.",
+    },
+    Kind {
+        name: "flag-overridden",
+        severity: Warning,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::flag_overridden, Delay::Seconds(0)),
+        cure: "Start all nodes with the value that you want. If the cluster keeps its own, run \
+               velodrome cluster unset with the name of the setting.",
     },
     Kind {
         name: "certificate-expires",

@@ -50,6 +50,10 @@ fn add_cluster(all: &mut Families, Scrape { cluster, health, .. }: &Scrape<'_>) 
         .set((!(*awaits_cluster || *lacks_leader)).into());
     all.counter("velodrome_failovers_total", "Failovers that the node has seen, planned or not")
         .set(health.failovers.count());
+    let help =
+        "Failovers of groups that may have lost acknowledged writes, counted on the Raft leader";
+    all.counter("velodrome_unclean_failovers_total", help)
+        .set(health.observation.unclean_failovers);
     let versions = versions.iter().map(|(node, version)| {
         let version = version.as_deref().unwrap_or("unknown");
         (vec![("node", node.clone()), ("version", version.to_owned())], 1.0)

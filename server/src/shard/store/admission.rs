@@ -1,5 +1,7 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
+use std::ops::Range;
+
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -7,7 +9,7 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use velodrome_transactions::Mode;
 
-use crate::cluster::replication::Unavailable;
+use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::{Caller, Request, Ticket};
 use crate::session::Session;
@@ -148,10 +150,31 @@ impl Store {
         env.routes.cluster.is_none() || env.routes.shard_of(slot) == self.id
     }
 
-    /// Whether this store owns a slot, and no prepared change to it is in doubt.
+    /// Whether this store owns a slot, no prepared change to it is in doubt, and no unclean failover
+    /// may have given it to another node.
     #[inline]
-    fn serves(&self, env: &Env, slot: u16) -> bool {
-        self.owns(env, slot) && !self.ledger().is_in_doubt(slot)
+    pub(super) fn serves(&self, env: &Env, slot: u16) -> bool {
+        self.owns(env, slot) && !self.ledger().is_in_doubt(slot) && !env.is_cut_off()
+    }
+
+    /// [`Self::note_reads`] for a command that has listed or counted the keys in a range of slots. It must
+    /// be retried unless this store serves all those that the routes give it.
+    pub(crate) fn note_range_read(
+        &self,
+        env: &Env,
+        caller: &Caller,
+        slots: Range<u16>,
+        groups: &mut Groups,
+    ) -> Result<(), Unavailable> {
+        for slot in slots.filter(|slot| self.is_replicated() && self.owns(env, *slot)) {
+            if !self.serves(env, slot) {
+                return Err(Unavailable::Retry);
+            }
+            if groups.last() != Some(&group_of(slot)) {
+                self.note_reads(env, caller, &[slot], groups);
+            }
+        }
+        Ok(())
     }
 
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
@@ -192,6 +215,7 @@ impl Store {
             replica.and_then(|it| it.prepare(now_ms, level)).map(drop)
         };
         match prepared {
+            Ok(()) if env.is_cut_off() => Err(Unavailable::Error(ISOLATED)),
             Ok(()) => Ok(()),
             Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),
             // The other replicas have not answered the new primary yet.

@@ -27,6 +27,7 @@ impl Store {
         !self.is_replicated() || {
             let ReadStatus { leased_until_ms, confirmed } = self.read_status(env, group_of(slot));
             env.ctx.now_ms < leased_until_ms
+                && !env.is_cut_off()
                 && confirmed.is_some_and(|it| {
                     it == u64::MAX || env.log.last_entry(slot).load(Relaxed) <= it
                 })

@@ -1,5 +1,7 @@
 //! Runs the operations of transactions against the engine.
 
+use std::ops::Range;
+
 use velodrome_config::Consistency;
 use velodrome_data::{self as data, ExecContext, Failure, Operation};
 use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
@@ -172,7 +174,7 @@ impl Store {
         let (group, level) = (group_of(request.slot), env.level_of(&request.caller));
         match spec {
             _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
-            _ if !writes => self.owns(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
+            _ if !writes => self.serves(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
             Some(spec) => self.may_write_group(env, spec, group, level),
             None => self.may_change_group(env, group, level),
         }
@@ -236,7 +238,7 @@ impl Store {
     }
 
     /// Writes a page of this shard's keys. It ends at the first slot of another shard, and its
-    /// cursor means the same everywhere.
+    /// cursor means the same everywhere. Returns the slots that it has read.
     pub(crate) fn scan(
         &mut self,
         env: &Env,
@@ -244,13 +246,14 @@ impl Store {
         scan: &Scan<'_>,
         ctx: &ExecContext,
         out: &mut Encoder<'_>,
-    ) {
+    ) -> Range<u16> {
         let from = Cursor(scan.cursor & CURSOR_MASK);
         let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
         let mut page = data::Page::default();
         let next = page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
         let next = next.unwrap_or(Cursor::at(end));
         page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, out);
+        from.slot().min(end) as u16..end.min(next.slot() + 1) as u16
     }
 
     /// Answers whether this shard is the primary of exactly these groups, in these epochs.
@@ -263,6 +266,7 @@ impl Store {
     ) -> Result<OpResult, Stop> {
         if !self.replication.primary_epochs().eq(epochs.iter().copied())
             || epochs.iter().any(|(group, _)| self.ledger().has_doubt(*group))
+            || env.is_cut_off()
         {
             return Err(Stop::Failed(PRIMARY_CHANGED.into()));
         }

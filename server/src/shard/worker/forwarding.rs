@@ -234,6 +234,7 @@ impl Worker {
         self.forwarding.next_id = reply_index.wrapping_add(1);
         let sent = SentRequest { queue, request, to, writes, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
+        self.send_script_of(env, to, spec, waiting.args.all());
         let offset = env.mail.order.next_offset();
         let batch = &mut env.mail.outbox[to];
         let args = batch.args.push_received(waiting.args.all());

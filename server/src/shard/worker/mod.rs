@@ -16,6 +16,7 @@ pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 mod monitors;
 mod pubsub;
+mod scripts;
 mod sentinel;
 pub(crate) mod slow_clients;
 mod tracking;

@@ -2,8 +2,8 @@
 //!
 //! The shards run their real turns. Links are delayed and partitioned. Nodes pause, crash and
 //! restart, either empty or from their append-only logs. Raft is replaced by a single list of
-//! changes that eventually reaches every node. At the end the history must be serializable and all
-//! replicas must be identical.
+//! changes, which needs a majority of the voters (`raft.rs`). At the end the history must be
+//! serializable and all replicas must be identical.
 
 mod acknowledgements;
 mod backlog;
@@ -14,10 +14,13 @@ mod forwarding;
 mod full_replicas;
 mod keyspace;
 mod large_values;
+mod long_faults;
 mod messages;
 mod order;
 mod patches;
 mod plain_clients;
+mod raft;
+mod scripts;
 mod search;
 mod separate_logs;
 mod shared_log;
@@ -35,7 +38,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_config::{Consistency, ReadPreference};
 use velodrome_control::features::Features;
-use velodrome_control::{self as control, ControlRequest};
+use velodrome_control::{ControlEvent, ControlRequest};
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
 use velodrome_ring::cluster::{
@@ -46,6 +49,7 @@ use velodrome_ring::replication::{Configuration, Member, Version};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use self::data_dir::DataDir;
+use self::raft::{Network, NodeSet, Voters};
 use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
 use super::node::{START_MS, Shards, SimConfig, turn_with_loans};
 use super::seeds::each_seed;
@@ -66,6 +70,9 @@ const KEYS: usize = 3;
 const CLIENTS: usize = 4;
 const OPERATIONS: usize = 7;
 const CONTROL_MS: u64 = 100;
+/// A node skips a cluster state if more than this many later ones are due.
+const UPDATES_MAX: usize = 8;
+/// Short, so that brief faults lead to replacements too. `long_faults.rs` has the real delay.
 const REPLACE_AFTER_MS: u64 = 2_000;
 /// Within this time a healthy cluster must reply to every request and resynchronise its replicas.
 const RECOVERY_MS: u64 = 60_000;
@@ -81,6 +88,15 @@ pub(super) struct Node {
 }
 
 impl Node {
+    /// Sends an event of the control thread to every shard.
+    fn notify(&mut self, event: impl Fn() -> ControlEvent) {
+        for (shard, turn) in (0..).zip(&mut self.shards.turns) {
+            let sent = self.shards.mailboxes.notify(shard, ShardEvent::Control(event()));
+            assert!(sent.is_ok(), "the mailbox has capacity");
+            turn.wire.events.push_back(WireEvent::Mailbox);
+        }
+    }
+
     /// Its position in a group's log.
     fn position(&self, group: u16) -> Version {
         let shards = self.shards.turns.iter().map(|turn| &turn.shard);
@@ -135,6 +151,10 @@ pub(super) struct SimCluster<A> {
     groups: GroupSet,
     wakeups: Wakeups,
     planner: Planner,
+    replace_after_ms: u64,
+    voters: Voters,
+    /// The nodes that have a Raft leader in this step.
+    leader_side: NodeSet,
     commits: VecDeque<(u64, Change)>,
     /// The clients, each with its node.
     pub(super) clients: Vec<(usize, Client<A>)>,
@@ -251,7 +271,9 @@ impl<A: Actor> SimCluster<A> {
 
     fn advance_time(&mut self, ms: u64) {
         let end_ms = self.now_ms + ms;
-        self.run_until("the clock", |sim| sim.now_ms >= end_ms);
+        while self.now_ms < end_ms {
+            self.step();
+        }
     }
 
     /// The shards of a running node.
@@ -335,6 +357,9 @@ impl<A: Actor> SimCluster<A> {
             groups: GroupSet::ALL,
             wakeups: Wakeups::Constant,
             planner: Planner::new(count, REPLACE_AFTER_MS),
+            replace_after_ms: REPLACE_AFTER_MS,
+            voters: Voters::of(count),
+            leader_side: NodeSet::default(),
             commits: VecDeque::new(),
             clients: Vec::new(),
             delay_ms_max: [1, 5, 30][rng.random_range(0..3)],
@@ -354,7 +379,10 @@ impl<A: Actor> SimCluster<A> {
             Some(sim.rng.random_range(0..2 * count)).filter(|old_node| *old_node < count);
         let layout = sim.cluster.layout;
         sim.commit(Change::Begin { id: 1, layout });
-        (0..count).for_each(|node| sim.start(node));
+        for at in 0..count {
+            sim.start(at);
+            sim.join(at);
+        }
         sim
     }
 
@@ -419,6 +447,14 @@ impl<A: Actor> SimCluster<A> {
         let cluster_updates = VecDeque::new();
         self.nodes[at] =
             Some(Node { member, shards, paused_until_ms: 0, cluster_updates, free_conn_indexes });
+    }
+
+    /// Admits a running node, unless it is a member.
+    fn join(&mut self, at: usize) {
+        let member = self.nodes[at].as_ref().expect("the node is running").member;
+        if self.cluster.is_member(member) {
+            return;
+        }
         self.commit(Change::Join(NodeInfo {
             name: format!("node-{at}"),
             member,
@@ -443,43 +479,72 @@ impl<A: Actor> SimCluster<A> {
         }
     }
 
-    fn is_isolated(&self, node: NodeId) -> bool {
-        let others = self.nodes.len() - 1;
-        let broken_pairs =
-            self.partitions.iter().filter(|(one, other)| [*one, *other].contains(&node));
-        broken_pairs.count() >= others
+    fn network(&self) -> Network<'_> {
+        let runs = |at: &usize| {
+            self.nodes[*at].as_ref().is_some_and(|node| node.paused_until_ms <= self.now_ms)
+        };
+        Network {
+            running: (0..self.nodes.len()).filter(runs).collect(),
+            partitions: &self.partitions,
+        }
     }
 
-    /// Stands in for the Raft leader: detects failures and runs the planner.
+    /// Stands in for Raft: admits nodes and commits changes while there is a leader.
+    fn run_raft(&mut self) {
+        self.leader_side = self.voters.leader_side(self.network());
+        if self.leader_side.is_empty() {
+            // The next leader restarts the timers.
+            self.planner = Planner::new(self.nodes.len(), self.replace_after_ms);
+            return;
+        }
+        let side = self.leader_side;
+        (0..self.nodes.len()).filter(|at| side.contains(*at)).for_each(|at| self.join(at));
+        while self.commits.front().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
+            let (_, change) = self.commits.pop_front().expect("it exists");
+            self.commit(change);
+        }
+    }
+
+    /// Stands in for the control threads. The leader's detects failures and runs the planner.
     fn run_control_plane(&mut self) {
+        self.confirm_contact();
+        self.connect_links();
+        if self.leader_side.is_empty() {
+            return;
+        }
+        self.voters.replace_missing(self.leader_side);
         for at in 0..self.nodes.len() {
-            let id = NodeId(at as u64 + 1);
-            let Some(state) = self.cluster.nodes.get(&id) else { continue };
-            let member = state.info.member;
-            let alive = self.nodes[at]
-                .as_ref()
-                .is_some_and(|node| node.member == member && node.paused_until_ms <= self.now_ms);
-            let is_down = !alive || self.is_isolated(id);
+            let Some(state) = self.cluster.nodes.get(&NodeId(at as u64 + 1)) else { continue };
+            let (member, is_down) = (state.info.member, !self.leader_side.contains(at));
             if is_down != state.is_down {
                 self.commit(Change::Down { member, is_down });
             }
-        }
-        let down = self.cluster.nodes.values().filter(|state| state.is_down).count();
-        if 2 * down >= self.nodes.len() {
-            // Raft has no leader without a majority, and the next one starts its timers anew.
-            self.planner = Planner::new(self.nodes.len(), REPLACE_AFTER_MS);
-            return self.connect_links();
         }
         let plan = self.planner.plan_groups(self.now_ms, &self.cluster, self.groups.iter());
         for change in plan.changes {
             let delay_ms = self.rng.random_range(0..=self.delay_ms_max);
             self.commits.push_back((self.now_ms + delay_ms, change));
         }
-        self.connect_links();
     }
 
-    /// Links every pair of nodes that is not partitioned.
+    /// Tells the nodes that no unclean failover can have replaced them, where that holds.
+    fn confirm_contact(&mut self) {
+        let (network, at_ns) = (self.network(), self.now_ms * 1_000_000);
+        let has_contact = |at: &usize| {
+            self.nodes[*at].as_ref().is_some_and(|Node { member, .. }| {
+                self.cluster.allows_unclean_failover(member.node) && self.cluster.is_live(*member)
+            }) && network.running.contains(*at)
+                && !self.voters.could_exclude(*at, network)
+        };
+        for at in (0..self.nodes.len()).filter(has_contact).collect::<Vec<_>>() {
+            let (node, seals) = (self.nodes[at].as_mut().expect("it runs"), self.cluster.seals());
+            node.notify(|| ControlEvent::Contact { at_ns, seals });
+        }
+    }
+
+    /// Links every pair of running nodes that is not partitioned.
     fn connect_links(&mut self) {
+        let running = self.network().running;
         let open = self.links.iter().filter(|link| !link.is_cut);
         let linked: HashSet<_> = open
             .map(|Link { ends, .. }| (ends[0].shard, [ends[0].member, ends[1].member]))
@@ -490,6 +555,10 @@ impl<A: Actor> SimCluster<A> {
                     continue;
                 };
                 let members = [left.member, right.member];
+                let are_members = members.iter().all(|member| self.cluster.is_member(*member));
+                if !(are_members && running.contains(one) && running.contains(other)) {
+                    continue;
+                }
                 for number in (0..self.shard_count).filter(|it| !linked.contains(&(*it, members))) {
                     self.link([one, other], members, number);
                 }
@@ -606,19 +675,17 @@ impl<A: Actor> SimCluster<A> {
         if node.paused_until_ms > now_ms {
             return;
         }
-        while node.cluster_updates.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
+        let (has_leader, me) = (self.leader_side.contains(at), node.member);
+        while has_leader && node.cluster_updates.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+        {
             let (_, cluster) = node.cluster_updates.pop_front().expect("it exists");
+            // A node that has been away gets a snapshot.
+            if node.cluster_updates.get(UPDATES_MAX).is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
+                continue;
+            }
             let indexes = &node.shards.turns[0].shard.env.node_state.indexes;
             cluster.indexes.iter().for_each(|definitions| indexes.sync_from(definitions));
-            for shard in 0..self.shard_count as u16 {
-                let event =
-                    control::ControlEvent::Cluster { cluster: cluster.clone(), me: node.member };
-                assert!(
-                    node.shards.mailboxes.notify(shard, ShardEvent::Control(event)).is_ok(),
-                    "the mailbox has capacity"
-                );
-                node.shards.turns[usize::from(shard)].wire.events.push_back(WireEvent::Mailbox);
-            }
+            node.notify(|| ControlEvent::Cluster { cluster: cluster.clone(), me });
         }
         if let Some(aofs) = self.aofs.as_mut().filter(|_| self.rng.random()) {
             aofs[at].write_frame(&mut node.shards, now_ms);
@@ -642,10 +709,7 @@ impl<A: Actor> SimCluster<A> {
         let turn = &mut node.shards.turns[shard];
         for request in std::mem::take(&mut turn.shard.env.control_requests) {
             if let ControlRequest::Propose(commands) = request
-                && !self
-                    .partitions
-                    .iter()
-                    .any(|(one, other)| [*one, *other].contains(&node.member.node))
+                && has_leader
             {
                 let delay_ms = self.rng.random_range(1..=self.delay_ms_max + 1);
                 self.commits.push_back((now_ms + delay_ms, Change::Groups(commands)));
@@ -656,9 +720,6 @@ impl<A: Actor> SimCluster<A> {
     /// Advances time by up to 2 ms and runs everything that is due.
     fn step(&mut self) {
         self.now_ms += self.rng.random_range(0..3);
-        if self.now_ms.is_multiple_of(CONTROL_MS) {
-            self.run_control_plane();
-        }
         if self.faults_enabled && self.rng.random_ratio(1, 150) {
             self.inject_fault();
         }
@@ -670,9 +731,9 @@ impl<A: Actor> SimCluster<A> {
                 self.start(at);
             }
         }
-        while self.commits.front().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
-            let (_, change) = self.commits.pop_front().expect("it exists");
-            self.commit(change);
+        self.run_raft();
+        if self.now_ms.is_multiple_of(CONTROL_MS) {
+            self.run_control_plane();
         }
         self.transfer_link_bytes();
         self.reap_links();

@@ -95,7 +95,7 @@ fn multi_key_histories_are_strictly_serializable() {
 }
 
 /// A client that moves money between accounts, and audits them.
-struct Teller {
+pub(super) struct Teller {
     seed: u64,
     number: usize,
     until_ms: u64,
@@ -106,6 +106,10 @@ struct Teller {
 }
 
 impl Teller {
+    pub(super) fn stop(&mut self) {
+        self.until_ms = 0;
+    }
+
     fn check_transfers(&mut self, count: i64) {
         let (min, max) = (std::mem::replace(&mut self.transfers.0, count), self.transfers.1);
         assert!((min..=max).contains(&count), "{count} transfers instead of {min} to {max}");
@@ -184,25 +188,41 @@ impl Actor for Teller {
     }
 }
 
-fn run_bank(seed: u64) -> SimCluster<Teller> {
+/// The keys that tellers use.
+pub(super) fn bank_keys(seed: u64) -> Vec<String> {
     let counters = (0..CLIENTS).map(|teller| counter(seed, teller));
-    let keys: Vec<_> = accounts(seed).split(' ').map(String::from).chain(counters).collect();
-    let mut sim = cluster(seed, &keys);
+    accounts(seed).split(' ').map(String::from).chain(counters).collect()
+}
+
+/// Connects the tellers.
+pub(super) fn open_bank(sim: &mut SimCluster<Teller>, until_ms: u64) {
     for number in 0..CLIENTS {
-        let until_ms = sim.now_ms + FAULTY_MS;
+        let seed = sim.seed;
         sim.connect(Teller { seed, number, until_ms, transfers: (0, 0), pending: (0, false) });
     }
+}
+
+fn run_bank(seed: u64) -> SimCluster<Teller> {
+    let mut sim = cluster(seed, &bank_keys(seed));
+    let until_ms = sim.now_ms + FAULTY_MS;
+    open_bank(&mut sim, until_ms);
     run_with_faults(&mut sim);
+    audit(&mut sim);
+    sim
+}
+
+/// Checks that no money is missing, and no acknowledged transfer.
+pub(super) fn audit(sim: &mut SimCluster<Teller>) {
+    let seed = sim.seed;
     let auditor = sim.connect_to(0);
     let read = |sim: &mut SimCluster<_>, key: &str| -> i64 {
         sim.request(auditor, &format!("INCRBY {key} 0"))[1..].parse().unwrap()
     };
-    assert_eq!(accounts(seed).split(' ').map(|key| read(&mut sim, key)).sum::<i64>(), 0);
+    assert_eq!(accounts(seed).split(' ').map(|key| read(sim, key)).sum::<i64>(), 0);
     for client in 0..CLIENTS {
-        let count = read(&mut sim, &counter(seed, client));
+        let count = read(sim, &counter(seed, client));
         sim.clients[client].1.actor.check_transfers(count);
     }
-    sim
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
+use std::ops::Range;
+
 use velodrome_data::{self as data, ExecContext, Failure};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
+use velodrome_ring::SLOT_COUNT;
 use velodrome_search::Progress as ScanProgress;
 use velodrome_transactions::Reply;
 
 use crate::admin;
 use crate::cluster::replication::Unavailable;
-use crate::mail::batch::Request;
+use crate::mail::batch::{Caller, Request, Scope};
 use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
 use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
@@ -177,12 +180,23 @@ impl Shard {
                     Err(failure) => return Err(Stop::Failed(failure)),
                 }
             }
+            None if let Command::Scan(scan) = command => {
+                let slots = self.store.scan(&self.env, &caller, scan, &ctx, &mut out);
+                self.note_range_read(participant, &caller, slots)?;
+                None
+            }
             None => {
                 let progress = (&ctx, &mut step.sweep);
                 self.run_shard_command(from, request, command, progress, &mut out, wire)?;
                 None
             }
         };
+        // For a client that sees the whole cluster, the coordinator checks all primaries.
+        if caller.scope != Scope::Cluster
+            && matches!(command, Command::DbSize | Command::Keys { .. } | Command::RandomKey)
+        {
+            self.note_range_read(participant, &caller, 0..SLOT_COUNT as u16)?;
+        }
         let came_in_batch = matches!(step.step.order, Order::Offset(_));
         let is_separate = came_in_batch
             || participant.is_registered
@@ -194,6 +208,17 @@ impl Shard {
             bytes.len() + value.as_ref().filter(|_| is_copied).map_or(0, |it| it.value.len());
         self.env.budget.add_output(bytes.len());
         Ok(OpResult::Reply { bytes, value, took_ns })
+    }
+
+    /// Makes a participant's replies wait until what it has found in these slots is confirmed.
+    fn note_range_read(
+        &self,
+        participant: &mut Participant,
+        caller: &Caller,
+        slots: Range<u16>,
+    ) -> Result<(), Stop> {
+        let noted = self.store.note_range_read(&self.env, caller, slots, &mut participant.doubtful);
+        noted.map_err(Stop::Unavailable)
     }
 
     /// Runs a command on data. `None` if it is of another kind.
@@ -286,7 +311,6 @@ impl Shard {
                 });
                 if all { out.ok() } else { out.error(WATCHED_MUCH) }
             }
-            Command::Scan(scan) => self.store.scan(&self.env, &request.caller, scan, ctx, out),
             Command::Publish { topic, channel, .. } => {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }

@@ -1,0 +1,13 @@
+//! The crate's integration tests. They are one program, because each further one is compiled and linked
+//! on its own.
+
+mod api;
+mod circle;
+mod cluster;
+mod flags;
+mod logs;
+mod placement;
+mod planner;
+mod silence;
+mod spread;
+mod weights;

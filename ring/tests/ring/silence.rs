@@ -1,0 +1,104 @@
+//! What a group waits for once most of its replicas have gone silent, restarted or been forgotten.
+
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
+use velodrome_ring::planner::{Planner, REPLACE_AFTER_MS};
+use velodrome_ring::replication::{Member, Proposal, Version};
+use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER};
+
+use self::Fate::{Empty, Forgotten, Rebooted, Running, Silent};
+use self::Outcome::{Clean, Unclean, Waits};
+
+/// What has become of a replica's node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Running,
+    /// Down for longer than any timeout.
+    Silent,
+    /// It has returned with its data.
+    Rebooted,
+    /// It has returned without.
+    Empty,
+    Forgotten,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outcome {
+    Waits,
+    Clean,
+    /// It is served again, and the planner has reported a possible loss.
+    Unclean,
+}
+
+/// What becomes of a group whose replicas meet these fates. The first is its primary.
+fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
+    let layout = Layout { copies: fates.len(), virtual_nodes: 150 };
+    let mut cluster = Cluster::new(layout);
+    let member = |node: usize, incarnation| Member { node: NodeId(node as u64), incarnation };
+    let join =
+        |member| Change::Join(NodeInfo { member, cores: 1, is_durable, ..NodeInfo::default() });
+    cluster.apply(Change::Begin { id: 1, layout });
+    let values = [(UNCLEAN_FAILOVER.to_owned(), setting.to_owned())];
+    cluster.apply(Change::Settings(SettingsEdit::Set(values.into())));
+    (0..7).for_each(|node| _ = cluster.apply(join(member(node, 1))));
+    let copies = (0..fates.len()).map(|node| member(node, 1)).collect();
+    cluster.apply(Change::Groups(vec![(0, Proposal::Appoint { revision: 1, copies })]));
+    let mut reports = Vec::new();
+    for (node, fate) in fates.iter().enumerate() {
+        let (former, next) = (member(node, 1), member(node, 2));
+        match fate {
+            Running => reports.push((former, Version::new(2, 9))),
+            Silent => _ = cluster.apply(Change::Down { member: former, is_down: true }),
+            Rebooted | Empty => {
+                cluster.apply(join(next));
+                reports.push((next, if *fate == Empty { Version(0) } else { Version::new(2, 9) }));
+            }
+            Forgotten => _ = cluster.apply(Change::Forget(former.node)),
+        }
+    }
+    let (mut planner, mut is_lost) = (Planner::new(7, REPLACE_AFTER_MS), false);
+    for now_ms in (0..10 * REPLACE_AFTER_MS).step_by(10_000) {
+        let plan = planner.plan_groups(now_ms, &cluster, 0..1);
+        is_lost |= !plan.lost.is_empty();
+        plan.changes.into_iter().for_each(|change| _ = cluster.apply(change));
+        let epoch = cluster.groups[0].configuration.epoch;
+        let report = |&(copy, position)| (0, Proposal::Report { epoch, copy, position });
+        cluster.apply(Change::Groups(reports.iter().map(report).collect()));
+    }
+    match (cluster.primary(0).is_some_and(|it| cluster.is_live(it)), is_lost) {
+        (false, _) => Waits,
+        (true, false) => Clean,
+        (true, true) => Unclean,
+    }
+}
+
+#[test]
+fn silent_replicas_are_waited_for_unless_unclean_failovers_are_allowed() {
+    // The outcomes by default, and with the setting on.
+    let cases: [(&[Fate], bool, [Outcome; 2]); 17] = [
+        (&[Silent, Running, Running], false, [Clean, Clean]),
+        (&[Silent, Silent, Running], false, [Waits, Unclean]),
+        (&[Silent, Silent, Silent], true, [Waits, Unclean]),
+        (&[Silent, Empty, Running], false, [Waits, Unclean]),
+        (&[Silent, Empty, Running], true, [Waits, Unclean]),
+        (&[Silent, Forgotten, Running], true, [Waits, Unclean]),
+        (&[Silent, Rebooted, Running], true, [Clean, Clean]),
+        (&[Silent, Rebooted, Rebooted], true, [Clean, Clean]),
+        (&[Silent, Silent, Rebooted], true, [Waits, Unclean]),
+        (&[Empty, Empty, Running], false, [Unclean, Unclean]),
+        (&[Forgotten, Empty, Rebooted], true, [Unclean, Unclean]),
+        // The primary has every write.
+        (&[Running, Silent, Silent], false, [Clean, Unclean]),
+        (&[Silent, Silent, Silent, Running, Running], false, [Waits, Unclean]),
+        (&[Silent, Running], true, [Clean, Clean]),
+        (&[Silent], true, [Waits, Unclean]),
+        // A pure cache.
+        (&[Silent, Silent], false, [Unclean, Unclean]),
+        (&[Silent], false, [Unclean, Unclean]),
+    ];
+    for (fates, is_durable, expected) in cases {
+        let outcomes = ["auto", "yes"].map(|setting| outcome(fates, is_durable, setting));
+        assert_eq!(outcomes, expected, "{fates:?}, durable: {is_durable}");
+    }
+    assert_eq!(outcome(&[Silent], false, "no"), Waits);
+}

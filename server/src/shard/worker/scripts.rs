@@ -1,0 +1,42 @@
+//! Keeps the script caches of a cluster's nodes alike.
+//!
+//! The cache of a client's own node decides whether `EVALSHA` finds a script. So that a request can run
+//! anywhere, its script's source precedes it once to each shard of another node. A new script also goes
+//! to all other nodes, because the next connection to the same address may reach any of them.
+
+use velodrome_control::features::Features;
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::resp::Args;
+
+use crate::mail::batch::Message;
+use crate::shard::env::Env;
+use crate::shard::worker::Worker;
+
+impl Worker {
+    /// Sends the script of a request ahead of it, unless the shard at `to` has it.
+    pub(crate) fn send_script_of(&self, env: &mut Env, to: u16, spec: &Spec, args: Args<'_>) {
+        if spec.name.starts_with("eval")
+            && takes_scripts(env, to)
+            && let Ok(command) = spec.decode(args)
+            && let Some(source) = self.host().take_unsent_source(&command, to)
+        {
+            env.send(to, Message::Script { source: source.to_vec() });
+        }
+    }
+
+    /// Sends the scripts that this shard has added to its node's cache to all other nodes.
+    #[inline]
+    pub(crate) fn broadcast_new_scripts(&self, env: &mut Env) {
+        while let Some(source) = self.host().take_new_source() {
+            for to in env.routes.clone().peers().iter().map(|peer| peer.addresses.start) {
+                if takes_scripts(env, to) {
+                    env.send(to, Message::Script { source: source.clone() });
+                }
+            }
+        }
+    }
+}
+
+fn takes_scripts(env: &Env, to: u16) -> bool {
+    env.reaches(to) && env.supports(to, Features::SCRIPTS)
+}

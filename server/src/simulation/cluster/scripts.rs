@@ -1,0 +1,67 @@
+//! One script cache behind each address, wherever the scripts run.
+
+use velodrome_scripts::sha1_of;
+
+use super::{HistoryClient, SimCluster};
+use crate::limits::CHUNK_BYTES;
+use crate::shard::host::NO_SCRIPT;
+use crate::simulation::seeds::each_seed;
+
+/// Three nodes with one primary, or four or five with many.
+fn cluster(seed: u64) -> SimCluster<HistoryClient> {
+    let nodes = 3 + seed as usize % 3;
+    let mut sim = SimCluster::with_size(seed, false, CHUNK_BYTES, nodes..=nodes, 1..=2);
+    sim.old_node = None;
+    sim.bring_primaries_together();
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    sim.advance_time(1_000);
+    sim
+}
+
+#[test]
+fn an_evaluated_script_is_known_on_every_route_and_after_restarts() {
+    each_seed("script cache", 3, |seed| {
+        let mut sim = cluster(seed);
+        let at = (sim.primary_of("a") + 1) % sim.nodes.len();
+        let (client, source) = (sim.connect_to(at), "return redis.call('INCR', KEYS[1])");
+        let sha1 = sha1_of(source.as_bytes());
+        assert_eq!(sim.request(client, &format!("EVALSHA {sha1} 1 a")), format!("-{NO_SCRIPT}"));
+        assert_eq!(sim.request(client, &format!("EVAL {source:?} 1 a")), ":1");
+        assert_eq!(sim.request(client, &format!("SCRIPT EXISTS {sha1}")), "*1 :1");
+        let in_multi = sim.request(client, &format!("MULTI\nEVALSHA {sha1} 1 a\nEXEC"));
+        assert_eq!(in_multi, "+OK +QUEUED *1 :2");
+        sim.advance_time(100);
+        for other in 0..sim.nodes.len() {
+            let other = sim.connect_to(other);
+            assert_eq!(sim.request(other, &format!("SCRIPT EXISTS {sha1}")), "*1 :1");
+        }
+        // A node that has restarted has no scripts, until a request needs one.
+        for other in (0..sim.nodes.len()).filter(|other| *other != at) {
+            sim.nodes[other] = None;
+            sim.run_until("the restart", SimCluster::is_fully_replicated);
+            sim.advance_time(500);
+        }
+        sim.commit(velodrome_ring::cluster::Change::Yield {
+            member: sim.nodes[at].as_ref().unwrap().member,
+            is_yielding: true,
+        });
+        for key in 0..20 {
+            assert_eq!(sim.request(client, &format!("EVALSHA {sha1} 1 key:{key}")), ":1");
+            sim.advance_time(30);
+        }
+    });
+}
+
+#[test]
+fn script_kill_reaches_the_node_that_runs_the_script() {
+    each_seed("script kill", 2, |seed| {
+        let mut sim = cluster(seed);
+        let at = (sim.primary_of("a") + 1) % sim.nodes.len();
+        let (client, operator) = (sim.connect_to(at), sim.connect_to(at));
+        sim.send(client, "EVAL \"while true do end\" 1 a");
+        sim.advance_time(100);
+        assert_eq!(sim.request(operator, "SCRIPT KILL"), "+OK");
+        assert!(sim.replies(client).contains("killed"));
+        assert!(sim.request(operator, "SCRIPT KILL").starts_with("-NOTBUSY"));
+    });
+}
