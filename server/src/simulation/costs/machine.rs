@@ -16,6 +16,12 @@ use crate::session::Profile;
 use crate::simulation::node::Shards;
 use crate::simulation::wire::SimulatedWire;
 
+/// What the kernel takes to receive one pipeline and send its replies.
+const SOCKET_NS: u64 = 5_000;
+/// A command, or a call of a script, with its cache misses.
+const COMMAND_NS: u64 = 400;
+/// What forwarding adds to a request.
+const FORWARD_NS: u64 = 200;
 const POLL_NS: u64 = 800;
 const WAKE_UP_NS: u64 = 12_000;
 const LOAN_NS: u64 = 300;
@@ -31,38 +37,17 @@ pub(super) struct Load<F> {
     pub(super) pause_ns: u64,
     /// Whether the shards lend their stores.
     pub(super) lends: bool,
-    pub(super) costs: Costs,
     /// Makes a pipeline of commands.
     pub(super) pipeline: F,
-}
-
-/// The CPU time that a workload takes regardless of the number of shards.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Costs {
-    /// What the kernel takes to receive one pipeline and send its replies.
-    pub(super) socket_ns: u64,
-    /// A command, or a call of a script, with its cache misses.
-    pub(super) command_ns: u64,
-    /// What forwarding adds to a request.
-    pub(super) forward_ns: u64,
-    /// What a pipeline costs a load generator on the last shard's CPU; `None` for remote clients.
-    pub(super) generator_ns: Option<u64>,
-}
-
-impl Costs {
-    pub(super) const NOMINAL: Self =
-        Self { socket_ns: 5_000, command_ns: 400, forward_ns: 200, generator_ns: None };
 }
 
 /// What the shards have done beyond serving their own clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) pipelines: u64,
-    pub(super) commands: u64,
     /// How often a shard was woken by another.
     pub(super) wake_ups: u64,
     pub(super) batches: u64,
-    pub(super) elapsed_ns: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -98,8 +83,6 @@ pub(super) struct Machine<F> {
     load: Load<F>,
     rng: SmallRng,
     now_ns: u64,
-    /// Until when the CPU of the load generator is taken. It runs its work in order of arrival.
-    shared_until_ns: u64,
     counts: Counts,
 }
 
@@ -128,23 +111,21 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
             let mut cpu =
                 Cpu { turn, phase: Phase::Woken, next_ns: Some(0), clients, arrivals, work_ns: 0 };
             // Applying the setting takes no time.
-            cpu.new_work_ns(load.costs);
+            cpu.new_work_ns();
             cpu
         };
         let cpus = turns.into_iter().enumerate().map(cpu).collect();
         let rng = SmallRng::seed_from_u64(1);
-        Self { cpus, aof, load, rng, now_ns: 0, shared_until_ns: 0, counts: Counts::default() }
+        Self { cpus, aof, load, rng, now_ns: 0, counts: Counts::default() }
     }
 
     /// Runs until this many pipelines have their replies.
     pub(super) fn run(&mut self, pipelines: u64) -> Counts {
-        let (began_ns, commands, batches) = (self.now_ns, self.commands(), self.batches());
+        let batches = self.batches();
         self.counts = Counts::default();
         for _ in 0..STEPS_MAX {
             if self.counts.pipelines >= pipelines {
-                let (commands, batches) = (self.commands() - commands, self.batches() - batches);
-                let elapsed_ns = self.now_ns - began_ns;
-                return Counts { commands, batches, elapsed_ns, ..self.counts };
+                return Counts { batches: self.batches() - batches, ..self.counts };
             }
             let due = self.cpus.iter().zip(0..).filter_map(|(cpu, id)| Some((cpu.due_ns()?, id)));
             let due = uncounted(|| due.min());
@@ -161,17 +142,13 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
         panic!("the load does not end: {:?}", self.counts);
     }
 
-    fn commands(&self) -> u64 {
-        uncounted(|| self.cpus.iter().map(|cpu| cpu.turn.shard.env.metrics.calls.sum()).sum())
-    }
-
     fn batches(&self) -> u64 {
         self.cpus.iter().map(|cpu| cpu.turn.endpoint().received.batches).sum()
     }
 
     /// Lets a shard do the next phase of its turn. Returns whether it may have woken others.
     fn step(&mut self, id: usize) -> bool {
-        let (now_ns, costs, cpu) = (self.now_ns, self.load.costs, &mut self.cpus[id]);
+        let (now_ns, cpu) = (self.now_ns, &mut self.cpus[id]);
         let mut answered = Vec::new();
         cpu.turn.wire.set_time(now_ns, false);
         let (phase, duration_ns) = match cpu.phase {
@@ -187,17 +164,17 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                 }
                 uncounted(|| cpu.take_requests(now_ns, || (self.load.pipeline)(&mut self.rng)));
                 cpu.turn.receive();
-                (Phase::Received, cpu.new_work_ns(costs))
+                (Phase::Received, cpu.new_work_ns())
             }
             Phase::Received => {
                 cpu.turn.execute();
                 let mut loans = 0;
                 cpu.turn.shard.loans.for_each(|_| loans += 1);
-                (Phase::Executed, cpu.new_work_ns(costs) + loans * LOAN_NS)
+                (Phase::Executed, cpu.new_work_ns() + loans * LOAN_NS)
             }
             Phase::Executed => {
                 cpu.turn.send();
-                (Phase::Sent, cpu.new_work_ns(costs))
+                (Phase::Sent, cpu.new_work_ns())
             }
             Phase::Sent => {
                 let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
@@ -205,15 +182,12 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                     cpu.turn.lend_store();
                 }
                 answered = uncounted(|| cpu.take_replies());
-                let duration_ns = POLL_NS + answered.len() as u64 * costs.socket_ns;
+                let duration_ns = POLL_NS + answered.len() as u64 * SOCKET_NS;
                 let spins_until_ns = now_ns + duration_ns + u64::from(spins) * SPIN_US_MAX * 1000;
                 (Phase::Polling { has_work, spins_until_ns }, duration_ns)
             }
         };
-        let is_shared = costs.generator_ns.is_some() && id + 1 == self.cpus.len();
-        let next_ns =
-            if is_shared { self.take_shared_cpu(duration_ns) } else { now_ns + duration_ns };
-        (self.cpus[id].phase, self.cpus[id].next_ns) = (phase, Some(next_ns));
+        (cpu.phase, cpu.next_ns) = (phase, Some(now_ns + duration_ns));
         self.continue_clients(id, answered);
         phase != Phase::Woken
     }
@@ -231,20 +205,10 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
         }
     }
 
-    /// Queues work for the CPU of the load generator, and returns when it ends.
-    fn take_shared_cpu(&mut self, duration_ns: u64) -> u64 {
-        self.shared_until_ns = self.shared_until_ns.max(self.now_ns) + duration_ns;
-        self.shared_until_ns
-    }
-
     /// Schedules the next pipelines of a shard's clients that have all their replies.
     fn continue_clients(&mut self, id: usize, answered: Vec<ConnId>) {
-        let Costs { socket_ns, generator_ns, .. } = self.load.costs;
         for (number, conn) in (1..).zip(answered) {
-            let mut ready_ns = self.now_ns + number * socket_ns;
-            if let Some(generator_ns) = generator_ns {
-                ready_ns = ready_ns.max(self.take_shared_cpu(generator_ns));
-            }
+            let ready_ns = self.now_ns + number * SOCKET_NS;
             self.cpus[id].arrivals.push_back((ready_ns + self.load.pause_ns, conn));
             self.counts.pipelines += 1;
         }
@@ -299,11 +263,11 @@ impl Cpu {
     }
 
     /// The duration of what the shard has done since the last call.
-    fn new_work_ns(&mut self, costs: Costs) -> u64 {
+    fn new_work_ns(&mut self) -> u64 {
         let received = self.turn.endpoint().received;
-        let work_ns = uncounted(|| self.turn.shard.env.metrics.calls.sum()) * costs.command_ns
+        let work_ns = uncounted(|| self.turn.shard.env.metrics.calls.sum()) * COMMAND_NS
             + received.batches * BATCH_NS
-            + received.requests * costs.forward_ns
+            + received.requests * FORWARD_NS
             + received.messages * MESSAGE_NS;
         work_ns - std::mem::replace(&mut self.work_ns, work_ns)
     }

@@ -1,18 +1,17 @@
 //! What crossing shards costs on a machine with many cores: wake-ups and message batches here,
-//! instructions in `instructions`, and throughput in `predictions`.
+//! and instructions in `instructions`.
 //!
 //! The results repeat exactly. `--nocapture` shows them.
 
 mod instructions;
 mod machine;
-mod predictions;
 mod settings;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_config::FsyncPolicy;
 
-use self::machine::{Costs, Counts, Load, Machine};
+use self::machine::{Counts, Load, Machine};
 use self::settings::Setting;
 use super::node::key_on;
 
@@ -73,7 +72,6 @@ struct Run {
     clients: usize,
     pause_ns: u64,
     pipelines: u64,
-    costs: Costs,
     setting: Setting,
 }
 
@@ -92,7 +90,6 @@ impl Run {
             clients: 16 * shards,
             pause_ns: 50_000,
             pipelines: 50 * shards as u64,
-            costs: Costs::NOMINAL,
             setting: Setting::Default,
         }
     }
@@ -136,12 +133,11 @@ impl Run {
 
     /// The machine after it has run the pipelines once.
     fn warmed_up(self) -> Machine<impl Fn(&mut SmallRng) -> Vec<String>> {
-        let Self { workload, popularity, shards, clients, pause_ns, pipelines, costs, setting } =
-            self;
+        let Self { workload, popularity, shards, clients, pause_ns, pipelines, setting } = self;
         let pipeline = move |rng: &mut SmallRng| pipeline(workload, popularity, rng);
         let mut machine = Machine::with_setting(
             shards,
-            Load { clients, pause_ns, lends: true, costs, pipeline },
+            Load { clients, pause_ns, lends: true, pipeline },
             setting,
         );
         machine.run(pipelines);
@@ -172,8 +168,7 @@ fn short_commands_of_every_route_run_in_borrowed_stores() {
     ] {
         let requests = format!("{setup}; {request}; DEL set list stream other");
         let pipeline = |_: &mut SmallRng| requests.split("; ").map(str::to_owned).collect();
-        let costs = Costs::NOMINAL;
-        let load = Load { clients: 1, pause_ns: 20_000, lends: true, costs, pipeline };
+        let load = Load { clients: 1, pause_ns: 20_000, lends: true, pipeline };
         let mut machine = Machine::new(16, load);
         machine.run(5);
         let counts = machine.run(10);
@@ -186,7 +181,7 @@ fn a_read_by_message_takes_one_round_trip() {
     const SHARDS: usize = 16;
     let keys: Vec<_> = (0..SHARDS).map(|shard| key_on(SHARDS, shard, "k")).collect();
     let pipeline = |_: &mut SmallRng| vec![format!("MGET {}", keys.join(" "))];
-    let load = Load { clients: 1, pause_ns: 20_000, lends: false, costs: Costs::NOMINAL, pipeline };
+    let load = Load { clients: 1, pause_ns: 20_000, lends: false, pipeline };
     let counts = Machine::new(SHARDS, load).run(10);
     // The client's shard answers itself without a batch.
     assert_eq!(counts.batches, 10 * (2 * SHARDS as u64 - 1));
@@ -198,8 +193,7 @@ fn a_pipeline_by_message_does_not_wait_for_each_reply() {
     let batches = |request: &str, depth: usize| {
         let numbered = |number: usize| request.replace('#', &number.to_string());
         let pipeline = |_: &mut SmallRng| (0..depth).map(numbered).collect();
-        let costs = Costs::NOMINAL;
-        let load = Load { clients: 1, pause_ns: 20_000, lends: false, costs, pipeline };
+        let load = Load { clients: 1, pause_ns: 20_000, lends: false, pipeline };
         let mut machine = Machine::new(4, load);
         machine.run(1);
         machine.run(10).batches / 10
