@@ -3,6 +3,7 @@
 //! The tests change the process's limit and count its descriptors. So this program runs them one
 //! after another in `main`.
 
+#[path = "net/rig/mod.rs"]
 mod rig;
 
 use std::fs::File;

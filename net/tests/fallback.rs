@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code)]
 
+#[path = "net/rig/mod.rs"]
 mod rig;
 
 use std::io::{Read, Write};

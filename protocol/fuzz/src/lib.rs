@@ -1,4 +1,4 @@
-//! The properties checked by the file and payload fuzz targets. `server/tests/mutations.rs` checks
+//! The properties checked by the file and payload fuzz targets. `server/tests/server/mutations.rs` checks
 //! the same properties in every test run.
 
 pub mod json;

@@ -1,6 +1,6 @@
 //! Runs a script of `tests/properties/` on one input.
 
-#[path = "../../tests/harness/mod.rs"]
+#[path = "../../tests/scripts/harness/mod.rs"]
 mod harness;
 
 use std::cell::RefCell;

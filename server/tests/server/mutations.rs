@@ -3,17 +3,17 @@
 //!
 //! `VELODROME_SEEDS=100` runs longer, and `VELODROME_SEED=n` repeats one seed.
 
-#[path = "../../protocol/fuzz/src/json.rs"]
+#[path = "../../../protocol/fuzz/src/json.rs"]
 #[allow(unreachable_pub, reason = "a module of a library")]
 mod json;
-#[path = "../../protocol/fuzz/src/rdb.rs"]
+#[path = "../../../protocol/fuzz/src/rdb.rs"]
 #[allow(unreachable_pub, reason = "a module of a library")]
 mod rdb;
-#[path = "../../protocol/fuzz/src/redis_conf.rs"]
+#[path = "../../../protocol/fuzz/src/redis_conf.rs"]
 #[allow(unreachable_pub, reason = "a module of a library")]
 mod redis_conf;
-mod seeds;
 
+use crate::seeds;
 use std::panic::catch_unwind;
 use std::path::Path;
 

@@ -1,13 +1,11 @@
 //! Connection lifecycle: refused connects, half-closed streams, resets, and peers that never read.
 
-mod rig;
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener};
 use std::thread;
 use std::time::Duration;
 
-use rig::{Rig, driver, for_each_backend, pattern};
+use crate::rig::{Rig, driver, for_each_backend, pattern};
 use socket2::SockRef;
 use velodrome_net::{Address, CloseReason, DriverChoice, Event, Limits, Wait, mono_ns};
 

@@ -5,8 +5,7 @@
 //! check for overflow, so arithmetic that would wrap in a release build fails here.
 //! `VELODROME_SEEDS=100` runs longer, and `VELODROME_SEED=n` repeats one seed.
 
-mod seeds;
-
+use crate::seeds;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;

@@ -1,10 +1,10 @@
 //! Integration tests of the client against real nodes.
 
 #[allow(dead_code)]
-#[path = "../examples/service.rs"]
+#[path = "../../examples/service.rs"]
 mod service;
 #[allow(dead_code)]
-#[path = "../examples/sqlite.rs"]
+#[path = "../../examples/sqlite.rs"]
 mod sqlite;
 
 use std::collections::HashMap;

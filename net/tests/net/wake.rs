@@ -1,12 +1,10 @@
 //! Timers and wake-ups come in time and in order, and none is lost.
 
-mod rig;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use rig::{driver, for_each_backend};
+use crate::rig::{driver, for_each_backend};
 use velodrome_net::{Driver, DriverChoice, Event, Limits, Wait, mono_ns};
 
 fn next(driver: &mut Driver) -> Event {

@@ -1,13 +1,11 @@
 //! TLS connections with real clients: data transfer, handshake and shutdown.
 
-mod rig;
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread;
 
-use rig::{Rig, client, for_each_backend, pattern};
+use crate::rig::{Rig, client, for_each_backend, pattern};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use velodrome_net::{CloseReason, Limits, Wait, mono_ns};

@@ -1,8 +1,6 @@
 //! Tests of plans, as a table: a host, the user's choices, and the expected plan.
 
-mod fake;
-
-use fake::Fake;
+use crate::fake::Fake;
 use velodrome_tuning::limits::SHARDS_MAX;
 use velodrome_tuning::{CpuSet, Host, Plan, PlanError, plan_shards};
 

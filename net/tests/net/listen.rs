@@ -1,13 +1,11 @@
 //! Binding of listening sockets: addresses, permissions, and error messages.
 
-mod rig;
-
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
-use rig::{driver, for_each_backend, local_addr};
+use crate::rig::{driver, for_each_backend, local_addr};
 use velodrome_net::{BindError, Event, Limits, Wait, bind_tcp, bind_unix};
 
 #[test]

@@ -2,12 +2,10 @@
 //! the server's modules, that sans-I/O crates use no I/O or clock, and that every file is compiled.
 //! `cycles/` checks the cycles between the server's files.
 
-mod sources;
-
 use std::fs;
 use std::path::Path;
 
-use sources::{collect_sources, imports, read_modules};
+use crate::sources::{collect_sources, imports, read_modules};
 
 /// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
 /// The server may use all of them, and none may use it.

@@ -1,12 +1,10 @@
 //! Tests of the checks on many kinds of simulated hosts.
 
-mod fake;
-
 use std::collections::BTreeMap;
 use std::fs;
 
-use fake::Fake;
-use fake::hosts::{container, small_vm, tuned, untuned_server};
+use crate::fake::Fake;
+use crate::fake::hosts::{container, small_vm, tuned, untuned_server};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Verdict, findings};
 
 fn run_checks(fake: &Fake) -> Vec<Finding> {

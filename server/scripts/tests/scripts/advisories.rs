@@ -1,11 +1,10 @@
 //! Regression tests for the vulnerability classes in Lua, Redis and Valkey security advisories.
 //! Each must produce an ordinary error or result.
 
-mod harness;
-
+use crate::harness;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use harness::{run_with, vm};
+use crate::harness::{run_with, vm};
 
 /// Checks that each script's reply contains the expected text, and that the VM still works
 /// afterwards.

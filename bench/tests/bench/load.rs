@@ -1,11 +1,9 @@
 //! Tests the load generator against a fake server, with and without faults. Every reply must be
 //! counted and verified.
 
-mod fake;
-
 use std::sync::atomic::Ordering;
 
-use fake::{Fake, Fault};
+use crate::fake::{Fake, Fault};
 use velodrome_bench::load::{Outcome, Plan, Target};
 use velodrome_bench::protocol::Protocol;
 use velodrome_net::Address;

@@ -1,8 +1,7 @@
 //! Mutation tests for the parsers of the Lua libraries. The fuzz targets in `fuzz/` check the same
 //! properties.
 
-mod harness;
-
+use crate::harness;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -11,7 +10,7 @@ const MUTANTS: usize = 5_000;
 #[test]
 fn cjson_survives_mutations() {
     check(
-        include_str!("properties/cjson.lua"),
+        include_str!("../properties/cjson.lua"),
         &[
             br#"{"a": [1, -2.5e10, true, false, null], "b": {"c": "\u00e9\ud83d\ude00\n\\"}}"#,
             br#"[[[[], {}], 1e308, -0, "", "\"\/\b\f\r\t"], 0.1]"#,
@@ -23,7 +22,7 @@ fn cjson_survives_mutations() {
 #[test]
 fn cmsgpack_survives_mutations() {
     check(
-        include_str!("properties/cmsgpack.lua"),
+        include_str!("../properties/cmsgpack.lua"),
         &[
             b"\x82\xa1a\x94\x01\xff\xc3\xc0\xd9\x01b\xde\x00\x01\xcd\x01\x00\xca\x3f\x80\x00\x00",
             b"\xdd\x00\x00\x00\x02\xdb\x00\x00\x00\x02ab\xdf\x00\x00\x00\x01\x91\x01\xc2",
@@ -35,7 +34,7 @@ fn cmsgpack_survives_mutations() {
 #[test]
 fn struct_survives_mutations() {
     check(
-        include_str!("properties/struct.lua"),
+        include_str!("../properties/struct.lua"),
         &[
             b">bBhHi3I8<lLTfd\n0123456789012345678901234567890123456789012345678901234567890123456789",
             b"!8bdxc3!2 =bi\n0123456789012345678901234567890123456789",
@@ -48,7 +47,7 @@ fn struct_survives_mutations() {
 #[test]
 fn patterns_survive_mutations() {
     check(
-        include_str!("properties/pattern.lua"),
+        include_str!("../properties/pattern.lua"),
         &[
             b"^(%a+)%s*=%s*([^;]-);?$\nkey = value;",
             b"%f[%w]()(%b())[]a-f%%]?%2\n(a(b))x(a(b))](a(b))",

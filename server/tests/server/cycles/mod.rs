@@ -4,19 +4,17 @@
 //! Imports alone miss the `impl` blocks of one type that are spread over many files. A cycle is a
 //! strongly connected component: files that all depend on each other, directly or transitively.
 //!
-//! `cargo test --test cycles -- --nocapture` prints every cycle with its edges. Set
+//! `cargo test --test server cycles -- --nocapture` prints every cycle with its edges. Set
 //! `VELODROME_SOURCE_DIR` to check the `server/src` of another checkout.
 
 mod calls;
-#[path = "../sources/mod.rs"]
-mod sources;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::path::{Path, PathBuf};
 
-use sources::{Module, Sources, imports, read_modules};
+use crate::sources::{Module, Sources, imports, read_modules};
 
 /// Maximum number of files in one cycle of imports and calls. Lower it when the largest cycle
 /// shrinks; never raise it.

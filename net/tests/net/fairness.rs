@@ -4,13 +4,11 @@
 //! Small output does not wait behind bulk output, and the driver makes progress without further
 //! events.
 
-mod rig;
-
 use std::io::{Read, Write};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use rig::{Rig, for_each_backend, pattern};
+use crate::rig::{Rig, for_each_backend, pattern};
 use velodrome_net::{DriverChoice, Wait, mono_ns};
 
 /// Maximum bytes sent per turn.

@@ -1,9 +1,7 @@
 //! Tests the proof that a script accesses no keys but those in `KEYS`.
 
-mod harness;
-
 fn is_proven(source: &str) -> bool {
-    harness::vm().load(source.as_bytes()).expect(source).uses_only_declared_keys
+    crate::harness::vm().load(source.as_bytes()).expect(source).uses_only_declared_keys
 }
 
 #[test]
@@ -74,7 +72,7 @@ fn a_very_long_script_is_not_analysed() {
 
 #[test]
 fn each_function_of_a_library_has_its_own_proof() {
-    let library = harness::vm().load_library(
+    let library = crate::harness::vm().load_library(
         b"#!lua name=lib
         local function read(key) return redis.call('get', key) end
         redis.register_function('declared', function(keys) return redis.call('get', keys[1]) end)

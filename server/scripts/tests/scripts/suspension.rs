@@ -1,14 +1,12 @@
 //! A script can call commands, be suspended and be killed anywhere.
 
-mod harness;
-
 use std::cell::Cell;
 use std::time::Duration;
 
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_scripts::Event;
 
-use harness::{ENDLESS, run_with, run_within, vm};
+use crate::harness::{ENDLESS, run_with, run_within, vm};
 
 /// Every way for Lua to call back into a script's function `f`. Each snippet returns the result of
 /// `f`.

@@ -1,8 +1,6 @@
 //! Tests of reading a host, on simulated hosts and on the one that runs the tests.
 
-mod fake;
-
-use fake::Fake;
+use crate::fake::Fake;
 use velodrome_tuning::{Cgroup, Cpu, CpuSet, Host, HugePages, Limit, memory_default};
 
 const MIB: u64 = 1 << 20;

@@ -3,8 +3,6 @@
 //! Whatever happens, bytes arrive unchanged and in order, and an orderly end comes after all of
 //! them. `PeerClosed` comes at most once, `Closed` exactly once, and nothing is leaked.
 
-mod rig;
-
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -12,9 +10,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::rig::{driver, for_each_backend, local_addr};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use rig::{driver, for_each_backend, local_addr};
 use socket2::{Domain, SockRef, Socket, Type};
 use velodrome_net::{
     CloseReason, ConnId, Driver, DriverChoice, Event, Limits, Wait, bind_tcp, mono_ns,

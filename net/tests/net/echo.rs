@@ -1,14 +1,12 @@
 //! Bytes come back unchanged and in order, for any number of connections and however they are
 //! split.
 
-mod rig;
-
 use std::io::{Read, Write};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use rig::{Rig, client, for_each_backend, pattern};
+use crate::rig::{Rig, client, for_each_backend, pattern};
 use velodrome_net::{Driver, DriverChoice, DriverConfig, Event, Limits, Wait, mono_ns};
 
 fn echo(choice: DriverChoice, clients: usize, len: usize, piece: usize) {

@@ -1,12 +1,10 @@
 //! Tests the program from the outside: flags, files and exit codes.
 
-mod fake;
-
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use fake::{Fake, Fault};
+use crate::fake::{Fake, Fault};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Runs the program. Returns its exit code, output and errors.

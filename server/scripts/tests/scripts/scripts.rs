@@ -1,11 +1,9 @@
 //! Tests script execution against a few stub commands with fixed replies.
 
-mod harness;
-
 use velodrome_protocol::resp::{Args, Encoder, Proto, Span};
 use velodrome_scripts::{Event, LuaVm, sha1_of};
 
-use harness::{run, run_with};
+use crate::harness::{run, run_with};
 
 #[test]
 fn values_become_replies() {

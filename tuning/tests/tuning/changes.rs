@@ -1,14 +1,12 @@
 //! Tests of `apply` and `undo`, on simulated hosts in a temporary directory.
 
-mod fake;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use fake::Fake;
-use fake::hosts::{container, small_vm, untuned_server};
+use crate::fake::Fake;
+use crate::fake::hosts::{container, small_vm, untuned_server};
 use velodrome_tuning::{
     self as tuning, Disposition, Finding, IoUring, Outcome, STATE_PATH, findings,
 };

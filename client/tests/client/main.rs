@@ -1,0 +1,5 @@
+//! The crate's integration tests. They are one program, because each further one is compiled and linked
+//! on its own.
+
+mod api;
+mod cache;

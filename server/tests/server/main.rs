@@ -1,0 +1,30 @@
+//! The crate's integration tests. They are one program, because each further one is compiled and linked
+//! on its own.
+
+mod backup;
+mod client_limits;
+mod clients;
+mod configuration;
+mod cycles;
+mod durability;
+mod durable_cluster;
+mod extremes;
+mod hostile;
+mod http;
+mod import;
+mod io_uring_fallback;
+mod limits;
+mod local;
+mod memcached;
+mod metrics;
+mod mutations;
+mod pressure;
+mod resident;
+mod seeds;
+mod sources;
+mod startup;
+mod tidy;
+mod tls;
+mod tune;
+mod users;
+mod wire;
