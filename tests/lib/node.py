@@ -16,7 +16,6 @@ import contextlib
 import dataclasses
 import itertools
 import json
-import lzma
 import os
 import pathlib
 import random
@@ -43,7 +42,6 @@ CLUSTER_PORT_OFFSET = 10_000
 # runs rarely try the same one. INTEROP_PORTS gives a run a part of the range for itself.
 PORT_RANGE = range(*map(int, os.environ.get("INTEROP_PORTS", "11000-21000").split("-")))
 PORTS = itertools.cycle(random.sample(PORT_RANGE, len(PORT_RANGE)))
-PREVIOUS_RELEASE = pathlib.Path(__file__).parents[1] / "data" / "previous_release.xz"
 
 Command: TypeAlias = Sequence[str | pathlib.Path]
 
@@ -280,13 +278,14 @@ class Cluster:
         http: bool = False,
         primaries: str | None = "spread",
         has_sentinel_port: bool = False,
+        replicas: int = 3,
     ) -> None:
         config = NodeConfig(velodrome=velodrome, shards=shards, has_sentinel_port=has_sentinel_port)
         peer_ports = [free_port() for _ in range(count)]
         peers = ",".join(f"{HOST}:{port}" for port in peer_ports)
         self.nodes: list[Node] = []
         # The replication factor that `wait_until_healthy` expects.
-        self.replicas = 3
+        self.replicas = replicas
         try:
             for index, peer_port in enumerate(peer_ports):
                 membership = [f"--node-id=node-{index + 1}", f"--peers={peers}", f"--peer-port={peer_port}"]
@@ -355,11 +354,3 @@ def free_port() -> int:
 def clean_environment() -> dict[str, str]:
     """This process's environment without the variables that configure Velodrome."""
     return {name: value for name, value in os.environ.items() if not name.startswith("VELODROME")}
-
-
-def extract_previous_release(directory: pathlib.Path) -> str:
-    """Decompresses the previous release's x86-64 binary into `directory`, and returns its path."""
-    binary = directory / "velodrome"
-    binary.write_bytes(lzma.decompress(PREVIOUS_RELEASE.read_bytes()))
-    binary.chmod(0o755)
-    return str(binary)

@@ -16,14 +16,17 @@ import time
 from clients.checks import backends, celery_results, frameworks
 from cluster import (
     backups,
+    databases,
     failover,
     kept_databases,
     one_primary,
     operating,
+    scripts,
     semantic_caches,
     sentinel,
     sentinel_comparison,
     settings,
+    unclean_failover,
 )
 from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
@@ -334,6 +337,10 @@ ISOLATED_CHECKS = {
     "kept databases: jobs on eight shards": kept_databases.on_one_node(8),
     "kept databases: jobs through a failover": kept_databases.through_a_failover,
     "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
+    "several databases": databases.behave_like_valkey,
+    "scripts, Bull and BullMQ through another node": scripts.have_one_cache,
+    "unclean failover: takeover": unclean_failover.only_a_pure_cache_takes_over,
+    "unclean failover: a node that is cut off": unclean_failover.a_node_stops_before_it_could_be_replaced,
     "port per core": port_per_core,
     "JSON documents": documents_in_a_cluster,
     "semantic caches: a restart of one shard": functools.partial(semantic_caches.survive_a_restart, 1),

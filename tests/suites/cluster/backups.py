@@ -5,7 +5,6 @@ import itertools
 import json
 import os
 import pathlib
-import platform
 import random
 import shutil
 import signal
@@ -20,8 +19,9 @@ from typing import Any, Self
 
 from cluster.operating import http_get
 from harness import Skipped, equal, eventually, seed
-from node import HOST, Cluster, Node, NodeConfig, ServerProcess, extract_previous_release, free_port
+from node import HOST, Cluster, Node, NodeConfig, ServerProcess, free_port
 from raw_client import RawClient
+from releases import OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 90
 # Three pages of SCAN.
@@ -288,18 +288,14 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
 
 
 def older_nodes_refuse_a_point_in_time(velodrome: str) -> None:
-    if platform.machine() != "x86_64":
-        raise Skipped("the previous release is available for x86-64 only")
-    with tool_in_scratch(velodrome) as tool:
-        previous = extract_previous_release(tool.directory)
-        with Cluster(previous, shards=1, primaries=None) as cluster:
-            cluster[0].replace(velodrome)
-            cluster.wait_until_healthy()
-            with RawClient(cluster[0]) as conn:
-                eventually(lambda: b"older release" in conn.call("EXPORT", "BEGIN", 1), WAIT_MAX_S, "it is refused")
-                equal(conn.call("EXPORT", "REPORT", "COMPLETE"), b"+OK\r\n")
-            open_accounts(cluster[1])
-            cluster.wait_until_healthy()
+    with Cluster(release_binary(OLDEST_PEER), shards=1, primaries=None) as cluster:
+        cluster[0].replace(velodrome)
+        cluster.wait_until_healthy()
+        with RawClient(cluster[0]) as conn:
+            eventually(lambda: b"older release" in conn.call("EXPORT", "BEGIN", 1), WAIT_MAX_S, "it is refused")
+            equal(conn.call("EXPORT", "REPORT", "COMPLETE"), b"+OK\r\n")
+        open_accounts(cluster[1])
+        cluster.wait_until_healthy()
 
 
 def runs_unattended_and_alerts(velodrome: str) -> None:

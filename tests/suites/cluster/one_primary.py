@@ -1,13 +1,11 @@
 """`--primaries together`, the default: one node is the primary of all keys."""
 
-import pathlib
-import platform
-import tempfile
 
 from cluster import failover
-from harness import Skipped, equal, eventually
-from node import Cluster, Node, NodeConfig, extract_previous_release, free_port
+from harness import equal, eventually
+from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient
+from releases import LATEST, OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 30
 FOLLOW_WAIT_MAX_S = 90
@@ -116,10 +114,9 @@ def follows_its_clients(velodrome: str) -> None:
 
 
 def older_node_is_refused(velodrome: str) -> None:
-    if platform.machine() != "x86_64":
-        raise Skipped("the previous release is available for x86-64 only")
-    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
-        previous = extract_previous_release(pathlib.Path(directory))
-        with Cluster(velodrome, shards=1, primaries=None) as cluster, joining_node(cluster, previous) as old:
-            eventually(lambda: "does not support --primaries" in old.process.log(), WAIT_MAX_S, "it is refused")
+    with Cluster(velodrome, shards=1, primaries=None) as cluster:
+        for release, feature in ((OLDEST_PEER, "--primaries"), (LATEST, "settings that follow flags")):
+            with joining_node(cluster, release_binary(release)) as old:
+                refusal = f"does not support {feature}"
+                eventually(lambda node=old, text=refusal: text in node.process.log(), WAIT_MAX_S, "it is refused")
             equal(len(cluster.status()["nodes"]), 3)

@@ -1,10 +1,9 @@
-"""Upgrades a cluster from the previous release node by node, under a load of transactions, scripts and queues.
+"""Upgrades clusters of the two previous releases node by node, under a load of transactions, scripts and queues.
 
     tests/run target/release/velodrome upgrade
 
 No acknowledged write may be lost, no transaction torn and no request left hanging, and a client that retries a SET
-once must see no error. Takes about a minute and needs redis-py. `data/previous_release.xz` is the previous release's
-x86-64 binary.
+once must see no error. Takes about two minutes and needs redis-py. `lib/releases.py` finds the releases.
 """
 
 import argparse
@@ -12,16 +11,14 @@ import collections
 import contextlib
 import json
 import pathlib
-import platform
 import re
 import subprocess
-import tempfile
 import tomllib
 
 import redis
 
 from cluster.failover import Writer, check_counters
-from cluster.settings import check_during_upgrade
+from cluster.settings import check_during_upgrade, cli, files, values
 from cluster.upgrade_load import Client, Load
 from cluster.upgrade_workloads import (
     Batches,
@@ -34,9 +31,10 @@ from cluster.upgrade_workloads import (
     Unions,
     UntaggedKeys,
 )
-from harness import Skipped, Tally, equal, eventually
-from node import Cluster, extract_previous_release
+from harness import Tally, equal, eventually
+from node import Cluster
 from raw_client import RawClient
+from releases import LATEST, OLDEST_PEER, release_binary
 
 WORKSPACE = pathlib.Path(__file__).parents[3] / "Cargo.toml"
 SHARDS = 4
@@ -61,13 +59,34 @@ class RetryingClient:
             self.clients[0].set(key, value)
 
 
-def rolling_upgrade_causes_no_errors(velodrome):
-    if platform.machine() != "x86_64":
-        raise Skipped("the previous release is available for x86-64 only")
-    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
-        previous = extract_previous_release(pathlib.Path(directory))
-        with Cluster(previous, shards=SHARDS, primaries=None) as cluster:
-            upgrade(cluster, previous, velodrome)
+def from_the_oldest_peer(velodrome):
+    previous = release_binary(OLDEST_PEER)
+    with Cluster(previous, shards=SHARDS, primaries=None) as cluster:
+        upgrade(cluster, previous, velodrome)
+
+
+def from_the_latest_release(velodrome):
+    """With one primary, and a kept database whose setting has no known origin afterwards."""
+    previous = release_binary(LATEST)
+    keys = [f"{{tag}}{number}" for number in range(SHARDS)]
+    workloads = [Transfers(keys), MovedJobs(keys), PoppedJobs(keys), Batches(), UntaggedKeys()]
+    with (
+        files('keep_databases = "1"') as [path],
+        Cluster(previous, flags=lambda _: [f"--config={path}"], primaries=None) as cluster,
+        retrying_writers(cluster),
+        Load(cluster, workloads, tolerates_failover=True) as load,
+    ):
+        path.write_text('keep_databases = "1,2"')
+        for index, binary in [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]:
+            load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
+            cluster[index].process.terminate()
+            cluster[index].replace(binary)
+            cluster.wait_until_healthy()
+        overridden = "--keep-databases '1,2' on node-1, node-2, node-3 has no effect: the cluster's '1' overrides it."
+        eventually(lambda: overridden in cli(cluster[0], "settings").stdout, 30, "the flags are named")
+        equal(cli(cluster[0], "unset", "keep-databases").returncode, 0)
+        equal(values(cluster.nodes, "keep-databases"), ["1,2"] * 3)
+        load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
 
 
 def upgrade(cluster, previous, velodrome):
@@ -167,8 +186,9 @@ def retrying_writers(cluster):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
-    tally = Tally()
-    tally.run("rolling upgrade", rolling_upgrade_causes_no_errors, parser.parse_args().velodrome)
+    tally, velodrome = Tally(), parser.parse_args().velodrome
+    tally.run(f"from {OLDEST_PEER}", from_the_oldest_peer, velodrome)
+    tally.run(f"from {LATEST}", from_the_latest_release, velodrome)
     tally.close()
 
 

@@ -224,6 +224,42 @@ def settings_outlive_nodes(velodrome: str) -> None:
         cluster[0].process.kill()
 
 
+def settings_follow_flags(velodrome: str) -> None:
+    def restart(index: int, text: str) -> None:
+        paths[index].write_text(text)
+        cluster[index].restart()
+        cluster.wait_until_healthy()
+
+    def wait_for(*expected: str) -> None:
+        def found() -> list[list[str]]:
+            return [values(cluster.nodes, name) for name in ("keep-databases", "keep-memory-max")]
+
+        eventually(lambda: found() == [[it] * 3 for it in expected], WAIT_MAX_S, f"all nodes have {expected}")
+
+    def wait_for_warning(text: str) -> None:
+        eventually(lambda: text in " ".join(doctor(velodrome, cluster[1]).split()), WAIT_MAX_S, f"doctor: {text}")
+        assert text in cli(cluster[2], "settings").stdout
+        eventually(lambda: "flag-overridden" in http_get(cluster[0], "/alerts")[1], WAIT_MAX_S, "there is an alert")
+
+    before, after = 'keep_databases = "1"\n', 'keep_databases = "2"\nkeep_memory_max = "30%"\n'
+    with (
+        files(before, before, before) as paths,
+        Cluster(velodrome, flags=lambda at: [f"--config={paths[at]}"], http=True, primaries=None) as cluster,
+    ):
+        restart(0, after)
+        wait_for("1,2", "50%")
+        wait_for_warning("--keep-memory-max '30%' on node-1 has no effect until all nodes are up and agree")
+        restart(1, after)
+        restart(2, after)
+        wait_for("2", "30%")
+        assert "The nodes agree." in cli(cluster[0], "settings").stdout
+        equal(call(cluster[0], "CONFIG", "SET", "keep-databases", 3), OK)
+        restart(0, after)
+        wait_for_warning("--keep-databases '2' on node-1, node-2, node-3 has no effect: the cluster's '3' overrides it.")
+        equal(cli(cluster[0], "unset", "keep-databases").returncode, 0)
+        wait_for("2", "30%")
+
+
 def rewrite_saves_to_all_files(velodrome: str) -> None:
     texts = ("# TOML\ntimeout = 500\n", '{"timeout": 500}', "# Redis\ntimeout 500\nsave ''\nmaxmemory-policy allkeys-lru\n")
     with files(*texts) as paths, Cluster(velodrome, shards=1, flags=lambda at: [f"--config={paths[at]}"]) as cluster:
@@ -345,6 +381,7 @@ def check_during_upgrade(cluster: Cluster, *, is_complete: bool) -> None:
 CHECKS = {
     "one address": one_address_configures_all_nodes,
     "restarts and joins": settings_outlive_nodes,
+    "flags": settings_follow_flags,
     "CONFIG REWRITE": rewrite_saves_to_all_files,
     "replication factor": replication_factor_changes,
     "secret rotation": secret_rotates,

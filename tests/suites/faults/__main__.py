@@ -1,4 +1,4 @@
-"""Injects faults into a three-node cluster under load, and checks its guarantees: no acknowledged write is lost,
+"""Injects faults into a cluster under load, and checks its guarantees: no acknowledged write is lost,
 and every key is linearizable. Queues, streams, counters and scripts must lose nothing, duplicate nothing and stay
 atomic, and replicas must converge.
 `--only partition --flag=--consistency=one` must fail, which shows that the checkers detect violations.
@@ -13,7 +13,6 @@ import json
 import math
 import os
 import pathlib
-import platform
 import random
 import re
 import shutil
@@ -25,9 +24,10 @@ import tempfile
 from faults import record
 from faults.scenarios import SCENARIOS
 
-# Pauses and partitions are the likeliest causes of stale reads. The kills exercise resynchronisation, and
-# transactions that commit in batches.
-SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot", "kill-sole-primary")
+# First the failover of the default cluster. Pauses and partitions are the likeliest causes of stale reads, and a kill in
+# a snapshot exercises resynchronisation. The last two outlast the replacement of a node.
+SHORT = ("kill-sole-primary", "pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
+SHORT += ("long-partition", "slow-reboot")
 ROUND_S_MAX = 400
 ALARMS = "alarms"
 # How long an alert may take. --short allows for a busy host.
@@ -46,6 +46,7 @@ def parse_args():
     add = parser.add_argument
     add("--velodrome", dest="binary", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
     add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}, and {ALARMS}")
+    add("--sample", type=int, metavar="SEED", help="with --short: only the first, a brief one and a long one")
     add("--only", action="append", choices=[*SCENARIOS, ALARMS], metavar="SCENARIO", help="run this one; repeatable")
     add("--rounds", type=int, default=3, help="rounds of each scenario")
     add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
@@ -66,12 +67,14 @@ def selected_scenarios(options):
     """The name and number of rounds of each scenario to run."""
     if not options.binary:
         return
-    for name in options.only or (SHORT if options.short else SCENARIOS):
+    short = SHORT
+    if options.sample is not None:
+        rng = random.Random(options.sample)
+        short = (SHORT[0], rng.choice(SHORT[1:-2]), rng.choice(SHORT[-2:]))
+    for name in options.only or (short if options.short else SCENARIOS):
         if name == ALARMS:
             continue
-        if SCENARIOS[name].starts_on_previous_release and platform.machine() != "x86_64":
-            print(f"skipped: {name}: the previous release is available for x86-64 only", flush=True)
-        elif options.short:
+        if options.short:
             yield name, 1
         elif name == "chaos" and options.chaos is not None:
             if options.chaos:

@@ -8,7 +8,7 @@ SECONDS is how long an alert may take. `__main__.py` starts this as root, in its
 import contextlib
 import json
 import pathlib
-import platform
+import signal
 import subprocess
 import sys
 import threading
@@ -22,7 +22,7 @@ from faults.cluster import CLIENT_PORT, RECOVERY_S_MAX, NamespacedCluster, build
 from faults.runner import clock_skew_prefix, slow_disk_prefix
 from faults.scenarios import fill_disk
 from harness import equal, eventually
-from node import extract_previous_release
+from releases import OLDEST_PEER, release_binary
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # An overloaded host may really have these.
@@ -232,14 +232,20 @@ def outage(operator: Operator, cluster: NamespacedCluster) -> None:
     operator.asks_doctor(0, few)
 
 
-def mixed_versions(operator: Operator, cluster: NamespacedCluster) -> None:
-    cluster.previous_binary = extract_previous_release(cluster.directory)
-    cluster.assign_address(3, "10.77.0.13")
-    operator.injects("a node of the previous release joins")
-    cluster.start(3, join=[0], binary=cluster.previous_binary)
-    metric = 'velodrome_node_version{node="n3",version="unknown"}'
-    operator.asks_doctor(0, operator.sees("mixed-versions", "before 0.2.0 on n3", metric))
-    operator.sees_only("clock-skew", "mixed-versions")
+def mixed_versions(binary: str, alert_s_max: float, directory: pathlib.Path) -> None:
+    """Replaces the cluster, because no earlier release can join one of this release."""
+    for node in range(3):
+        run("ip", "link", "delete", f"v{node}")
+        run("ip", "netns", "delete", f"n{node}")
+    directory.mkdir()
+    cluster = NamespacedCluster(binary, directory, ["--shards=1"], previous_binary=release_binary(OLDEST_PEER))
+    operator = Operator(cluster, alert_s_max)
+    cluster.stop([0], signal.SIGTERM)
+    cluster.start(0)
+    cluster.require_healthy()
+    operator.injects("one node is upgraded")
+    metric = 'velodrome_node_version{node="n2",version="unknown"}'
+    operator.asks_doctor(0, operator.sees("mixed-versions", "before 0.2.0 on n1, n2", metric))
 
 
 def main() -> None:
@@ -257,8 +263,8 @@ def main() -> None:
     disk_and_network_faults(operator, cluster)
     node_faults(operator, cluster)
     outage(operator, cluster)
-    if platform.machine() == "x86_64":
-        mixed_versions(operator, cluster)
+    cluster.close()
+    mixed_versions(binary, alert_s_max, directory / "upgrade")
 
 
 if __name__ == "__main__":

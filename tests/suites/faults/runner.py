@@ -19,7 +19,7 @@ from faults.scenarios import SCENARIOS
 from faults.verdict import Verdict
 from faults.workloads import Workloads
 from faults.workloads.self_test import test_checkers
-from node import extract_previous_release
+from releases import OLDEST_PEER, release_binary
 
 SHOWN_MAX = 3
 
@@ -34,8 +34,7 @@ class Runner:
         if self.scenario.has_workloads:
             self.options["flags"].append("--read-preference=nearest")
         if self.scenario.starts_on_previous_release:
-            (directory / "data-released").mkdir()
-            self.options["previous_binary"] = extract_previous_release(directory / "data-released")
+            self.options["previous_binary"] = release_binary(OLDEST_PEER)
         if self.scenario.has_clock_skew:
             self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
         if self.scenario.has_slow_disks:

@@ -16,6 +16,8 @@ AOF_FSYNC_ALWAYS = ("--appendonly", "--appendfsync=always")
 FAILOVER_S_MAX = 5
 # The same with slow disks or a slow network.
 SLOW_FAILOVER_S_MAX = 45
+# Beyond the 30 s after which the replicas of a silent node are replaced.
+LONG_FAULT_S = 36
 
 
 @dataclasses.dataclass(frozen=True)
@@ -405,6 +407,37 @@ def zone_loss(cluster, load, rng):
     cluster.require_healthy()
     for node in (3, 4):
         cluster.leave(node)
+
+
+# Faults that outlast the replacement of a node.
+
+
+def grow_to(cluster, count):
+    """Adds nodes. Returns all, beginning with those that a Raft majority misses least."""
+    for node in range(3, count):
+        cluster.join(node)
+    nodes = sorted(cluster.status()["nodes"], key=lambda it: (it["is_leader"], it["is_voter"]))
+    return [int(it["name"].removeprefix("n")) for it in nodes]
+
+
+@scenario(load={"sticky_timeout_s": 8}, needs_new_cluster=True)
+def long_partition(cluster, load, rng):
+    """Two of five nodes are partitioned from the others for 36 s, and have a majority of some keys' replicas."""
+    nodes = grow_to(cluster, 5)
+    load.mark_faulty(*nodes)
+    pairs = [(one, other) for one in nodes[:2] for other in nodes[2:]]
+    cluster.block(pairs + [pair[::-1] for pair in pairs])
+    time.sleep(LONG_FAULT_S)
+    cluster.heal()
+    time.sleep(2)
+
+
+@scenario(flags=AOF_FSYNC_ALWAYS, needs_new_cluster=True)
+def slow_reboot(cluster, load, rng):
+    """Three of six nodes are killed, and return with their disks after 36 s. The others keep a Raft majority."""
+    nodes = grow_to(cluster, 6)
+    load.mark_faulty(*nodes)
+    kill_and_restart(cluster, load, nodes[:3], down_s=LONG_FAULT_S)
 
 
 # Membership changes.

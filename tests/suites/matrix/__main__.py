@@ -13,7 +13,7 @@ from matrix.failures import Failure, describe, read_known_failures
 from matrix.generate import random_cases
 from matrix.run import run_topology
 from matrix.table import Case, Mode, Reference, read_cases
-from matrix.topologies import TOPOLOGIES, Programs, deploy_reference
+from matrix.topologies import TOPOLOGIES, Programs, deploy_reference, sample
 
 
 def parse_args() -> argparse.Namespace:
@@ -23,6 +23,7 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--valkey", default=os.environ.get("VALKEY"), help="path of a Valkey 9")
     names = [topology.name for topology in TOPOLOGIES]
     parser.add_argument("--topology", action="append", choices=names, help="only this topology; repeatable")
+    parser.add_argument("--sample", type=int, metavar="SEED", help="only the topologies that this seed chooses")
     parser.add_argument("--mode", action="append", type=Mode, choices=list(Mode), help="only this mode; repeatable")
     parser.add_argument("--command", action="append", type=str.lower, help="only this command, such as xinfo|groups")
     parser.add_argument("--random", type=int, metavar="N", help="N random cases instead of the table")
@@ -30,6 +31,8 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--known", action="store_true", help="show the known failures too")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="topologies to run in parallel")
     options = parser.parse_args()
+    if options.sample is not None:
+        options.topology = sample(options.sample)
     for name in ("redis8", "valkey"):
         if not os.access(getattr(options, name) or "", os.X_OK):
             parser.error(f"{name} not found: install micromamba, or name one with --{name}")

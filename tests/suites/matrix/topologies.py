@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import itertools
 import json
+import random
 from collections.abc import Callable, Iterator
 
 from harness import eventually
@@ -48,6 +49,13 @@ TOPOLOGIES = (
     Topology("shards-1", shards=1),
     Topology("shards-1-full", shards=1, full=True),
 )
+
+
+def sample(seed: int) -> list[str]:
+    """The names of the default cluster, of another one, and of two standalone nodes."""
+    rng, default = random.Random(seed), "cluster-together"
+    clusters = [it.name for it in TOPOLOGIES if it.nodes > 1 and it.name != default]
+    return [default, rng.choice(clusters), *rng.sample([it.name for it in TOPOLOGIES if it.nodes == 1], 2)]
 
 
 @dataclasses.dataclass(frozen=True)

@@ -5,6 +5,7 @@ import collections
 import concurrent.futures
 import multiprocessing
 import os
+import random
 import sys
 import time
 
@@ -23,6 +24,7 @@ def parse_args() -> argparse.Namespace:
     names = [*(it.name for it in (MATRIX, *SECTIONS)), "cluster"]
     add("--only", action="append", choices=names, help="only this section; repeatable")
     add("--setup", action="append", choices=[it.name for it in SETUPS], help="only this setup; repeatable")
+    add("--sample", type=int, metavar="SEED", help="the matrix in only one setup, which this seed chooses")
     add("--case", default="", metavar="TEXT", help="only cases that contain this, such as LMOVE or lists.txt:12:")
     add("--jobs", type=int, default=os.cpu_count(), help="setups to run in parallel")
     options = parser.parse_args()
@@ -51,8 +53,9 @@ def main() -> int:
     # Forked workers would all try the same ports.
     with concurrent.futures.ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
         runs = {}
+        with_matrix = MATRIX_SETUPS if options.sample is None else [random.Random(options.sample).choice(MATRIX_SETUPS)]
         for setup in (it for it in SETUPS if not options.setup or it.name in options.setup):
-            names = [it for it in options.only if it != MATRIX.name or options.setup or setup.name in MATRIX_SETUPS]
+            names = [it for it in options.only if it != MATRIX.name or options.setup or setup.name in with_matrix]
             runs[pool.submit(run_setup, programs, setup, names, options.case)] = setup.name
         if "cluster" in options.only:
             runs[pool.submit(run_cluster_commands, programs.velodrome, options.case)] = "cluster"

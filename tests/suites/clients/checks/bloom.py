@@ -1,15 +1,13 @@
 """Bloom filters, and through them what all packed types share: persistence, replication, undo and upgrades."""
 
-import pathlib
-import platform
 import random
-import tempfile
 
 from clients.checks.newer_commands import only_velodrome, raw
 from clients.checks.recordings import dumps
-from harness import Skipped, check, equal, eventually
-from node import Cluster, Node, NodeConfig, extract_previous_release
+from harness import check, equal, eventually
+from node import Cluster, Node
 from raw_client import RawClient
+from releases import OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 30
 
@@ -103,18 +101,11 @@ def filters_survive_the_replacement_of_nodes(node):
 @check
 def no_filter_is_created_while_a_member_is_too_old(node):
     only_velodrome(node)
-    if platform.machine() != "x86_64":
-        raise Skipped("the previous release is built for x86-64")
-    with tempfile.TemporaryDirectory() as directory:
-        previous = extract_previous_release(pathlib.Path(directory))
-        with Node(NodeConfig(velodrome=previous)) as old:
-            if raw(old)("BF.CARD k") == 0:
-                raise Skipped("the previous release has packed types")
-        with Cluster(previous, primaries=None) as cluster:
-            for member in cluster.nodes:
-                replies = [raw(cluster[0])(f"BF.ADD f{number} a") for number in range(30)]
-                assert all(isinstance(reply, str) for reply in replies), replies
-                member.replace(node.config.velodrome)
-                cluster.wait_until_healthy()
-            send = raw(cluster[0])
-            eventually(lambda: all(send(f"BF.ADD f{n} a") in (0, 1) for n in range(30)), WAIT_MAX_S, "filters exist")
+    with Cluster(release_binary(OLDEST_PEER), primaries=None) as cluster:
+        for member in cluster.nodes:
+            replies = [raw(cluster[0])(f"BF.ADD f{number} a") for number in range(30)]
+            assert all(isinstance(reply, str) for reply in replies), replies
+            member.replace(node.config.velodrome)
+            cluster.wait_until_healthy()
+        send = raw(cluster[0])
+        eventually(lambda: all(send(f"BF.ADD f{n} a") in (0, 1) for n in range(30)), WAIT_MAX_S, "filters exist")
