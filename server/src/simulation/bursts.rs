@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::actor::{Actor, Argv, Reply, argv};
-use super::cluster::SimCluster;
+use super::cluster::{SimCluster, chunk_bytes_for};
 use super::seeds::each_seed;
 use crate::limits::COALESCE_CHANGES_MIN;
 
@@ -15,6 +15,8 @@ const KEYS: usize = 50;
 const BURSTS: usize = 20;
 /// Enough writes to trigger coalescing on every shard of every node.
 const WRITES_MAX: u64 = 30 * COALESCE_CHANGES_MIN;
+/// A link sends one chunk in a turn. With smaller ones it is too slow for a burst to have its replies in time.
+const CHUNK_BYTES_MIN: usize = 200;
 
 /// Increments keys that no other client uses.
 struct Counter {
@@ -61,7 +63,8 @@ impl Actor for Counter {
 #[test]
 fn no_acknowledged_write_of_a_burst_is_lost() {
     each_seed("bursts", 6, |seed| {
-        let mut sim = SimCluster::new(seed);
+        let mut sim =
+            SimCluster::with_options(seed, false, chunk_bytes_for(seed).max(CHUNK_BYTES_MIN));
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         for id in 0..3 {
             let (before, highest) = ([0; KEYS], [0; KEYS]);

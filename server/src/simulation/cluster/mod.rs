@@ -246,7 +246,7 @@ impl Actor for HistoryClient {
 }
 
 /// Most seeds get a tiny chunk size, so that even short values are chunked.
-fn chunk_bytes_for(seed: u64) -> usize {
+pub(super) fn chunk_bytes_for(seed: u64) -> usize {
     [20, 200, CHUNK_BYTES][seed as usize % 3]
 }
 
@@ -332,7 +332,7 @@ impl<A: Actor> SimCluster<A> {
         keys.find(|key| self.primary_of(key) == at).expect("every node has groups")
     }
 
-    fn with_options(seed: u64, is_durable: bool, chunk_bytes: usize) -> Self {
+    pub(super) fn with_options(seed: u64, is_durable: bool, chunk_bytes: usize) -> Self {
         Self::with_size(seed, is_durable, chunk_bytes, 3..=5, 1..=2)
     }
 
