@@ -233,10 +233,7 @@ def outage(operator: Operator, cluster: NamespacedCluster) -> None:
 
 
 def mixed_versions(binary: str, alert_s_max: float, directory: pathlib.Path) -> None:
-    """Replaces the cluster, because no earlier release can join one of this release."""
-    for node in range(3):
-        run("ip", "link", "delete", f"v{node}")
-        run("ip", "netns", "delete", f"n{node}")
+    """Needs a cluster of its own, because no earlier release can join one of this release."""
     directory.mkdir()
     cluster = NamespacedCluster(binary, directory, ["--shards=1"], previous_binary=release_binary(OLDEST_PEER))
     operator = Operator(cluster, alert_s_max)
