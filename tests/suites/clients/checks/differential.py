@@ -112,6 +112,12 @@ RPUSH l 3 1 2 | MSET w1 30 w2 20 w3 10 o1 one o3 three | HSET h2 f two | SORT l 
 SORT l BY w* DESC GET h*->f | SORT l BY nosort GET no | SORT l BY w* GET o* LIMIT 0 2 STORE t | LRANGE t 0 -1
 SORT no BY w* STORE t | EXISTS t | SORT w1 BY w* | SORT l BY o* | MULTI | SORT l BY w* GET o* | SORT l DESC
 EXEC | GEOADD g 13.36 38.1 a 15.08 37.5 b | GEORADIUS g 15 37 99 km STORE t | ZRANGE t 0 -1 | FLUSHALL
+SET k v EX 1.5 | SET k v EX -1 | SET k v EX 4611686018427387904 | PSETEX k -1 v | SET k "" GET | GET k | INCR k
+SET k 1.0 | INCR k | SET k "1 " | INCR k | SET k +1 | INCR k | SET k 01 | INCR k | SET k -0 | INCR k
+SET k 9223372036854775808 | INCR k | GET k | GETRANGE k 3 2 | GETRANGE k 20 30 | GETRANGE k -100 2 | GETRANGE k -5 100
+EXPIRE k 100 XX | EXPIRE k 100 GT | EXPIRE k 100 LT | SET k 5 EXAT 33177117420 | INCR k | EXPIRETIME k
+EXPIRE k -1 | DBSIZE | SET k v | PEXPIRE k -1 | DBSIZE | SET k v | EXPIREAT k 1 | DBSIZE | SET k v EXAT 1 | GET k
+EXPIRE k 10 | PERSIST k | SETRANGE k 3 "" | EXISTS k
 SET v 1 | MSETNX a v b v c v d v e v f v g v h v | MGET a b c d e f g h v | FLUSHALL
 """
 

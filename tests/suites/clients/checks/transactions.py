@@ -48,29 +48,6 @@ def transactions(node, protocol):
 
 
 @check(protocols=True)
-def a_rejected_command_aborts_the_transaction(node, protocol):
-    c = node.client(protocol=protocol)
-    with c.pipeline() as pipe:
-        pipe.set("k", "1").execute_command("NOSUCH", "x").set("k", "2")
-        raises(Exception, "unknown command", pipe.execute)
-    equal(c.get("k"), None)
-    with RawClient(node, protocol) as conn:
-        equal(conn.call("MULTI"), b"+OK\r\n")
-        equal(conn.call("SET", "k", "1"), b"+QUEUED\r\n")
-        assert conn.call("GET").startswith(b"-ERR wrong number of arguments for 'get' command")
-        aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n"
-        equal(conn.call("EXEC"), aborted)
-        equal(conn.call("EXISTS", "k"), b":0\r\n")
-        equal(conn.call("MULTI"), b"+OK\r\n")
-        equal(conn.call("MULTI"), b"-ERR MULTI calls can not be nested\r\n")
-        equal(conn.call("WATCH", "k"), b"-ERR WATCH inside MULTI is not allowed\r\n")
-        equal(conn.call("SET", "k", "1"), b"+QUEUED\r\n")
-        equal(conn.call("DISCARD"), b"+OK\r\n")
-        equal(conn.call("EXEC"), b"-ERR EXEC without MULTI\r\n")
-        equal(conn.call("EXISTS", "k"), b":0\r\n")
-
-
-@check(protocols=True)
 def watch(node, protocol):
     c, other = node.client(protocol=protocol), node.client(protocol=protocol)
     modifying = {
