@@ -70,8 +70,7 @@ class Client:
             *_, reply = (connection.reply() for _ in requests)
         except TimeoutError:
             raise TimeoutError(f"no reply to {requests}") from None
-        # `RawClient` asserts that the connection stays open.
-        except (ConnectionError, AssertionError) as error:
+        except ConnectionError as error:
             raise Uncertain(requests, error) from None
         if reply.startswith(REJECTIONS):
             raise Rejected(requests, reply)

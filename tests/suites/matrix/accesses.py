@@ -8,9 +8,9 @@ import dataclasses
 import re
 from collections.abc import Iterator
 
-from matrix.resp import Connection, Words, as_bytes, error_of
 from matrix.table import Case, Instance, Mode, Request
 from matrix.topologies import Deployment
+from resp import Connection, Words, as_bytes, error_of
 
 MODES = (Mode.BARE, Mode.MULTI, Mode.SCRIPT)
 # Without a limit, Redis shares one counter among all keys with the same small integer.

@@ -4,7 +4,7 @@ import re
 import time
 from collections.abc import Callable
 
-from matrix.resp import Frame, Reply, as_bytes, elements_of, error_of
+from resp import Frame, Reply, as_bytes, elements_of, error_of
 
 # The cases use multiples of this as TTLs, so the time that a run takes is rounded away.
 TTL_STEP_S = 100_000

@@ -4,10 +4,10 @@ import dataclasses
 import itertools
 from collections.abc import Iterator
 
-from matrix.resp import OK, QUEUED, Connection, Frame, Reply, Words, as_bytes, elements_of, error_of
 from matrix.table import Instance, Mode, slot_of
 from matrix.topologies import Deployment
 from node import CLUSTER_PORT_OFFSET
+from resp import OK, QUEUED, Connection, Frame, Reply, Words, as_bytes, elements_of, error_of
 
 NO_REPLY = Frame(b"+", b"(no reply)")
 PIPELINED_CASES_MAX = 32

@@ -3,9 +3,9 @@
 import collections
 from collections.abc import Iterator
 
-from matrix.resp import Connection, Reply, as_bytes, as_list, as_map
 from matrix.table import Case, Reference, Request, fixtures
 from matrix.topologies import Deployment
+from resp import Connection, Reply, as_bytes, as_list, as_map
 
 
 def gaps(node: Deployment, redis7: Deployment, redis8: Deployment, cases: list[Case]) -> Iterator[str]:

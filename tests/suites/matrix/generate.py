@@ -4,10 +4,10 @@ import random
 
 from command_grammar import Grammar
 from matrix.canonical import TTL_STEP_S
-from matrix.resp import Reply, error_of
 from matrix.table import Case, Reference, Request
 from matrix.topologies import Deployment
 from redis_differential import Differences, name_of
+from resp import Reply, error_of
 
 REQUESTS_MAX = 6
 # The fixtures used with each command group. Generic commands use all of them.

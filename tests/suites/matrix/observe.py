@@ -8,7 +8,10 @@ from typing import TypeAlias
 
 from matrix.canonical import canonical, through_lua, type_of, unordered_pairs
 from matrix.clients import Client, Executor
-from matrix.resp import (
+from matrix.table import Instance, Mode, Reference
+from matrix.topologies import ALL_EVENTS, Deployment
+from node import CLUSTER_PORT_OFFSET
+from resp import (
     Connection,
     Reply,
     Unavailable,
@@ -20,9 +23,6 @@ from matrix.resp import (
     first_readable,
     show,
 )
-from matrix.table import Instance, Mode, Reference
-from matrix.topologies import ALL_EVENTS, Deployment
-from node import CLUSTER_PORT_OFFSET
 
 # The only databases that the cases use.
 DATABASES = (0, 1)

@@ -11,9 +11,9 @@ from matrix.clients import Client
 from matrix.failures import Aspect, Cell, Failure
 from matrix.generate import is_intentional
 from matrix.observe import DATABASES, Address, ByKey, Conditions, Observation, list_keys, observe, read_contents
-from matrix.resp import OK, Connection, Frame, Reply, error_of, show
 from matrix.table import Case, Instance, Layout, Mode, Reference, instances
 from matrix.topologies import Deployment, Programs, Topology, deploy, deploy_reference
+from resp import OK, Connection, Frame, Reply, error_of, show
 
 PROTOCOLS = (2, 3)
 BATCH_LEN_MAX = 2000

@@ -8,9 +8,9 @@ import random
 from collections.abc import Callable, Iterator
 
 from harness import eventually
-from matrix.resp import Connection, as_bytes, as_list
 from matrix.table import SLOTS, Reference, slot_of
 from node import CLUSTER_PORT_OFFSET, Cluster, Node, NodeConfig
+from resp import Connection, as_bytes, as_list
 
 SLOTS_PER_GROUP = 32
 SAVE_WAIT_MAX_S = 60

@@ -13,10 +13,10 @@ from harness import eventually
 from matrix.canonical import through_lua
 from matrix.clients import Client, Executor
 from matrix.observe import BACKGROUND_SAVES, canonical_replies, list_keys, load_fixtures, read_contents
-from matrix.resp import REPLY_WAIT_MAX_S, Connection, Reply, Words, as_bytes, as_list, as_map, elements_of, show
 from matrix.table import Case, Instance, Mode
 from matrix.topologies import Deployment
 from node import Node
+from resp import REPLY_WAIT_MAX_S, Connection, Reply, Words, as_bytes, as_list, as_map, elements_of, show
 from routes.servers import Setup
 
 USER = "app"

@@ -8,10 +8,10 @@ import pathlib
 import re
 from collections.abc import Iterator
 
-from matrix.resp import Connection, Reply, as_list, elements_of, error_of, show
 from matrix.table import Case, Instance, Layout, Mode, instances, read_cases, slot_of
 from matrix.topologies import Deployment, Programs
 from node import Cluster, Node, NodeConfig
+from resp import Connection, Reply, as_list, elements_of, error_of, show
 from routes.probe import Probe, Record, Section, Trial, polled_commands
 from routes.servers import ROUTES, SINGLE_SHARD, Setup, start_route
 

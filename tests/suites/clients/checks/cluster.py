@@ -9,7 +9,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import ResponseError
 
 from harness import check, equal, raises
-from raw_client import RawClient
+from raw_client import RawClient, parsed
 
 SLOTS = 16_384
 
@@ -140,9 +140,8 @@ def slots_of_keys(node, protocol):
             conn.call("SET", name, "v")
         conn.call("SET", "elsewhere", "v")
         equal(conn.call("CLUSTER", "COUNTKEYSINSLOT", slot), b":20\r\n")
-        found = conn.elements("CLUSTER", "GETKEYSINSLOT", slot, 100)
-        equal(sorted(found), sorted(b"$%d\r\n%s\r\n" % (len(n), n) for n in names))
-        equal(len(conn.elements("CLUSTER", "GETKEYSINSLOT", slot, 5)), 5)
+        equal(sorted(parsed(conn.call("CLUSTER", "GETKEYSINSLOT", slot, 100))), sorted(names))
+        equal(len(parsed(conn.call("CLUSTER", "GETKEYSINSLOT", slot, 5))), 5)
         equal(conn.call("CLUSTER", "COUNTKEYSINSLOT", slot_of(b"nothing")), b":0\r\n")
         for wrong in (SLOTS, -1):
             found = conn.call("CLUSTER", "COUNTKEYSINSLOT", wrong)

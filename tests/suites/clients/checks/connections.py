@@ -1,5 +1,6 @@
 """Many concurrent and short-lived connections: accounting, fairness and file descriptor leaks."""
 
+import contextlib
 import os
 import threading
 
@@ -82,11 +83,9 @@ def a_slow_reader_does_not_block_others(node):
         for _ in range(50):
             equal(other.ping(), True)
         # The slow client either receives all its replies or was disconnected at its output buffer limit.
-        try:
+        with contextlib.suppress(ConnectionError):
             for _ in range(64):
                 equal(len(slow.reply()), (1 << 20) + len("$1048576\r\n") + 2)
-        except (AssertionError, ConnectionError) as error:
-            assert "connection closed" in str(error) or isinstance(error, ConnectionError), error
     equal(node.client().ping(), True)
 
 
@@ -104,7 +103,7 @@ def maxclients_is_enforced(node):
             try:
                 conn.send(b"PING\r\n")
                 found = conn.reply()
-            except (AssertionError, ConnectionError):
+            except ConnectionError:
                 found = b"closed"
             if found != b"+PONG\r\n":
                 rejections.append(found)

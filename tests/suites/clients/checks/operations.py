@@ -179,18 +179,6 @@ def client_pause(node, protocol):
 
 
 @check(protocols=True)
-def client_flags(node, protocol):
-    c = node.client(protocol=protocol)
-    equal(c.client_no_evict("ON"), b"OK")
-    equal(c.client_no_evict("OFF"), b"OK")
-    raises(ResponseError, "syntax error", c.execute_command, "CLIENT", "NO-EVICT", "MAYBE")
-    if node.is_velodrome:
-        equal(c.client_no_touch("ON"), b"OK")
-        equal(c.client_setinfo("LIB-NAME", "mine"), True)
-    assert c.execute_command("CLIENT HELP")
-
-
-@check(protocols=True)
 def config_get_and_set(node, protocol):
     c = node.client(protocol=protocol)
     found = c.config_get("*")
@@ -310,7 +298,7 @@ def shutdown_exits_cleanly(node):
     waiting.ping()
     with RawClient(node) as conn:
         conn.send(b"SHUTDOWN NOSAVE\r\n")
-        assert conn.is_closed() and conn.buffer == b"", conn.buffer
+        assert conn.is_closed() and conn.unread == b"", conn.unread
     equal(node.process.wait_for_exit(), 0)
     raises(ConnectionError, "", waiting.ping)
 

@@ -57,7 +57,7 @@ def protocol_errors_close_the_connection(node):
             except ConnectionError:
                 pass
             assert conn.is_closed(), f"{request[:40]}: the connection stays open"
-            found, complete = conn.buffer, b"+PONG\r\n" + expected
+            found, complete = conn.unread, b"+PONG\r\n" + expected
             # If the server closes with unread input, the TCP reset may discard the reply.
             assert found == complete or len(request) > 60_000 and complete.startswith(found), (
                 f"{request[:40]}: found {found!r}, expected {complete!r}"
@@ -126,7 +126,7 @@ def reset_and_quit(node):
         conn.send(encode("SET", "k", "v") + encode("QUIT") + encode("SET", "k", "after"))
         equal((conn.reply(), conn.reply()), (b"+OK\r\n", b"+OK\r\n"))
         assert conn.is_closed()
-        equal(conn.buffer, b"", "nothing is executed after QUIT")
+        equal(conn.unread, b"", "nothing is executed after QUIT")
     equal(node.client().get("k"), b"v")
 
 
@@ -152,7 +152,7 @@ def garbage_never_breaks_the_server(node):
     alphabet = [b"*", b"$", b"\r\n", b"\n", b"1", b"3", b"-1", b"SET", b"k", b"\0", b'"', b" "]
     for number in range(150):
         with RawClient(node) as conn:
-            conn.stream.settimeout(5)
+            conn.socket.settimeout(5)
             garbage = b"".join(rng.choice(alphabet) for _ in range(rng.randrange(1, 200)))
             try:
                 conn.send(garbage)
@@ -207,7 +207,7 @@ def before_authentication(node):
         with RawClient(node) as conn:
             conn.send(request)
             assert conn.is_closed(), request
-            equal(conn.buffer, expected)
+            equal(conn.unread, expected)
     with RawClient(node) as conn:
         conn.send(encode("AUTH", node.config.password) + encode("SET", "k", "x" * 20_000))
         equal((conn.reply(), conn.reply()), (b"+OK\r\n", b"+OK\r\n"), "in one batch")

@@ -55,7 +55,7 @@ def a_blocked_client_gets_nothing_after_a_revocation(node: Node) -> None:
                 block(admin, user, request)
                 pipeline(admin, f"ACL {revocation}", "RPUSH q job", "XADD s 1 f v")
                 if revocation == "DELUSER eve":
-                    equal((user.is_closed(), user.buffer), (True, b""), request)
+                    equal((user.is_closed(), user.unread), (True, b""), request)
                 else:
                     equal(user.reply()[:7], b"-NOPERM", request)
                     equal(call(user, "PING"), b"+PONG\r\n")
@@ -80,7 +80,7 @@ def a_subscriber_gets_nothing_after_a_revocation(node: Node, protocol: int) -> N
                     block(admin, user, "BLPOP q 0")
                 replies = pipeline(admin, f"ACL {revocation}", "PUBLISH c secret", "SPUBLISH c secret")
                 equal(replies[1:], [b":0\r\n"] * 2, f"{request}, {revocation}")
-                equal((user.is_closed(), user.buffer), (True, b""), f"{request}, {revocation}")
+                equal((user.is_closed(), user.unread), (True, b""), f"{request}, {revocation}")
 
 
 @check
