@@ -9,14 +9,19 @@ use std::rc::Rc;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 
-use super::actor::{Actor, Argv, Reply, argv, wrap_in_script};
+use super::actor::{Actor, Argv, Reply, wrap_in_script};
+use super::contract::checker::assert_serializable_in_real_time;
+use super::contract::client::Operation;
+use super::contract::request::Request;
 use super::node::{Node, SimConfig, key_on};
 use super::seeds::each_seed;
-use super::serial_order::{Event, Operation, is_serializable};
 
 const CLIENTS: usize = 4;
 const OPERATIONS: usize = 7;
+/// Only the order of times matters here. With this factor, a failure shows them in the simulator's unit.
+pub(super) const TICK_NS: u64 = 1000;
 
 /// A client that records its requests and replies.
 pub(super) struct HistoryClient {
@@ -24,7 +29,7 @@ pub(super) struct HistoryClient {
     /// Requests may fail, and those on all keys are atomic only within `EXEC`.
     is_clustered: bool,
     operations_left: usize,
-    history: Rc<RefCell<Vec<Event>>>,
+    history: Rc<RefCell<Vec<Operation>>>,
     /// For each outstanding reply, its index in the history, or `None` for MULTI and queued
     /// commands.
     pending: VecDeque<Option<usize>>,
@@ -33,77 +38,37 @@ pub(super) struct HistoryClient {
 impl HistoryClient {
     pub(super) fn new(
         keys: Vec<String>,
-        history: Rc<RefCell<Vec<Event>>>,
+        history: Rc<RefCell<Vec<Operation>>>,
         is_clustered: bool,
     ) -> Self {
         Self { keys, is_clustered, operations_left: OPERATIONS, history, pending: VecDeque::new() }
     }
 
-    fn some_keys(&self, rng: &mut SmallRng) -> Vec<usize> {
-        let mut keys: Vec<usize> = (0..self.keys.len()).collect();
-        for at in (1..keys.len()).rev() {
-            keys.swap(at, rng.random_range(0..=at));
-        }
-        keys.truncate(rng.random_range(2..=keys.len()));
-        keys
-    }
-
-    fn operation(&self, rng: &mut SmallRng, within_exec: bool) -> Operation {
+    fn request(&self, rng: &mut SmallRng, within_exec: bool) -> Request {
         let number = rng.random_range(1..1000);
-        let keys = self.some_keys(rng);
-        let pairs = || keys.iter().map(|key| (*key, number)).collect();
-        match rng.random_range(0..if within_exec { 11 } else { 22 }) {
-            0 | 1 => Operation::Get(keys[0]),
-            2 | 3 => Operation::Set(keys[0], number),
-            4 => Operation::Increment(keys[0]),
-            5 => Operation::GetMany(keys),
-            6 => Operation::SetMany(pairs()),
-            7 => Operation::Delete(keys),
-            8 if within_exec => Operation::Count,
-            9 => Operation::Move(keys[0]),
-            10 | 11 if self.is_clustered => Operation::GetMany(keys),
-            10 => Operation::Swap,
-            8 => Operation::SetIfNone(pairs()),
-            11 if rng.random_ratio(1, 3) => Operation::Flush,
-            11..14 => Operation::GetMany(keys),
-            14..17 => Operation::Rename(keys[0], keys[1]),
-            17 => Operation::Copy(keys[0], keys[1]),
+        let mut keys: Vec<&str> = self.keys.iter().map(String::as_str).collect();
+        keys.shuffle(rng);
+        keys.truncate(rng.random_range(2..=keys.len()));
+        let (key, other, all) = (keys[0], keys[1], keys.join(" "));
+        let pairs = format!("{} {number}", keys.join(&format!(" {number} ")));
+        Request::Command(match rng.random_range(0..if within_exec { 11 } else { 22 }) {
+            0 | 1 => format!("GET {key}"),
+            2 | 3 => format!("SET {key} {number}"),
+            4 => format!("INCR {key}"),
+            6 => format!("MSET {pairs}"),
+            7 => format!("DEL {all}"),
+            8 if within_exec => "DBSIZE".into(),
+            8 => format!("MSETNX {pairs}"),
+            9 => format!("MOVE {key} 1"),
+            10 if !self.is_clustered => "SWAPDB 0 1".into(),
+            11 if !self.is_clustered && rng.random_ratio(1, 3) => "FLUSHALL".into(),
+            5 | 10..14 => format!("MGET {all}"),
+            14..17 => format!("RENAME {key} {other}"),
+            17 => format!("COPY {key} {other}"),
             _ => {
                 let count = rng.random_range(1..=4);
-                Operation::Exec((0..count).map(|_| self.operation(rng, true)).collect())
+                return Request::Exec((0..count).map(|_| self.request(rng, true)).collect());
             }
-        }
-    }
-
-    /// Builds the request, sometimes wrapped in a script that declares no keys.
-    fn encode(&self, operation: &Operation, rng: &mut SmallRng) -> Argv {
-        let request = self.request(operation);
-        let is_script = !matches!(operation, Operation::Exec(_)) && rng.random_ratio(1, 5);
-        if is_script { wrap_in_script(&request, &[]) } else { request }
-    }
-
-    fn request(&self, operation: &Operation) -> Argv {
-        let name = |key: &usize| self.keys[*key].clone();
-        let names = |keys: &[usize]| keys.iter().map(name).collect::<Vec<_>>().join(" ");
-        let pairs = |pairs: &[(usize, i64)]| {
-            let pair = |(key, number): &(usize, i64)| format!("{} {number}", name(key));
-            pairs.iter().map(pair).collect::<Vec<_>>().join(" ")
-        };
-        argv(&match operation {
-            Operation::Get(key) => format!("GET {}", name(key)),
-            Operation::Set(key, number) => format!("SET {} {number}", name(key)),
-            Operation::Increment(key) => format!("INCR {}", name(key)),
-            Operation::GetMany(keys) => format!("MGET {}", names(keys)),
-            Operation::SetMany(written) => format!("MSET {}", pairs(written)),
-            Operation::SetIfNone(written) => format!("MSETNX {}", pairs(written)),
-            Operation::Delete(keys) => format!("DEL {}", names(keys)),
-            Operation::Count => "DBSIZE".into(),
-            Operation::Flush => "FLUSHALL".into(),
-            Operation::Rename(from, to) => format!("RENAME {} {}", name(from), name(to)),
-            Operation::Copy(from, to) => format!("COPY {} {}", name(from), name(to)),
-            Operation::Move(key) => format!("MOVE {} 1", name(key)),
-            Operation::Swap => "SWAPDB 0 1".into(),
-            Operation::Exec(_) => "EXEC".into(),
         })
     }
 }
@@ -122,18 +87,17 @@ impl Actor for HistoryClient {
             return Some(Vec::new());
         }
         self.operations_left -= 1;
-        let operation = self.operation(rng, false);
-        let mut out = Vec::new();
-        if let Operation::Exec(operations) = &operation {
-            out.push(argv("MULTI"));
-            out.extend(operations.iter().map(|operation| self.encode(operation, rng)));
-            self.pending.extend(out.iter().map(|_| None));
+        let request = self.request(rng, false);
+        let mut commands = request.encode();
+        for command in &mut commands {
+            if !matches!(&command[0][..], b"MULTI" | b"EXEC") && rng.random_ratio(1, 5) {
+                *command = wrap_in_script(command, &[]);
+            }
         }
-        out.push(self.encode(&operation, rng));
         let mut history = self.history.borrow_mut();
-        self.pending.push_back(Some(history.len()));
-        history.push(Event { operation, invoked_at: at, response: None });
-        Some(out)
+        self.pending.extend(commands[1..].iter().map(|_| None).chain([Some(history.len())]));
+        history.push(Operation::new(request, at * TICK_NS));
+        Some(commands)
     }
 
     fn on_reply(&mut self, reply: Reply, at: u64) {
@@ -141,7 +105,9 @@ impl Actor for HistoryClient {
             Some(_) if matches!(&reply, Reply::Error(text) if text.starts_with("UNCERTAIN")) => {
                 self.on_disconnect(at)
             }
-            Some(number) => self.history.borrow_mut()[number].response = Some((at, reply)),
+            Some(number) => {
+                self.history.borrow_mut()[number].response = Some((at * TICK_NS, reply))
+            }
             None => assert!(matches!(reply, Reply::Simple(_)), "{reply:?}"),
         }
     }
@@ -168,8 +134,7 @@ fn check(seed: u64, sim_config: SimConfig) {
         node.connect(HistoryClient::new(keys.clone(), history.clone(), false));
     }
     node.run();
-    let events = history.borrow();
-    assert!(is_serializable(&events, keys.len()), "no serial order explains {events:#?}");
+    assert_serializable_in_real_time(&history.borrow());
 }
 
 #[test]

@@ -31,7 +31,6 @@ mod scans;
 mod scripted;
 mod search;
 mod seeds;
-mod serial_order;
 mod slot_atomicity;
 pub(crate) mod test_client;
 mod wire;

@@ -51,9 +51,11 @@ use velodrome_ring::{NodeId, SLOT_COUNT};
 use self::data_dir::DataDir;
 use self::raft::{Network, NodeSet, Voters};
 use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
+use super::contract::checker::assert_serializable_in_real_time;
+use super::contract::client::Operation;
+use super::histories::TICK_NS;
 use super::node::{START_MS, Shards, SimConfig, turn_with_loans};
 use super::seeds::each_seed;
-use super::serial_order::{Event, Operation, is_serializable};
 use super::wire::SimulatedWire;
 use crate::cluster::lane::CHUNK;
 use crate::limits::CHUNK_BYTES;
@@ -183,7 +185,7 @@ struct HistoryClient {
     keys: Vec<String>,
     operations_left: usize,
     pending: Option<usize>,
-    history: Rc<RefCell<Vec<Event>>>,
+    history: Rc<RefCell<Vec<Operation>>>,
     /// Stores each number in a hash field, next to a large padding field.
     in_hashes: bool,
 }
@@ -199,22 +201,17 @@ impl Actor for HistoryClient {
         self.operations_left -= 1;
         let (key, number) = (rng.random_range(0..KEYS), rng.random_range(1..1000));
         let name = &self.keys[key];
-        let pad = "x".repeat(if self.in_hashes { 1_200 } else { 0 });
-        let (operation, text) = match rng.random_range(0..7) {
-            0..3 if self.in_hashes => (Operation::Get(key), format!("HGET {name} n")),
-            0..3 => (Operation::Get(key), format!("GET {name}")),
-            3..5 if self.in_hashes => {
-                (Operation::Set(key, number), format!("HMSET {name} pad {pad} n {number}"))
-            }
-            3..5 => (Operation::Set(key, number), format!("SET {name} {number}")),
-            5 => (Operation::Delete(vec![key]), format!("DEL {name}")),
-            _ if self.in_hashes => (Operation::Increment(key), format!("HINCRBY {name} n 1")),
-            _ => (Operation::Increment(key), format!("INCR {name}")),
+        let pad = "x".repeat(1_200);
+        let (on_string, on_hash) = match rng.random_range(0..7) {
+            0..3 => (format!("GET {name}"), format!("HGET {name} n")),
+            3..5 => (format!("SET {name} {number}"), format!("HMSET {name} pad {pad} n {number}")),
+            5 => (format!("DEL {name}"), format!("DEL {name}")),
+            _ => (format!("INCR {name}"), format!("HINCRBY {name} n 1")),
         };
+        let request = argv(if self.in_hashes { &on_hash } else { &on_string });
         let mut history = self.history.borrow_mut();
         self.pending = Some(history.len());
-        history.push(Event { operation, invoked_at: at, response: None });
-        let request = argv(&text);
+        history.push(Operation::new(on_string.into(), at * TICK_NS));
         Some(vec![match rng.random_ratio(1, 5) {
             true => wrap_in_script(&request, &[name]),
             false => request,
@@ -233,7 +230,7 @@ impl Actor for HistoryClient {
             );
             return;
         }
-        self.history.borrow_mut()[event].response = Some((at, reply));
+        self.history.borrow_mut()[event].response = Some((at * TICK_NS, reply));
     }
 
     fn on_disconnect(&mut self, _: u64) {
@@ -991,21 +988,19 @@ impl<A: Actor> SimCluster<A> {
     }
 
     fn check_replicas(&self) {
-        for group in self.groups.iter() {
-            let replicas = &self.cluster.groups[usize::from(group)].configuration.copies;
-            let slots = group * SLOTS_PER_GROUP as u16..(group + 1) * SLOTS_PER_GROUP as u16;
-            let items_of = |replica: &Member| {
-                let node = self.nodes[replica.node.0 as usize - 1].as_ref();
-                items_in(&node.expect("the node is running").shards.turns, slots.clone())
-            };
-            let first = items_of(&replicas[0]);
-            for replica in &replicas[1..] {
-                assert_eq!(
-                    first,
-                    items_of(replica),
-                    "replicas of group {group} differ: {replicas:?}"
-                );
-            }
+        self.groups.iter().for_each(|group| self.check_replicas_of(group));
+    }
+
+    fn check_replicas_of(&self, group: u16) {
+        let replicas = &self.cluster.groups[usize::from(group)].configuration.copies;
+        let slots = group * SLOTS_PER_GROUP as u16..(group + 1) * SLOTS_PER_GROUP as u16;
+        let items_of = |replica: &Member| {
+            let node = self.nodes[replica.node.0 as usize - 1].as_ref();
+            items_in(&node.expect("the node is running").shards.turns, slots.clone())
+        };
+        let first = items_of(&replicas[0]);
+        for replica in &replicas[1..] {
+            assert_eq!(first, items_of(replica), "replicas of group {group} differ: {replicas:?}");
         }
     }
 }
@@ -1039,14 +1034,7 @@ fn items_in(turns: &[Turn<SimulatedWire>], slots: Range<u16>) -> Items {
     items
 }
 
-/// Runs one seed. Returns whether a serial order explains all replies.
-fn run(seed: u64, consistency: Option<Consistency>) -> bool {
-    let mut sim = SimCluster::new(seed);
-    sim.consistency = consistency;
-    run_history(sim)
-}
-
-fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
+fn check_history(mut sim: SimCluster<HistoryClient>) {
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     let keys: Vec<String> = (0..KEYS).map(|key| format!("key:{key}")).collect();
     let history = Rc::new(RefCell::new(Vec::new()));
@@ -1075,14 +1063,12 @@ fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
     sim.recover_and_check_replicas();
     let history = history.borrow();
     assert!(history.iter().any(|event| event.response.is_some()), "no request got a reply");
-    is_serializable(&history, KEYS)
+    assert_serializable_in_real_time(&history);
 }
 
 #[test]
 fn history_is_serializable_under_faults() {
-    each_seed("cluster", 12, |seed| {
-        assert!(run(seed, None), "no serial order explains the replies");
-    });
+    each_seed("cluster", 12, |seed| check_history(SimCluster::new(seed)));
 }
 
 #[test]
@@ -1090,7 +1076,7 @@ fn history_is_serializable_with_one_primary() {
     each_seed("one primary", 8, |seed| {
         let mut sim = SimCluster::with_size(seed, seed % 4 == 3, CHUNK_BYTES, 3..=3, 1..=2);
         sim.bring_primaries_together();
-        assert!(run_history(sim), "no serial order explains the replies");
+        check_history(sim);
     });
 }
 
@@ -1098,7 +1084,7 @@ fn history_is_serializable_with_one_primary() {
 fn history_is_serializable_after_total_power_loss() {
     each_seed("power loss", 8, |seed| {
         let sim = SimCluster::durable(seed);
-        assert!(run_history(sim), "no serial order explains the replies");
+        check_history(sim);
     });
 }
 
@@ -1371,9 +1357,13 @@ fn large_collections_are_replicated_in_slices() {
 /// Writes acknowledged by the primary alone are sometimes lost. If the checker missed that, the
 /// serializability tests would prove nothing.
 #[test]
+#[should_panic(expected = "no serial order")]
 fn checker_detects_lost_writes() {
     // Few seeds lose a write, so the search begins at one that is known to.
-    let found = (88..488).find(|seed| !run(*seed, Some(Consistency::One)));
-    println!("the first lost write is that of seed {found:?}");
-    assert!(found.is_some());
+    for seed in 88..488 {
+        println!("seed {seed}");
+        let mut sim = SimCluster::new(seed);
+        sim.consistency = Some(Consistency::One);
+        check_history(sim);
+    }
 }

@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::cluster::{Change, Primaries, group_of};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Message, Proposal, Version};
 
@@ -158,8 +158,9 @@ fn entries_of_borrowers_are_in_the_order_of_their_changes() {
         for _ in 0..30 {
             together::<8>(&mut sim, std::array::from_fn(|at| (clients[at], &*writes[at])));
             sim.advance_time(CONTROL_MS);
-            sim.check_replicas();
+            sim.check_replicas_of(group_of(velodrome_ring::slot(b"a")));
         }
+        sim.check_replicas();
     }
 }
 

@@ -12,9 +12,9 @@ use super::{CLIENTS, SimCluster, Wakeups, chunk_bytes_for};
 use crate::limits::{FORGET_MS, SETTLED_MS_MAX};
 use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
+use crate::simulation::contract::checker::assert_serializable_in_real_time;
 use crate::simulation::histories::HistoryClient;
 use crate::simulation::seeds::each_seed;
-use crate::simulation::serial_order::is_serializable;
 
 const ACCOUNTS: usize = 5;
 const FAULTY_MS: u64 = 4_000;
@@ -89,8 +89,7 @@ fn multi_key_histories_are_strictly_serializable() {
             sim.connect(HistoryClient::new(keys.clone(), history.clone(), true));
         }
         run_with_faults(&mut sim);
-        let events = history.borrow();
-        assert!(is_serializable(&events, keys.len()), "no serial order explains {events:#?}");
+        assert_serializable_in_real_time(&history.borrow());
     });
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The order must respect real time and each connection's program order. The search is that of
 //! Wing and Gong, with memoisation. A blocking command is up to two events: its attempt, and then
-//! its timeout or the request that serves it.
+//! its timeout or the request that serves it. Any other request without a reply may have run at any
+//! later time, or never.
 
 use std::collections::HashSet;
 
@@ -25,6 +26,19 @@ pub(super) fn assert_serializable(node: &Node, clients: &[usize], histories: &Hi
             "no serial order on {}; the longest attempt leaves out what is marked:\n{}",
             node.describe_clients(clients),
             describe(histories, &explained),
+        );
+    }
+}
+
+/// The same for clients that reconnect, so that only real time orders their operations. One that was
+/// rejected must not have run.
+pub(crate) fn assert_serializable_in_real_time(operations: &[Operation]) {
+    let accepted = operations.iter().filter(|it| !it.reply().is_some_and(Reply::is_error));
+    let histories: Vec<_> = accepted.map(std::slice::from_ref).collect();
+    if let Err(explained) = check(&histories) {
+        panic!(
+            "no serial order; the longest attempt leaves out what is marked:\n{}",
+            describe(&histories, &explained),
         );
     }
 }
@@ -119,9 +133,13 @@ impl<'a> State<'a> {
             next.model.run(client, &operation.request)
         };
         for (client, expected) in replies {
-            let recorded = histories[client][next.completed[client]].reply()?;
+            let operation = &histories[client][next.completed[client]];
             next.completed[client] += 1;
-            if !is_equivalent(recorded, &expected) {
+            let is_explained = match operation.reply() {
+                Some(recorded) => is_equivalent(recorded, &expected),
+                None => operation.request.timeout_ns().is_none(),
+            };
+            if !is_explained {
                 return None;
             }
         }
@@ -194,6 +212,17 @@ mod tests {
         let writer = [op(1, 3, "SET a 1", Reply::ok())];
         assert_eq!(check(&[&writer, &[op(2, 5, "GET a", Reply::Null)]]), Ok(()));
         assert_eq!(check(&[&writer, &[op(4, 5, "GET a", Reply::Null)]]), Err(vec![1, 0]));
+    }
+
+    #[test]
+    fn unanswered_write_runs_at_most_once_and_not_before_it_was_sent() {
+        let writer = [Operation::new("INCR a".into(), 3 * MS)];
+        for (at_ms, seen, is_valid) in
+            [(5, "nil", true), (5, "1", true), (5, "2", false), (1, "1", false)]
+        {
+            let reader = [op(at_ms, at_ms + 1, "GET a", value(seen))];
+            assert_eq!(check(&[&writer, &reader]).is_ok(), is_valid, "{seen} at {at_ms}");
+        }
     }
 
     #[test]

@@ -11,16 +11,20 @@ use crate::simulation::actor::{Actor, Argv, Reply};
 
 /// A request that was sent.
 #[derive(Clone, Debug)]
-pub(super) struct Operation {
+pub(crate) struct Operation {
     pub(super) request: Request,
     pub(super) sent_ns: u64,
     /// When the node was first idle without having replied: the client was blocked by then.
     pub(super) blocked_ns: Option<u64>,
     /// When the reply arrived, and what it was.
-    pub(super) response: Option<(u64, Reply)>,
+    pub(crate) response: Option<(u64, Reply)>,
 }
 
 impl Operation {
+    pub(crate) fn new(request: Request, sent_ns: u64) -> Self {
+        Self { request, sent_ns, blocked_ns: None, response: None }
+    }
+
     pub(super) fn reply(&self) -> Option<&Reply> {
         self.response.as_ref().map(|(_, reply)| reply)
     }
@@ -111,9 +115,7 @@ impl Actor for Recorder {
             let encoded = request.encode();
             self.missing_replies.push_back(encoded.len());
             commands.extend(encoded);
-            let operation =
-                Operation { request, sent_ns: now_ns, blocked_ns: None, response: None };
-            self.history.push(operation);
+            self.history.push(Operation::new(request, now_ns));
         }
         Some(commands)
     }

@@ -15,8 +15,8 @@
 //! The tests see only the bytes that clients send and receive. Seeds take turns at 1, 2, 16 and 64
 //! shards; `VELODROME_SHARDS=n` skips the seeds of the other sizes.
 
-mod checker;
-mod client;
+pub(super) mod checker;
+pub(super) mod client;
 mod expiry;
 mod histories;
 mod keys;
@@ -25,7 +25,7 @@ mod model;
 mod node;
 mod planted;
 mod recovery;
-mod request;
+pub(super) mod request;
 mod side_effects;
 
 use std::cell::RefCell;

@@ -7,7 +7,9 @@ use crate::simulation::actor::Reply;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Model<'a> {
-    values: BTreeMap<&'a str, Value>,
+    values: Database<'a>,
+    /// Database 1, which no client selects.
+    other_values: Database<'a>,
     /// Pairs of a client and a key that it watches.
     watches: BTreeSet<(usize, &'a str)>,
     /// Clients with a watched key that has changed.
@@ -17,6 +19,8 @@ pub(super) struct Model<'a> {
     /// Keys that the running request has pushed to, in order.
     ready: VecDeque<&'a str>,
 }
+
+type Database<'a> = BTreeMap<&'a str, Value>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Value {
@@ -116,6 +120,12 @@ impl<'a> Model<'a> {
             ["INCR", key] => self.increment(key),
             ["DEL", keys @ ..] => count(keys.iter().filter_map(|key| self.remove(key)).count()),
             ["RENAME", source, destination] => self.rename(source, destination),
+            ["COPY", source, destination] => self.copy(source, destination),
+            ["MOVE", key, "1"] => self.move_to_other_database(key),
+            ["SWAPDB", "0", "1"] => {
+                self.replace_databases(self.other_values.clone(), self.values.clone())
+            }
+            ["FLUSHALL"] => self.replace_databases(BTreeMap::new(), BTreeMap::new()),
             ["DBSIZE"] => count(self.values.len()),
             ["RPUSH", key, elements @ ..] => self.push(key, elements.iter().map(|e| e.to_string())),
             ["LPOP", key] => self.pop(key).map_or(Reply::Null, Reply::Bulk),
@@ -177,6 +187,33 @@ impl<'a> Model<'a> {
             self.signal_ready(destination);
         }
         self.insert(destination, value);
+        Reply::ok()
+    }
+
+    fn copy(&mut self, source: &str, destination: &'a str) -> Reply {
+        let (Some(value), None) = (self.values.get(source), self.values.get(destination)) else {
+            return Reply::Integer(0);
+        };
+        self.insert(destination, value.clone());
+        Reply::Integer(1)
+    }
+
+    fn move_to_other_database(&mut self, key: &'a str) -> Reply {
+        if !self.other_values.contains_key(key)
+            && let Some(value) = self.remove(key)
+        {
+            self.other_values.insert(key, value);
+            return Reply::Integer(1);
+        }
+        Reply::Integer(0)
+    }
+
+    fn replace_databases(&mut self, values: Database<'a>, other_values: Database<'a>) -> Reply {
+        assert!(
+            self.watches.is_empty() && self.blocked.is_empty(),
+            "the model would wake no client"
+        );
+        (self.values, self.other_values) = (values, other_values);
         Reply::ok()
     }
 

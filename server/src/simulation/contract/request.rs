@@ -14,7 +14,7 @@ const SHOWN_ITEMS_MAX: usize = 12;
 
 /// A unit that must take effect atomically.
 #[derive(Clone, Debug)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Command(String),
     /// EVAL. Returns the replies of its steps, or the first error.
     Script {
@@ -27,7 +27,7 @@ pub(super) enum Request {
 
 /// A statement of a script.
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Call(String),
     /// Calls one of two commands, depending on the number in `key`, so that the script's keys
     /// cannot be known in advance.
@@ -53,7 +53,7 @@ impl<T: Into<String>> From<T> for Request {
 
 impl Request {
     /// The commands that the client sends. The reply to the last is the request's.
-    pub(super) fn encode(&self) -> Vec<Argv> {
+    pub(crate) fn encode(&self) -> Vec<Argv> {
         match self {
             Self::Command(command) => vec![argv(command)],
             Self::Script { declared, steps } => {
