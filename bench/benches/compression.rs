@@ -1,14 +1,15 @@
 //! Times writes and reads of 4 KiB values, with and without compression.
 //!
 //! The value is a JSON array of objects with random fields. Every codec compresses the same bytes,
-//! through the engine as on a node. Each benchmark takes about ten seconds.
+//! through the engine as on a node.
 
 use std::fmt::Write as _;
 use std::hint::black_box;
+use std::time::{Duration, Instant};
 
-use criterion::{Criterion, criterion_group, criterion_main};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Codec, Compression, Config, Engine, KeyHasher, Write};
 
 const MEMORY_BYTES: u64 = 64 << 20;
@@ -37,7 +38,7 @@ fn json() -> Vec<u8> {
     text.into_bytes()
 }
 
-fn compression(criterion: &mut Criterion) {
+fn main() {
     let value = json();
     for (name, codec) in CODECS {
         let mut config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), |_| 7);
@@ -45,14 +46,14 @@ fn compression(criterion: &mut Criterion) {
         let mut engine = Engine::new(config, ()).expect("the engine's memory can be allocated");
         let hasher = engine.hasher().clone();
         let key = hasher.key(0, 7, b"value");
-        criterion.bench_function(&format!("set 4 KiB, {name}"), |bencher| {
-            bencher.iter(|| engine.set(&key, Write::plain(&value), NOW_MS).is_ok());
+        print_median_time(&format!("set 4 KiB, {name}"), |count| {
+            time(count, || engine.set(&key, Write::plain(&value), NOW_MS).is_ok())
         });
-        criterion.bench_function(&format!("get 4 KiB, {name}"), |bencher| {
-            bencher.iter(|| {
+        print_median_time(&format!("get 4 KiB, {name}"), |count| {
+            time(count, || {
                 let item = engine.get(&key, NOW_MS).expect("the key was just written");
-                black_box(item.value.as_bytes().len())
-            });
+                item.value.as_bytes().len()
+            })
         });
         let stats = engine.stats();
         if stats.compressed_stored_bytes > 0 {
@@ -62,5 +63,8 @@ fn compression(criterion: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, compression);
-criterion_main!(benches);
+fn time<R>(count: u64, mut operation: impl FnMut() -> R) -> Duration {
+    let started = Instant::now();
+    (0..count).for_each(|_| _ = black_box(operation()));
+    started.elapsed()
+}

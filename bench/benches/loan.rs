@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 
-use criterion::{Criterion, criterion_group, criterion_main};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Config, Engine, KeyHasher, Write};
 use velodrome_sync::LoanCell;
 
@@ -20,7 +20,7 @@ const SLOT: u16 = 7;
 
 type Command = fn(&mut Engine<()>, &KeyHasher, u64);
 
-fn loan(criterion: &mut Criterion) {
+fn main() {
     let allowed = sched_getaffinity(None).expect("the CPU affinity mask is readable");
     let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
     let cpus = cpus.next().zip(cpus.next()).expect("this benchmark needs two CPUs");
@@ -42,11 +42,11 @@ fn loan(criterion: &mut Criterion) {
             command(&mut engine, &hasher, number + KEYS / 2);
             cell.lend(engine);
         };
-        criterion.bench_function(&format!("borrowed {name}, idle owner"), |bencher| {
-            bencher.iter_custom(|rounds| take_turns(cpus, rounds, as_borrower, |_| {}));
+        print_median_time(&format!("borrowed {name}, idle owner"), |rounds| {
+            take_turns(cpus, rounds, as_borrower, |_| {})
         });
-        criterion.bench_function(&format!("borrowed {name}, busy owner"), |bencher| {
-            bencher.iter_custom(|rounds| take_turns(cpus, rounds, as_borrower, as_owner));
+        print_median_time(&format!("borrowed {name}, busy owner"), |rounds| {
+            take_turns(cpus, rounds, as_borrower, as_owner)
         });
     }
 }
@@ -90,6 +90,3 @@ fn take_turns(
         scope.spawn(|| run(cpus.0, 0, &first)).join().expect("no step fails")
     })
 }
-
-criterion_group!(benches, loan);
-criterion_main!(benches);

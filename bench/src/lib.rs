@@ -21,6 +21,8 @@ pub mod collections;
 pub mod durability;
 // The impact of an HTTP flood on RESP clients.
 pub mod web;
+// Interleaved measurements, and their medians and ratios.
+pub mod rounds;
 // The load generator.
 pub mod load;
 // The requests that are sent to a server.

@@ -1,5 +1,5 @@
-//! Runs single operations of the codec and the engine a given number of times, so that their
-//! instructions can be counted.
+//! Runs single operations of the codec, the engine and the ring a given number of times, so that
+//! their instructions can be counted.
 //!
 //! `velodrome-bench micro OPERATION COUNT` runs an operation, plain `micro` lists them, and
 //! `bench/instructions` does the counting. The same arguments always execute the same instructions,
@@ -18,6 +18,7 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{
     ArgBuf, Encoder, Parsed, Proto, RequestLimits, RequestParser, encode_command,
 };
+use velodrome_ring::{Circle, NodeId, slot, slot_point};
 
 use crate::workload::write_value;
 
@@ -65,6 +66,9 @@ const OPERATIONS: [(&str, Operation); 9] = [
     ("whole-set", Operation::WholeSet),
 ];
 
+const RING_OPERATIONS: [&str; 2] = ["ring-slot", "ring-owner"];
+const RING_NODES: u64 = 16;
+
 #[derive(Args, Debug)]
 pub struct Micro {
     operation: Option<String>,
@@ -91,8 +95,12 @@ impl Micro {
     pub fn run(&self) -> Result<()> {
         let Some(name) = &self.operation else {
             OPERATIONS.iter().for_each(|(name, _)| println!("{name}"));
+            RING_OPERATIONS.iter().for_each(|name| println!("{name}"));
             return Ok(());
         };
+        if RING_OPERATIONS.contains(&name.as_str()) {
+            return look_up_on_ring(name, self.count);
+        }
         let found = OPERATIONS.into_iter().find(|(known, _)| known == name);
         let (_, operation) = found.with_context(|| format!("`{name}` is not an operation"))?;
         let mut bench = Bench::new(operation)?;
@@ -208,6 +216,22 @@ impl Bench {
         black_box(self.engine.set(&key, Write::plain(&self.values[at]), NOW_MS)?);
         Ok(())
     }
+}
+
+/// Looks up the slots of `count` keys and, for `ring-owner`, their owners on the ring.
+#[inline(never)]
+fn look_up_on_ring(name: &str, count: u64) -> Result<()> {
+    let mut circle = Circle::new();
+    (1..=RING_NODES).try_for_each(|node| circle.add(NodeId(node), None))?;
+    let keys: Vec<_> = (0..KEYS).map(|number| format!("key:{number:020}")).collect();
+    for number in 0..count {
+        let slot = slot(black_box(keys[(number % KEYS) as usize].as_bytes()));
+        match name {
+            "ring-slot" => _ = black_box(slot),
+            _ => _ = black_box(circle.owner(slot_point(slot))),
+        }
+    }
+    Ok(())
 }
 
 /// The slot of a key. Any function will do, because the cost does not depend on it.

@@ -19,10 +19,11 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use velodrome_net::Address;
 
-use crate::compare::{measure_checked, median, ratio_cells};
+use crate::compare::measure_checked;
 use crate::load::{Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Output, Record, Table};
+use crate::rounds::{median, ratio_cells};
 use crate::server::process::{cpu_ns, resident_bytes};
 use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
 use crate::signals;

@@ -5,16 +5,14 @@
 
 mod overhead;
 
-use std::path::{Path, PathBuf};
-
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+use crate::commands::peer::WithPeer;
 use crate::compare::redis_benchmark::{measure_costs, run};
-use crate::compare::{median, ratio_cells};
 use crate::report::{Cell, Output, Record, Table};
-use crate::server::{Cores, Kind, Server};
-use crate::signals;
+use crate::rounds::Rounds;
+use crate::server::Server;
 use crate::units::count;
 
 /// Each command with its target CPU time as a fraction of Valkey's. `#` stands for a random number
@@ -94,12 +92,8 @@ const PRELOADS_PER_ELEMENT: u64 = 3;
 
 #[derive(Args, Debug)]
 pub struct Collections {
-    /// Path of the velodrome binary
-    #[arg(long, default_value = Kind::Velodrome.program())]
-    velodrome: PathBuf,
-    /// Server to compare against
-    #[arg(long, default_value = "valkey")]
-    peer: Kind,
+    #[command(flatten)]
+    servers: WithPeer,
     /// Run only the commands that start with one of these prefixes
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -116,8 +110,6 @@ pub struct Collections {
     #[arg(short = 'P', long, default_value_t = 16)]
     pipeline: usize,
     #[command(flatten)]
-    cores: Cores,
-    #[command(flatten)]
     output: Output,
 }
 
@@ -130,53 +122,35 @@ impl Collections {
             !commands.is_empty() && self.rounds > 0,
             "nothing to compare; see --only and --rounds"
         );
-        let servers = self.start()?;
+        let servers = self.servers.start()?;
         servers.iter().try_for_each(|server| self.preload(server))?;
-        let peer = self.peer.name();
+        let peer = self.servers.peer.name();
         let title =
             format!("ns/op of commands on {} elements, pipeline {}", self.elements, self.pipeline);
         let columns = ["command", "velodrome", &peer, "ratio", "range", "goal"];
         let mut table = Table::new(&title, columns);
         for (command, goal) in commands {
-            let mut costs: [Vec<f64>; 2] = Default::default();
-            for round in 0..self.rounds {
-                for step in 0..2 {
-                    signals::check()?;
-                    let server_index = (round + step) % 2;
-                    costs[server_index].push(self.measure(&servers[server_index], command)?);
-                }
-            }
-            let [own, other] = &costs;
-            let medians = [own, other].map(|costs| Cell::from(median(costs.iter().copied())));
-            let ratios = own.iter().zip(other).map(|(own, other)| own / other);
+            let costs =
+                Rounds::measure(self.rounds, 2, |_, at| self.measure(&servers[at], command))?;
             let name = if *command == EXTEND_LOCK_SCRIPT {
                 "EVAL: GET, compare, PEXPIRE"
             } else {
                 command
             };
             let name = [Cell::from(name.replace('#', "N").as_str())];
-            let cells = ratio_cells(ratios, *goal);
-            eprintln!("{command}: {}", cells[0]);
-            table.row(name.into_iter().chain(medians).chain(cells));
+            let cells = costs.cells(|ns| *ns, *goal);
+            eprintln!("{command}: {}", cells[2]);
+            table.row(name.into_iter().chain(cells));
         }
         let mut tables = vec![table];
         if self.only.is_empty() {
-            tables.push(overhead::table(&peer, || self.start())?);
+            tables.push(overhead::table(&peer, || self.servers.start())?);
         }
         self.output.write(&Record { tables, ..Record::new() })
     }
 
     fn is_selected(&self, command: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|start| command.starts_with(start.as_str()))
-    }
-
-    /// Starts Velodrome and the peer, both empty.
-    fn start(&self) -> Result<[Server; 2]> {
-        let start = |name, kind, program| {
-            Server::start(name, kind, program, &[self.cores.server_core], &[])
-        };
-        let velodrome = start("velodrome", Kind::Velodrome, &self.velodrome)?;
-        Ok([velodrome, start("peer", self.peer, Path::new(self.peer.program()))?])
     }
 
     fn preload(&self, server: &Server) -> Result<()> {
@@ -193,7 +167,7 @@ impl Collections {
                 if command.contains('#') { self.elements * PRELOADS_PER_ELEMENT } else { 1 };
             eprintln!("preloading {name}: {command}");
             let flags = self.flags(command, requests.min(64) as usize, requests);
-            run(server, self.cores.load_core, &flags)
+            run(server, self.servers.cores.load_core, &flags)
                 .with_context(|| format!("{name}: {command}"))?;
         }
         Ok(())
@@ -202,7 +176,7 @@ impl Collections {
     /// Runs `command` with redis-benchmark and returns the server's CPU nanoseconds per request.
     fn measure(&self, server: &Server, command: &str) -> Result<f64> {
         let flags = self.flags(command, self.pipeline, self.requests);
-        let result = measure_costs(server, self.cores.load_core, self.requests, &flags);
+        let result = measure_costs(server, self.servers.cores.load_core, self.requests, &flags);
         Ok(result.with_context(|| format!("{}: {command}", server.name))?.ns_per_op)
     }
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use velodrome_protocol::resp::encode_command;
 
+use super::client::encode;
 use super::module::{Comparison, PIPELINE, cpu_ns_each};
 use crate::report::{Output, Record, Table};
 use crate::server::query;
@@ -62,10 +62,9 @@ fn requests(command: &str, elements: Range<u64>, per_request: usize) -> Vec<Vec<
     let request = |first| {
         let numbers = (first..elements.end).take(per_request);
         let names: Vec<String> = numbers.map(|number| format!("element:{number}")).collect();
-        let (mut words, mut request) = (vec![command.as_bytes(), KEY], Vec::new());
+        let mut words = vec![command.as_bytes(), KEY];
         words.extend(names.iter().map(String::as_bytes));
-        encode_command(&mut request, &words);
-        request
+        encode(&words)
     };
     elements.clone().step_by(per_request).map(request).collect()
 }

@@ -4,11 +4,13 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use velodrome_protocol::resp::{ReplyParser, encode_command};
 
+use super::cpu_ns_when_idle;
 use crate::limits::REPLY_WAIT_MAX;
 use crate::server::Server;
+use crate::signals;
 
 pub(super) struct Client {
     connections: Vec<TcpStream>,
@@ -46,6 +48,19 @@ impl Client {
         Ok(())
     }
 
+    /// Like [`Self::exchange`]. Returns the server's CPU time per request.
+    pub(super) fn cpu_ns_each(
+        &mut self,
+        server: &Server,
+        requests: &[Vec<u8>],
+        pipeline: usize,
+    ) -> Result<f64> {
+        signals::check()?;
+        let before_ns = cpu_ns_when_idle(server)?;
+        self.exchange(requests, pipeline).with_context(|| server.name.clone())?;
+        Ok((cpu_ns_when_idle(server)? - before_ns) as f64 / requests.len() as f64)
+    }
+
     /// Sends one request on the first connection, and returns its encoded reply.
     pub(super) fn call(&mut self, request: &[u8]) -> Result<Vec<u8>> {
         self.connections[0].write_all(request)?;
@@ -78,6 +93,17 @@ impl Client {
         stream.set_nonblocking(false)?;
         Ok(!peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
     }
+}
+
+pub(super) fn encode(words: &[&[u8]]) -> Vec<u8> {
+    let mut request = Vec::new();
+    encode_command(&mut request, words);
+    request
+}
+
+/// Encodes words that single spaces separate.
+pub(super) fn encode_line(line: &str) -> Vec<u8> {
+    encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
 /// Measures head-of-line blocking: sends one request while a second client issues GETs until the

@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use velodrome_protocol::resp::encode_command;
 
+use super::client::encode;
 use super::long::longest_turn_ms;
 use super::module::{Comparison, PIPELINE, cpu_ns_each};
-use crate::compare::median;
 use crate::report::{Cell, Output, Record, Table};
+use crate::rounds::Rounds;
 use crate::server::{Server, query, used_bytes};
 use crate::units::count;
 
@@ -86,13 +86,13 @@ impl Json {
         let title = format!("Longest turn in ms during a command on {} bytes", self.total);
         let mut table = Table::new(&title, ["command", "velodrome", "goal"]);
         for command in COMMANDS.map(|it| it.0).into_iter().chain(STRING_COMMANDS) {
-            let (requests, mut turns_ms) = (requests(command, &documents), Vec::new());
-            for _ in 0..self.comparison.rounds {
+            let requests = requests(command, &documents);
+            let turns_ms = Rounds::measure(self.comparison.rounds as usize, 1, |_, _| {
                 query(servers[0].address(), &[b"CONFIG", b"RESETSTAT"])?;
                 cpu_ns_each(&servers[0], &requests)?;
-                turns_ms.push(longest_turn_ms(&servers[0])?);
-            }
-            table.row([command.into(), median(turns_ms.into_iter()).into(), TURN_GOAL_MS.into()]);
+                longest_turn_ms(&servers[0])
+            })?;
+            table.row([command.into(), turns_ms.median(0, |ms| *ms), TURN_GOAL_MS.into()]);
         }
         Ok(table)
     }
@@ -115,14 +115,13 @@ fn memory_row(servers: &[Server], size: usize, documents: &[String]) -> Result<[
 fn requests(command: &str, documents: &[String]) -> Vec<Vec<u8>> {
     let prefix = if command.starts_with("JSON.") { "json" } else { "text" };
     let request = |(id, document): (usize, &String)| {
-        let (key, mut request) = (format!("{prefix}:{id:011}"), Vec::new());
+        let key = format!("{prefix}:{id:011}");
         let words = command.split(' ').map(|word| match word {
             "K" => key.as_bytes(),
             "D" => document.as_bytes(),
             _ => word.as_bytes(),
         });
-        encode_command(&mut request, &words.collect::<Vec<_>>());
-        request
+        encode(&words.collect::<Vec<_>>())
     };
     documents.iter().enumerate().map(request).collect()
 }

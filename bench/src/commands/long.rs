@@ -1,18 +1,16 @@
 //! Measures how long a command on a large collection stalls the other clients of its core.
 
-use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
-use rustix::thread::{CpuSet, sched_setaffinity};
-use velodrome_protocol::resp::encode_command;
 
-use super::client::{Client, max_stall_us};
+use super::client::{Client, encode_line, max_stall_us};
 use super::cpu_ns_when_idle;
-use crate::compare::median;
-use crate::report::{Cell, Output, Record, Table};
-use crate::server::{Cores, Kind, Server, query};
+use super::peer::WithPeer;
+use crate::report::{Output, Record, Table};
+use crate::rounds::Rounds;
+use crate::server::{Server, query};
 use crate::signals;
 use crate::units::count;
 
@@ -35,20 +33,14 @@ const BATCH_LEN: usize = 500;
 
 #[derive(Args, Debug)]
 pub struct LongCommands {
-    /// Path of the velodrome binary
-    #[arg(long, default_value = Kind::Velodrome.program())]
-    velodrome: PathBuf,
-    /// Server to compare against
-    #[arg(long, default_value = "valkey")]
-    peer: Kind,
+    #[command(flatten)]
+    servers: WithPeer,
     /// Elements in each collection
     #[arg(long, default_value = "500k", value_parser = count)]
     elements: u64,
     /// Number of rounds
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    #[command(flatten)]
-    cores: Cores,
     #[command(flatten)]
     output: Output,
 }
@@ -57,43 +49,35 @@ impl LongCommands {
     /// # Errors
     /// If a server fails to start or rejects a request.
     pub fn run(&self) -> Result<()> {
-        ensure!(self.rounds > 0, "--rounds must be at least 1");
-        let start = |name, kind, program| {
-            Server::start(name, kind, program, &[self.cores.server_core], &[])
-        };
-        let velodrome = start("velodrome", Kind::Velodrome, &self.velodrome)?;
-        let servers = [velodrome, start("peer", self.peer, Path::new(self.peer.program()))?];
-        let mut core = CpuSet::new();
-        core.set(self.cores.load_core);
-        sched_setaffinity(None, &core).context("cannot run on --load-core")?;
+        let servers = self.servers.start()?;
+        self.servers.cores.pin_to_load_core()?;
         let preload = preload(self.elements);
         for server in &servers {
             eprintln!("preloading {}", server.name);
             Client::connect(server, 1, 1)?.exchange(&preload, 4)?;
         }
 
-        // By command, then by column.
-        let mut samples = COMMANDS.map(|_| [const { Vec::new() }; 5]);
-        for round in 0..self.rounds {
-            for (command, samples) in COMMANDS.iter().zip(&mut samples) {
-                query(servers[0].address(), &[b"CONFIG", b"RESETSTAT"])?;
-                for at in [round % 2, 1 - round % 2] {
-                    // Both are on one core, where the other's background threads would add stalls.
-                    servers[1 - at].suspend()?;
-                    let (stall_ms, took_ms) = measure(&servers[at], command)?;
-                    servers[1 - at].resume()?;
-                    samples[at].push(stall_ms);
-                    samples[2 + at].push(took_ms);
+        let times = Rounds::measure(self.rounds, 2, |_, at| {
+            let (server, mut times) = (&servers[at], Vec::new());
+            // Both are on one core, where the other's background threads would add stalls.
+            servers[1 - at].suspend()?;
+            for command in COMMANDS {
+                if at == 0 {
+                    query(server.address(), &[b"CONFIG", b"RESETSTAT"])?;
                 }
-                samples[4].push(longest_turn_ms(&servers[0])?);
+                let (stall_ms, took_ms) = measure(server, command)?;
+                let turn_ms = if at == 0 { longest_turn_ms(server)? } else { f64::NAN };
+                times.push([stall_ms, took_ms, turn_ms]);
             }
-        }
-        let peer = self.peer.name();
+            servers[1 - at].resume()?;
+            Ok(times)
+        })?;
+        let peer = self.servers.peer.name();
         let columns = ["command", "max stall ms", &peer, "duration ms", &peer, "longest turn ms"];
         let mut table = Table::new(&format!("Commands on {} elements", self.elements), columns);
-        for (command, samples) in COMMANDS.into_iter().zip(samples) {
+        for (index, command) in COMMANDS.into_iter().enumerate() {
             let name = command.split(' ').next().unwrap_or(command);
-            let medians = samples.map(|column| Cell::from(median(column.into_iter())));
+            let medians = (0..5).map(|column| times.median(column % 2, |it| it[index][column / 2]));
             table.row([name.into()].into_iter().chain(medians));
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
@@ -105,7 +89,7 @@ impl LongCommands {
 fn measure(server: &Server, command: &str) -> Result<(f64, f64)> {
     signals::check()?;
     cpu_ns_when_idle(server)?;
-    let (request, started) = (encode(command), Instant::now());
+    let (request, started) = (encode_line(command), Instant::now());
     let stall_us =
         max_stall_us(server, &request, 1).with_context(|| format!("{}: {command}", server.name))?;
     Ok((stall_us / 1e3, started.elapsed().as_secs_f64() * 1e3))
@@ -135,21 +119,16 @@ fn preload(elements: u64) -> Vec<Vec<u8>> {
     ];
     let requests = adds.into_iter().flat_map(|(start, element)| {
         numbers.chunks(BATCH_LEN).map(move |batch| {
-            encode(&batch.iter().fold(start.to_owned(), |line, at| line + &element(*at)))
+            encode_line(&batch.iter().fold(start.to_owned(), |line, at| line + &element(*at)))
         })
     });
     requests.collect()
 }
 
-fn encode(line: &str) -> Vec<u8> {
-    let mut request = Vec::new();
-    encode_command(&mut request, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    request
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::Kind;
 
     #[test]
     fn every_command_runs_and_the_last_removes_half() {

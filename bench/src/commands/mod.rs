@@ -9,24 +9,21 @@ pub mod json;
 pub mod long;
 mod module;
 mod numpy;
+pub(crate) mod peer;
 pub mod search;
-
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rustix::thread::{CpuSet, sched_setaffinity};
-use velodrome_protocol::resp::encode_command;
+use rand::seq::IndexedRandom;
 
-use self::client::{Client, max_stall_us};
-use crate::compare::{median, ratio_cells};
-use crate::report::{Cell, Output, Record, Table};
+use self::client::{Client, encode_line, max_stall_us};
+use self::peer::WithPeer;
+use crate::report::{Output, Record, Table};
+use crate::rounds::Rounds;
 use crate::server::process::cpu_ns;
-use crate::server::{Cores, Kind, POLL_INTERVAL, Server};
-use crate::signals;
+use crate::server::{POLL_INTERVAL, Server};
 use crate::units::count;
 
 const VALUE: &[u8] = b"a value with thirty-two bytes...";
@@ -56,12 +53,8 @@ const KEYS_IN_FLIGHT: usize = 8_000;
 
 #[derive(Args, Debug)]
 pub struct Commands {
-    /// Path of the velodrome binary
-    #[arg(long, default_value = Kind::Velodrome.program())]
-    velodrome: PathBuf,
-    /// Server to compare against
-    #[arg(long, default_value = "valkey")]
-    peer: Kind,
+    #[command(flatten)]
+    servers: WithPeer,
     /// Keys per request, comma-separated; 1 selects the single-key commands
     #[arg(long, value_delimiter = ',', default_value = "10,100,1k,10k,100k,1", value_parser = count)]
     counts: Vec<u64>,
@@ -71,8 +64,6 @@ pub struct Commands {
     /// Number of keys to preload into each server
     #[arg(long, default_value = "1m", value_parser = count)]
     keys: u64,
-    #[command(flatten)]
-    cores: Cores,
     #[command(flatten)]
     output: Output,
 }
@@ -99,24 +90,16 @@ impl Commands {
     pub fn run(&self) -> Result<()> {
         let fits = |count: &u64| (1..=self.keys).contains(count);
         ensure!(self.counts.iter().all(fits), "--counts must be 1 to --keys");
-        ensure!(self.rounds > 0, "--rounds must be at least 1");
-        let start = |name, kind, program| {
-            Server::start(name, kind, program, &[self.cores.server_core], &[])
-        };
-        let velodrome = start("velodrome", Kind::Velodrome, &self.velodrome)?;
-        let servers = [velodrome, start("peer", self.peer, Path::new(self.peer.program()))?];
-        let mut core = CpuSet::new();
-        core.set(self.cores.load_core);
-        sched_setaffinity(None, &core).context("cannot run on --load-core")?;
+        let servers = self.servers.start()?;
+        self.servers.cores.pin_to_load_core()?;
 
-        let mut keys: Vec<u64> = (0..self.keys).collect();
+        let keys: Vec<u64> = (0..self.keys).collect();
         let preload = Request { name: "MSET", args_after_key: &[VALUE], keys: 100 }.encode(&keys);
         for server in &servers {
             eprintln!("preloading {}", server.name);
             Client::connect(server, 1, 1)?.exchange(&preload, 16)?;
         }
-        let mut rng = SmallRng::seed_from_u64(1);
-        let peer = self.peer.name();
+        let peer = self.servers.peer.name();
         let columns =
             ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "max stall µs", &peer];
         let mut table = Table::new(&format!("Commands on {} strings", self.keys), columns);
@@ -124,24 +107,20 @@ impl Commands {
             let commands = if count == 1 { SINGLE_KEY_COMMANDS } else { MULTI_KEY_COMMANDS };
             let request = |&(name, args_after_key)| Request { name, args_after_key, keys: count };
             let requests: Vec<Request> = commands.iter().map(request).collect();
-            let mut rounds: Vec<Vec<[Cost; 2]>> = vec![Vec::new(); requests.len()];
-            for round in 0..self.rounds {
-                keys.shuffle(&mut rng);
-                let requests_each = (KEYS_MEASURED.div_ceil(count) + 1).min(keys.len() / count);
-                let drawn = &keys[..requests_each * count];
-                for (request, rounds) in requests.iter().zip(&mut rounds) {
-                    let (encoded, first) = (request.encode(drawn), round % 2);
-                    let measure =
-                        |server_index: usize| request.measure(&servers[server_index], &encoded);
-                    let mut costs = [measure(first)?, measure(1 - first)?];
-                    costs.rotate_left(first);
-                    rounds.push(costs);
-                }
+            let requests_each = (KEYS_MEASURED.div_ceil(count) + 1).min(keys.len() / count);
+            let costs = Rounds::measure(self.rounds, 2, |round, at| {
+                let mut rng = SmallRng::seed_from_u64((count * self.rounds + round) as u64);
+                let drawn: Vec<u64> =
+                    keys.choose_multiple(&mut rng, requests_each * count).copied().collect();
+                let measure = |it: &Request| it.measure(&servers[at], &it.encode(&drawn));
+                requests.iter().map(measure).collect::<Result<Vec<Cost>>>()
+            })?;
+            let goal = if count > 1 { GOAL } else { f64::NAN };
+            for (index, request) in requests.iter().enumerate() {
+                let names = [request.name.into(), (count as f64).into()].into_iter();
+                let stalls = [0, 1].map(|at| costs.median(at, |it| it[index].stall_us));
+                table.row(names.chain(costs.cells(|it| it[index].ns_per_key, goal)).chain(stalls));
             }
-            requests
-                .iter()
-                .zip(&rounds)
-                .for_each(|(request, rounds)| table.row(request.cells(rounds)));
             eprintln!("measured requests with {count} keys");
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
@@ -161,9 +140,7 @@ impl Request {
                 words.push(name.as_bytes());
                 words.extend(self.args_after_key);
             }
-            let mut request = Vec::new();
-            encode_command(&mut request, &words);
-            request
+            client::encode(&words)
         };
         keys.chunks(self.keys).map(encode).collect()
     }
@@ -171,42 +148,24 @@ impl Request {
     /// Sends all requests but the last at full speed to measure CPU time, then the last on its own
     /// to measure how long it stalls other clients.
     fn measure(self, server: &Server, requests: &[Vec<u8>]) -> Result<Cost> {
-        signals::check()?;
         let (last, rest) =
             requests.split_last().filter(|(_, rest)| !rest.is_empty()).context("too few --keys")?;
         let in_flight = (KEYS_IN_FLIGHT / self.keys).max(1);
         let pipeline = in_flight.min(16);
         let replies = self.name.split(' ').count();
         let mut client = Client::connect(server, (in_flight / pipeline).min(50), replies)?;
-        let before_ns = cpu_ns_when_idle(server)?;
-        client
-            .exchange(rest, pipeline)
-            .with_context(|| format!("{}: {}", server.name, self.name))?;
         let ns_per_key =
-            (cpu_ns_when_idle(server)? - before_ns) as f64 / (rest.len() * self.keys) as f64;
+            client.cpu_ns_each(server, rest, pipeline).context(self.name)? / self.keys as f64;
         Ok(Cost { ns_per_key, stall_us: max_stall_us(server, last, replies)? })
-    }
-
-    fn cells(self, rounds: &[[Cost; 2]]) -> Vec<Cell> {
-        let both = |metric: fn(&Cost) -> f64| {
-            [0, 1]
-                .map(|server| Cell::from(median(rounds.iter().map(|round| metric(&round[server])))))
-        };
-        let ratios = rounds.iter().map(|[own, peer]| own.ns_per_key / peer.ns_per_key);
-        let goal = if self.keys > 1 { GOAL } else { f64::NAN };
-        let names = [self.name.into(), (self.keys as f64).into()].into_iter();
-        let costs = both(|it| it.ns_per_key).into_iter().chain(ratio_cells(ratios, goal));
-        names.chain(costs).chain(both(|it| it.stall_us)).collect()
     }
 }
 
 /// Encodes [`TRANSACTION`] for counter `number`.
 fn transaction(number: u64) -> Vec<u8> {
-    let (key, mut request) = (format!("hits:{number:020}").into_bytes(), Vec::new());
-    let commands: [&[&[u8]]; 4] =
-        [&[b"MULTI"], &[b"INCR", &key], &[b"EXPIRE", &key, b"600"], &[b"EXEC"]];
-    commands.iter().for_each(|words| encode_command(&mut request, words));
-    request
+    let key = format!("hits:{number:020}");
+    ["MULTI", &format!("INCR {key}"), &format!("EXPIRE {key} 600"), "EXEC"]
+        .map(encode_line)
+        .concat()
 }
 
 /// The server's CPU time once it has finished background work, such as freeing memory.
@@ -226,7 +185,7 @@ pub(crate) fn cpu_ns_when_idle(server: &Server) -> Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::query;
+    use crate::server::{Kind, query};
 
     #[test]
     fn sends_each_request_once_and_fails_on_an_error_reply() {

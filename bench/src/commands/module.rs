@@ -4,14 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::client::Client;
-use super::cpu_ns_when_idle;
-use crate::compare::{median, ratio_cells};
 use crate::report::Cell;
+use crate::rounds::Rounds;
 use crate::server::{Cores, Kind, Server};
-use crate::signals;
 
 pub(super) const PIPELINE: usize = 16;
 
@@ -42,9 +39,7 @@ impl Comparison {
             let program = Path::new(Kind::Redis.program());
             servers.push(Server::start("redis", Kind::Redis, program, &core, &flags)?);
         }
-        let mut core = CpuSet::new();
-        core.set(self.cores.load_core);
-        sched_setaffinity(None, &core).context("cannot run on --load-core")?;
+        self.cores.pin_to_load_core()?;
         Ok(servers)
     }
 
@@ -55,29 +50,12 @@ impl Comparison {
         servers: &[Server],
         goal: f64,
         requests_of: impl Fn(u64) -> Vec<Vec<u8>>,
-    ) -> Result<Vec<Cell>> {
-        let mut costs = [Vec::new(), Vec::new()];
-        for round in 0..self.rounds {
-            let requests = requests_of(round);
-            for at in (0..servers.len()).map(|step| (round as usize + step) % servers.len()) {
-                costs[at].push(cpu_ns_each(&servers[at], &requests)?);
-            }
-        }
-        let [own, other] = &costs;
-        let mut cells = vec![median(own.iter().copied()).into()];
-        if other.is_empty() {
-            cells.extend([""; 4].map(Cell::from));
-        } else {
-            cells.push(median(other.iter().copied()).into());
-            cells.extend(ratio_cells(own.iter().zip(other).map(|(own, other)| own / other), goal));
-        }
-        Ok(cells)
+    ) -> Result<[Cell; 5]> {
+        let measure = |round, at: usize| cpu_ns_each(&servers[at], &requests_of(round as u64));
+        Ok(Rounds::measure(self.rounds as usize, servers.len(), measure)?.cells(|ns| *ns, goal))
     }
 }
 
 pub(super) fn cpu_ns_each(server: &Server, requests: &[Vec<u8>]) -> Result<f64> {
-    signals::check()?;
-    let (mut client, before_ns) = (Client::connect(server, 4, 1)?, cpu_ns_when_idle(server)?);
-    client.exchange(requests, PIPELINE).with_context(|| server.name.clone())?;
-    Ok((cpu_ns_when_idle(server)? - before_ns) as f64 / requests.len() as f64)
+    Client::connect(server, 4, 1)?.cpu_ns_each(server, requests, PIPELINE)
 }

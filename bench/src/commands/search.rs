@@ -10,14 +10,13 @@ use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rand_distr::StandardNormal;
-use rustix::thread::{CpuSet, sched_setaffinity};
-use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
+use velodrome_protocol::resp::{ReplyParser, Value};
 
-use super::client::Client;
+use super::VALUE;
+use super::client::{Client, encode};
 use super::numpy::NumPy;
-use super::{VALUE, cpu_ns_when_idle};
-use crate::compare::{median, ratio_cells};
 use crate::report::{Cell, Output, Record, Table};
+use crate::rounds::Rounds;
 use crate::server::{Cores, Kind, Server, query};
 use crate::signals;
 use crate::units::{count, seconds};
@@ -74,9 +73,7 @@ impl Search {
     pub fn run(&self) -> Result<()> {
         let core = self.cores.server_core;
         let server = Server::start("velodrome", Kind::Velodrome, &self.velodrome, &[core], &[])?;
-        let mut load_core = CpuSet::new();
-        load_core.set(self.cores.load_core);
-        sched_setaffinity(None, &load_core).context("cannot run on --load-core")?;
+        self.cores.pin_to_load_core()?;
         // First, so that nothing else is measured if NumPy fails.
         let numpy = NumPy::start(&self.python, core, self.vectors, self.dimensions)?;
         let note = match &numpy {
@@ -158,34 +155,19 @@ impl Search {
         mut numpy: Option<NumPy>,
         rng: &mut SmallRng,
     ) -> Result<Table> {
-        let (mut client, mut own, mut other) = (Client::connect(server, 1, 1)?, vec![], vec![]);
-        for round in 0..self.rounds {
-            for is_own in [round % 2 == 0, round % 2 == 1] {
-                signals::check()?;
-                if is_own {
-                    let request = |_| knn_request(&self.random_vector(rng));
-                    let requests: Vec<_> = (0..self.queries).map(request).collect();
-                    let before_ns = cpu_ns_when_idle(server)?;
-                    client.exchange(&requests, 1)?;
-                    own.push((cpu_ns_when_idle(server)? - before_ns) as f64 / self.queries as f64);
-                } else if let Some(numpy) = &mut numpy {
-                    other.push(numpy.cpu_ns_each(self.queries)?);
-                }
+        let (mut client, contestants) = (Client::connect(server, 1, 1)?, 1 + numpy.iter().len());
+        let costs = Rounds::measure(self.rounds as usize, contestants, |_, at| match &mut numpy {
+            Some(numpy) if at == 1 => numpy.cpu_ns_each(self.queries),
+            _ => {
+                let request = |_| knn_request(&self.random_vector(rng));
+                client.cpu_ns_each(server, &(0..self.queries).map(request).collect::<Vec<_>>(), 1)
             }
-        }
-        let median_ms = |costs_ns: &[f64]| Cell::from(median(costs_ns.iter().copied()) / 1e6);
-        let mut cells = vec!["KNN 1".into(), median_ms(&own)];
-        if other.is_empty() {
-            cells.extend([""; 4].map(Cell::from));
-        } else {
-            cells.push(median_ms(&other));
-            cells.extend(ratio_cells(own.iter().zip(&other).map(|it| it.0 / it.1), CPU_GOAL));
-        }
+        })?;
         let Self { vectors, dimensions, .. } = self;
         let title = format!("CPU ms per query over {vectors} vectors of {dimensions} dimensions");
         let mut table =
             Table::new(&title, ["query", "velodrome", "numpy", "ratio", "range", "goal"]);
-        table.row(cells);
+        table.row(["KNN 1".into()].into_iter().chain(costs.cells(|ns| ns / 1e6, CPU_GOAL)));
         Ok(table)
     }
 
@@ -194,13 +176,12 @@ impl Search {
         let columns = ["command", "without queries", "beside queries", "goal", "queries/s"];
         let mut table = Table::new(&title, columns);
         for command in ["GET", "SET"] {
-            let mut rounds = Vec::new();
-            for _ in 0..self.rounds {
+            let rounds = Rounds::measure(self.rounds as usize, 1, |_, _| {
                 let without_us = self.p99_us(server, command)?;
                 let (beside_us, rate) = self.p99_us_beside_queries(server, command, rng)?;
-                rounds.push([without_us, beside_us, P99_GOAL_US, rate]);
-            }
-            let medians = [0, 1, 2, 3].map(|at| median(rounds.iter().map(|it| it[at])).into());
+                Ok([without_us, beside_us, P99_GOAL_US, rate])
+            })?;
+            let medians = [0, 1, 2, 3].map(|at| rounds.median(0, |it| it[at]));
             table.row([command.into()].into_iter().chain(medians));
         }
         Ok(table)
@@ -284,12 +265,6 @@ fn other_request(command: &str, number: u64) -> Vec<u8> {
     let key = format!("other:{number}");
     let words = [command.as_bytes(), key.as_bytes(), VALUE];
     encode(&words[..if command == "SET" { 3 } else { 2 }])
-}
-
-fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::new();
-    encode_command(&mut request, words);
-    request
 }
 
 fn parse(reply: &[u8]) -> Result<Value<'_>> {

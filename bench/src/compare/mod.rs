@@ -16,6 +16,7 @@ use clap::{Args, ValueEnum};
 use crate::load::{Metrics, Outcome, Plan, Stage, Target, run};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
+use crate::rounds::{median, ratio_cells};
 use crate::server::tls::Certificate;
 use crate::server::{Cores, Kind, Server};
 use crate::signals;
@@ -171,12 +172,6 @@ fn tls_loads(scale: f64) -> Vec<Load> {
         .collect()
 }
 
-pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut sorted: Vec<f64> = values.collect();
-    sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
-}
-
 impl Row {
     fn median(&self, server: usize, metric: fn(&Metrics) -> f64) -> f64 {
         median(self.rounds.iter().map(|round| metric(&round[server])))
@@ -191,12 +186,6 @@ impl Row {
         let name = [Cell::from(self.load.name.as_str())];
         name.into_iter().chain(both.map(Cell::from)).chain(ratio_cells(ratios, goal)).collect()
     }
-}
-
-/// The median of the per-round ratios, their range, and the target.
-pub(crate) fn ratio_cells(ratios: impl Iterator<Item = f64> + Clone, goal: f64) -> [Cell; 3] {
-    let (min, max) = (ratios.clone().fold(f64::MAX, f64::min), ratios.clone().fold(0.0, f64::max));
-    [median(ratios).into(), Cell::Text(format!("{min:.2}..{max:.2}")), goal.into()]
 }
 
 impl Compare {

@@ -12,10 +12,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::compare::median;
 use crate::limits::LOAD_WAIT_MAX;
 use crate::load::{Outcome, Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
+use crate::rounds::median;
 use crate::server::process::cpu_ns_of;
 use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
 use crate::signals;

@@ -1,8 +1,8 @@
 //! The measurements of one server at one point.
 
-use crate::compare::median;
 use crate::load::{Metrics, Outcome};
 use crate::report::Cell;
+use crate::rounds::median;
 use crate::server::Kind;
 
 /// Above this CPU utilisation, a load generator thread may be what limits throughput.

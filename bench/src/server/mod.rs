@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_setaffinity};
 use tempfile::TempDir;
 
 use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
@@ -32,6 +33,15 @@ pub struct Cores {
     /// CPU core for the load generator, and for the second shard if there is one
     #[arg(long, default_value_t = 1)]
     pub load_core: usize,
+}
+
+impl Cores {
+    /// Pins the calling thread to the load generator's core.
+    pub(crate) fn pin_to_load_core(&self) -> Result<()> {
+        let mut core = CpuSet::new();
+        core.set(self.load_core);
+        sched_setaffinity(None, &core).context("cannot run on --load-core")
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

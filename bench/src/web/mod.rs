@@ -15,10 +15,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::Value;
 
-use crate::compare::{median, ratio_cells};
 use crate::limits::REPLY_WAIT_MAX;
 use crate::load::{Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
+use crate::rounds::{median, ratio_cells};
 use crate::server::process::cpu_ns_of;
 use crate::server::{Cores, Kind, Server, query};
 use crate::units::seconds;

@@ -1,0 +1,84 @@
+//! Interleaved rounds. A shared machine drifts, so only results of the same round are compared.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::report::Cell;
+use crate::signals;
+
+/// The results of each round, by contestant. The first contestant is Velodrome.
+pub(crate) struct Rounds<T>(Vec<Vec<T>>);
+
+impl<T> Rounds<T> {
+    /// Calls `measure` with each round and contestant. The contestants take turns at going first.
+    pub(crate) fn measure(
+        rounds: usize,
+        contestants: usize,
+        mut measure: impl FnMut(usize, usize) -> Result<T>,
+    ) -> Result<Self> {
+        ensure!(rounds > 0, "--rounds must be at least 1");
+        let run = |round| {
+            let mut results = Vec::new();
+            for step in 0..contestants {
+                signals::check()?;
+                results.push(measure(round, (round + step) % contestants)?);
+            }
+            results.rotate_right(round % contestants);
+            Ok(results)
+        };
+        (0..rounds).map(run).collect::<Result<_>>().map(Self)
+    }
+
+    pub(crate) fn median(&self, contestant: usize, metric: impl Fn(&T) -> f64) -> Cell {
+        median(self.0.iter().map(|round| metric(&round[contestant]))).into()
+    }
+
+    /// The medians of Velodrome and of its peer, and their [`ratio_cells`]. Without a peer, all but
+    /// the first are empty.
+    pub(crate) fn cells(&self, metric: impl Fn(&T) -> f64, goal: f64) -> [Cell; 5] {
+        let own = self.median(0, &metric);
+        if self.0[0].len() == 1 {
+            return [own, "".into(), "".into(), "".into(), "".into()];
+        }
+        let ratios = self.0.iter().map(|round| metric(&round[0]) / metric(&round[1]));
+        let [ratio, range, goal] = ratio_cells(ratios, goal);
+        [own, self.median(1, &metric), ratio, range, goal]
+    }
+}
+
+/// For `benches/`: prints the median time of an operation. `time` runs it this many times.
+pub fn print_median_time(name: &str, mut time: impl FnMut(u64) -> Duration) {
+    const ROUNDS: usize = 21;
+    const OPERATIONS: u64 = 10_000;
+    let ns = median((0..ROUNDS).map(|_| time(OPERATIONS).as_nanos() as f64 / OPERATIONS as f64));
+    println!("{name}: {ns:.0} ns");
+}
+
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut sorted: Vec<f64> = values.collect();
+    sorted.sort_by(f64::total_cmp);
+    sorted[sorted.len() / 2]
+}
+
+/// The median of the per-round ratios, their range, and the target.
+pub(crate) fn ratio_cells(ratios: impl Iterator<Item = f64> + Clone, goal: f64) -> [Cell; 3] {
+    let (min, max) = (ratios.clone().fold(f64::MAX, f64::min), ratios.clone().fold(0.0, f64::max));
+    [median(ratios).into(), Cell::Text(format!("{min:.2}..{max:.2}")), goal.into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contestants_take_turns_and_keep_their_results() {
+        let mut order = Vec::new();
+        let rounds = Rounds::measure(3, 3, |round, contestant| {
+            order.push(contestant);
+            Ok(10 * round + contestant)
+        });
+        assert_eq!(rounds.unwrap().0, [[0, 1, 2], [10, 11, 12], [20, 21, 22]]);
+        assert_eq!(order, [0, 1, 2, 1, 2, 0, 2, 0, 1]);
+    }
+}
