@@ -6,9 +6,9 @@
 
 use std::io;
 
+use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::body::{AnyJson, Fields, part_as};
 
@@ -120,10 +120,15 @@ fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
 fn expires_at_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
     let number = match part_as::<String>(expiry).as_deref().map(str::trim) {
         Some("") => 0.0,
-        Some(text) if let Ok(date) = OffsetDateTime::parse(text, &Rfc3339) => {
-            let at_ms = (date.unix_timestamp_nanos() / 1_000_000).max(1) as u64;
+        // Not a `Timestamp`, which ends before 9999-12-31, a common way to write "never".
+        Some(text)
+            if let Ok(pieces) = Pieces::parse(text)
+                && let Some((time, offset)) = pieces.time().zip(pieces.to_numeric_offset()) =>
+        {
+            let epoch = offset.to_datetime(Timestamp::UNIX_EPOCH);
+            let at_ms = pieces.date().to_datetime(time).duration_since(epoch).as_millis();
             // Go's zero time is in year 1, and means no expiry.
-            return Some((date.year() > 1).then_some(at_ms));
+            return Some((pieces.date().year() > 1).then_some(at_ms.max(1) as u64));
         }
         Some(text) => text.parse().ok()?,
         None => part_as::<Option<f64>>(expiry)?.unwrap_or(0.0),
@@ -162,6 +167,14 @@ mod tests {
                 vec![r#"a="x" 1700000060000"#],
             ),
             (r#"{"a": {"value": 1, "expiry": "2023-11-14T22:14:20Z"}}"#, vec!["a=1 1700000060000"]),
+            (
+                r#"{"a": {"value": 1, "expiry": "2023-11-14T23:14:20.5+01:00"}}"#,
+                vec!["a=1 1700000060500"],
+            ),
+            (
+                r#"{"a": {"value": 1, "expiry": "9999-12-31T23:59:59Z"}}"#,
+                vec!["a=1 253402300799000"],
+            ),
             (r#"{"a": {"value": 1, "expires_at": "0001-01-01T00:00:00Z"}}"#, vec!["a=1 0"]),
             (r#"{"a": {"value": 1, "expiry": null}}"#, vec!["a=1 0"]),
             (r#"[{"key": "a", "value": 1, "ttl": 60}]"#, vec!["a=1 1700000060000"]),

@@ -443,6 +443,25 @@ fn documentation_lists_fields_and_uses_the_request_host() {
 }
 
 #[test]
+fn dashboard_files_are_compressed_and_only_assets_are_cached() {
+    let http = HttpNode::start(&[]);
+    let page = http.request("GET", "/ui/", "").body;
+    let script = page.split('"').find(|it| it.ends_with(".js")).expect("the page has a script");
+    for (path, content_type, caching) in [
+        (script, "text/javascript", "public, max-age=31536000, immutable"),
+        ("/ui/icon.svg", "image/svg+xml", "no-cache"),
+        ("/ui/keys/a.js", "text/html; charset=utf-8", "no-cache"),
+    ] {
+        let response = http.request_with("GET", path, &["Accept-Encoding: gzip"], "");
+        let headers = ["content-type", "cache-control", "content-encoding"];
+        assert_eq!(
+            headers.map(|it| response.header(it)),
+            [content_type, caching, "gzip"].map(Some)
+        );
+    }
+}
+
+#[test]
 fn metrics_are_compressed_if_the_client_accepts_gzip() {
     let http = HttpNode::start(&[]);
     for (headers, encoding) in [

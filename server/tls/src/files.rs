@@ -7,12 +7,13 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{self, Ticketer, cipher_suite, kx_group};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use velodrome_config::{ClientCertificates, TlsFiles};
 
 use super::Identity;
+use super::certificate::Certificate;
 use super::peers::{AnyNameVerifier, PeerConfig, Trusted};
 use super::rejections::{LoggingVerifier, explain};
 
@@ -80,18 +81,17 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
 
 /// A certificate's expiry as Unix time in seconds. Clients reject it from then on.
 fn expires_s(certificate: &CertificateDer<'_>, path: &Path) -> Result<u64, String> {
-    let parsed = x509_parser::parse_x509_certificate(certificate);
-    let (_, parsed) =
-        parsed.map_err(|error| format!("tls-cert-file: {}: {error}", path.display()))?;
-    let expires = parsed.validity().not_after;
-    if !parsed.validity().is_valid() {
+    let Certificate { not_before, not_after: expires, .. } = Certificate::parse(certificate)
+        .map_err(|error| format!("tls-cert-file: {}: {error}", path.display()))?;
+    let (now_s, expires_s) = (UnixTime::now().as_secs(), expires.unix_duration().as_secs());
+    if now_s > expires_s || not_before.is_some_and(|it| now_s < it.unix_duration().as_secs()) {
         let path = path.display();
         tracing::warn!(
             "tls-cert-file: {path} is expired or not yet valid (not after {expires}), so clients \
              reject it: renew it"
         );
     }
-    Ok(u64::try_from(expires.timestamp()).unwrap_or(0))
+    Ok(expires_s)
 }
 
 /// The configuration of a client that trusts the CAs in `authorities`, and optionally presents a

@@ -4,6 +4,7 @@
 //! All of them take their configuration from [`Certificates`] when a connection opens, so a reload
 //! affects only new connections.
 
+mod certificate;
 mod files;
 pub mod peers;
 mod rejections;

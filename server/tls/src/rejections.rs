@@ -7,6 +7,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::certificate::Certificate;
+
 /// At most this many different rejections are logged in one minute.
 const LOGGED_MAX: usize = 16;
 
@@ -49,8 +51,8 @@ impl LoggingVerifier {
     }
 
     fn log(&self, certificate: &CertificateDer<'_>, error: &Error, now: UnixTime) {
-        let parsed = x509_parser::parse_x509_certificate(certificate);
-        let subject = parsed.map_or("unreadable".to_owned(), |(_, it)| it.subject().to_string());
+        let subject =
+            Certificate::parse(certificate).map_or("unreadable".to_owned(), |it| it.subject);
         let rejection = (subject, explain(error));
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.0 != now.as_secs() / 60 {
