@@ -265,7 +265,7 @@ impl ControlHandle {
     pub fn submit_operation(
         &self,
         operation: Operation,
-        on_done: impl FnOnce(Result<SimpleReply, String>) + Send + 'static,
+        on_done: Box<dyn FnOnce(Result<SimpleReply, String>) + Send>,
     ) {
         let local = self.local.clone();
         self.runtime.spawn(async move { on_done(operate::run(&local, operation).await) });

@@ -337,7 +337,7 @@ impl Node {
     fn operate(&self, operation: Operation) -> Result<SimpleReply, String> {
         let (sender, response) = channel();
         let handle = self.shards.handle.get().expect("it runs");
-        handle.submit_operation(operation, move |outcome| _ = sender.send(outcome));
+        handle.submit_operation(operation, Box::new(move |outcome| _ = sender.send(outcome)));
         response.recv_timeout(DEADLINE).expect("a response")
     }
 

@@ -67,9 +67,9 @@ pub use growth::{
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
-    Action, EachKey, Engines, Failure, Keyspace, Operation, Output, PairLimits, WireOperation,
-    WireReply, has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
-    written_keys,
+    Action, EachKey, Engines, Failure, FastPaths, Keyspace, Operation, Output, PairLimits,
+    WireOperation, WireReply, has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys,
+    value_lengths, written_keys,
 };
 pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};

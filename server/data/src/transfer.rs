@@ -16,7 +16,9 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, engine_failure};
+use crate::{
+    Action, CommandEffects, ExecContext, Failure, FastPaths, Keyspace, Operation, engine_failure,
+};
 
 /// The reply when there is nothing to rename.
 pub const NO_KEY: &str = "ERR no such key";
@@ -221,7 +223,7 @@ pub fn hash_key<'a>(engine: &Engine<impl CommandEffects>, db: u8, bytes: &'a [u8
 
 /// RENAME.
 pub(crate) async fn rename(
-    keyspace: &mut impl Keyspace,
+    keyspace: &mut impl FastPaths,
     keys: &Keys<'_>,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
@@ -239,7 +241,7 @@ pub(crate) async fn rename(
 
 /// RENAMENX.
 pub(crate) async fn rename_nx(
-    keyspace: &mut impl Keyspace,
+    keyspace: &mut impl FastPaths,
     keys: &Keys<'_>,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {

@@ -152,7 +152,7 @@ pub fn start(
     backend: Arc<dyn Backend>,
     clock: Clock,
     sockets: Vec<(OwnedFd, bool)>,
-    init_thread: impl FnOnce() + Send + 'static,
+    init_thread: Box<dyn FnOnce() + Send>,
 ) -> Result<Http, String> {
     let failed = |error| format!("the HTTP thread could not start: {error}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

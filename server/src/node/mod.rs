@@ -396,7 +396,13 @@ fn start_http(
             tracing::warn!(%error, "the HTTP thread's priority could not be lowered");
         }
     };
-    velodrome_http::start(&context.config, context.clone(), context.clock, sockets, init_thread)
+    velodrome_http::start(
+        &context.config,
+        context.clone(),
+        context.clock,
+        sockets,
+        Box::new(init_thread),
+    )
 }
 
 /// Starts the thread that runs the shards' blocking disk tasks in order. It exits after the shards.

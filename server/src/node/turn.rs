@@ -581,7 +581,7 @@ impl<W: Wire> Turn<W> {
             notify(outcome);
         };
         if let Some(control) = &self.control {
-            return control.submit_operation(operation, on_done);
+            return control.submit_operation(operation, Box::new(on_done));
         }
         let node_state = self.shard.env.node_state.clone();
         let task = move || match operation {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use velodrome_access::user::User;
 use velodrome_data::{
-    EachKey, ExecContext, Failure, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY, Operation,
-    Output, ZeroCopyValue, write_long_reply,
+    EachKey, ExecContext, Failure, FastPaths, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY,
+    Operation, Output, ZeroCopyValue, write_long_reply,
 };
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
@@ -282,7 +282,9 @@ impl Keyspace for Attempt {
         self.exchange.get().reply_size.release_to(before);
         outcome
     }
+}
 
+impl FastPaths for Attempt {
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
         bulk::for_each(self, action, keys).await
     }

@@ -2,7 +2,7 @@
 
 use velodrome_access::permission::Denial;
 use velodrome_access::user::User;
-use velodrome_data::{Keyspace, ZeroCopyValue};
+use velodrome_data::{FastPaths, ZeroCopyValue};
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_scripts::ScriptRun;
@@ -15,7 +15,7 @@ use crate::reply::Reply;
 /// No method reports a conflict. A transaction that must restart is rolled back, and its future is
 /// dropped at the point where it waits.
 #[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
-pub trait Transaction: Keyspace {
+pub trait Transaction: FastPaths {
     /// Whether operations may travel as messages, so that it pays to collect them into rounds.
     const SENDS_ROUNDS: bool;
 
@@ -45,7 +45,7 @@ pub trait Transaction: Keyspace {
     /// Runs a command that names no key: one about the connection, the node or all shards.
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply);
 
-    /// Takes the large values that [`Keyspace::write_values`] has left out of its output.
+    /// Takes the large values that [`FastPaths::write_values`] has left out of its output.
     fn take_large_values(&mut self) -> Vec<(usize, ZeroCopyValue)>;
 
     /// Promises that no operation follows the next round, which may therefore carry the commit.

@@ -11,7 +11,7 @@ use crate::{ExecContext, ItemTransfer};
 /// The text of an error reply.
 pub type Failure = Cow<'static, str>;
 
-/// What [`Keyspace::for_each`] does with every key.
+/// What [`FastPaths::for_each`] does with every key.
 #[derive(Clone, Copy, Debug)]
 pub enum EachKey {
     /// Deletes it. Counts the keys that existed.
@@ -50,22 +50,6 @@ pub trait Keyspace {
         receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure>;
 
-    /// Applies an action to every key and returns its count, which is unspecified for `Set`. `Set`
-    /// writes nothing if a pair can never be stored; the other actions ignore values.
-    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure>;
-
-    /// Writes the reply of MGET.
-    async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure>;
-
-    /// Moves an item to a different key. Returns false if `from` does not exist.
-    async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        let item = self.apply_one(from, Action::FetchToMove).await?.into_item()?;
-        let Some(item) = item else { return Ok(false) };
-        self.apply_one(to, Action::Put(item)).await?;
-        self.apply_one(from, Action::Remove).await?;
-        Ok(true)
-    }
-
     /// Applies a fixed number of operations and returns their outputs.
     async fn apply_all<const N: usize>(
         &mut self,
@@ -102,5 +86,25 @@ pub trait Keyspace {
         let db = self.db();
         let fetches = keys.map(|key| Operation::new(db, key, Action::Fetch));
         self.apply(fetches, |output| receive(output.into_item()?)).await
+    }
+}
+
+/// What each keyspace does in its own way, to make the commonest commands fast.
+#[allow(async_fn_in_trait, reason = "a command is polled by the thread that started it")]
+pub trait FastPaths: Keyspace {
+    /// Applies an action to every key and returns its count, which is unspecified for `Set`. `Set`
+    /// writes nothing if a pair can never be stored; the other actions ignore values.
+    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure>;
+
+    /// Writes the reply of MGET.
+    async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure>;
+
+    /// Moves an item to a different key. Returns false if `from` does not exist.
+    async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
+        let item = self.apply_one(from, Action::FetchToMove).await?.into_item()?;
+        let Some(item) = item else { return Ok(false) };
+        self.apply_one(to, Action::Put(item)).await?;
+        self.apply_one(from, Action::Remove).await?;
+        Ok(true)
     }
 }

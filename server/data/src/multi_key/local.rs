@@ -10,7 +10,9 @@ use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::slot;
 
-use super::{EachKey, Engines, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
+use super::{
+    EachKey, Engines, Failure, FastPaths, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys,
+};
 use crate::access::{Access, touch};
 use crate::get::{read, write_copied};
 use crate::transfer::hash_key;
@@ -67,7 +69,9 @@ impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
             receive(it.apply(self.engines.of_mut(slot(&it.key)), self.ctx, self.proto)?)
         })
     }
+}
 
+impl<E: Engines> FastPaths for LocalKeyspace<'_, E> {
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
         let (engines, db, now_ms) = (&mut *self.engines, self.db, self.ctx.now_ms);
         Ok(match action {

@@ -5,6 +5,7 @@
 //! future waits only between the steps of long work.
 //! If the existing `Action`s do not suffice, add one to `operation.rs` and encode it in `wire.rs`.
 
+mod any_keyspace;
 mod engines;
 mod keyspace;
 mod local;
@@ -16,7 +17,7 @@ mod wire;
 use std::ops::Range;
 
 pub use engines::Engines;
-pub use keyspace::{EachKey, Failure, Keyspace};
+pub use keyspace::{EachKey, Failure, FastPaths, Keyspace};
 pub use local::{PairLimits, has_long_values, on_keys, value_lengths};
 pub use operation::{Action, Operation, Output};
 pub(crate) use operation::{UNEXPECTED_REPLY, owned};
@@ -25,6 +26,7 @@ use velodrome_protocol::command::{Command, Expiry, Keys, Route, SetCondition};
 use velodrome_protocol::resp::Encoder;
 pub use wire::{WireOperation, WireReply};
 
+use self::any_keyspace::{AnyKeyspace, DynKeyspace, Pending};
 use crate::collections::{batches, geo, merges, moves, sort, streams};
 use crate::set::item_expiry;
 use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer, types};
@@ -34,7 +36,7 @@ use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer, types
 /// # Panics
 /// If the command's route is neither `Route::Keys` nor a single key of such a command.
 pub async fn run_on_keys(
-    keyspace: &mut impl Keyspace,
+    keyspace: &mut impl FastPaths,
     command: &Command<'_>,
     out: &mut Encoder<'_>,
 ) {
@@ -56,30 +58,15 @@ pub async fn run_on_keys(
         Command::Copy { keys, db, replace } => {
             transfer::copy(keyspace, keys, *db, *replace, out).await
         }
-        Command::BitOp { op, keys } => bits::bit_op(keyspace, *op, keys, out).await,
-        Command::Lcs { keys, lcs } => lcs::run(keyspace, keys, lcs, out).await,
-        Command::Merge(merge) => merges::run(keyspace, merge, out).await,
-        Command::ListMove { keys, from, to, batch: Some(batch), .. } => {
-            Box::pin(batches::list_move(keyspace, keys, (*from, *to), *batch, out)).await
-        }
-        Command::ListMove { keys, from, to, .. } => {
+        Command::ListMove { keys, from, to, batch: None, .. } => {
             moves::list_move(keyspace, keys, (*from, *to), out).await
         }
         Command::SetMove { keys, member } => moves::set_move(keyspace, keys, member, out).await,
         Command::MultiPop { keys, sorted, end, count, .. } => {
             moves::pop_first(keyspace, keys, (*sorted, *end, *count), out).await
         }
-        Command::RangeStore { keys, range } => moves::range_store(keyspace, keys, range, out).await,
-        Command::PfCountOrMerge { keys, stores } => {
-            hyperloglog::merge(keyspace, keys, *stores, out).await
-        }
-        Command::GeoSearchStore { keys, search } => geo::store(keyspace, keys, search, out).await,
-        Command::Sort { keys, sort } => sort::run(keyspace, keys, sort, out).await,
         Command::ReadStreams(read) => streams::read::run(keyspace, read, out).await,
-        Command::PackedKeys { keys, command } => {
-            Box::pin(types::keys::run_on_each(keyspace, keys, command, out)).await
-        }
-        _ => unreachable!("the route of {command:?} is not many keys"),
+        _ => run_costly(keyspace, command, out).await,
     };
     if let Err(failure) = result {
         // MGET may fail after it has written some values.
@@ -88,7 +75,41 @@ pub async fn run_on_keys(
     }
 }
 
-/// Whether a command uses only [`Keyspace::for_each`] and [`Keyspace::write_values`].
+/// Runs a command whose work dwarfs a dynamic call. Most of the code is in these, and this way it is
+/// compiled once instead of for each keyspace.
+fn run_costly<'a>(
+    keyspace: &'a mut dyn DynKeyspace,
+    command: &'a Command<'_>,
+    out: &'a mut Encoder<'_>,
+) -> Pending<'a, ()> {
+    Box::pin(async move {
+        let keyspace = &mut AnyKeyspace(keyspace);
+        match command {
+            Command::BitOp { op, keys } => bits::bit_op(keyspace, *op, keys, out).await,
+            Command::Lcs { keys, lcs } => lcs::run(keyspace, keys, lcs, out).await,
+            Command::Merge(merge) => merges::run(keyspace, merge, out).await,
+            Command::ListMove { keys, from, to, batch: Some(batch), .. } => {
+                batches::list_move(keyspace, keys, (*from, *to), *batch, out).await
+            }
+            Command::RangeStore { keys, range } => {
+                moves::range_store(keyspace, keys, range, out).await
+            }
+            Command::PfCountOrMerge { keys, stores } => {
+                hyperloglog::merge(keyspace, keys, *stores, out).await
+            }
+            Command::GeoSearchStore { keys, search } => {
+                geo::store(keyspace, keys, search, out).await
+            }
+            Command::Sort { keys, sort } => sort::run(keyspace, keys, sort, out).await,
+            Command::PackedKeys { keys, command } => {
+                types::keys::run_on_each(keyspace, keys, command, out).await
+            }
+            _ => unreachable!("the route of {command:?} is not many keys"),
+        }
+    })
+}
+
+/// Whether a command uses only [`FastPaths::for_each`] and [`FastPaths::write_values`].
 #[must_use]
 pub fn is_bulk(command: &Command<'_>) -> bool {
     matches!(
@@ -142,7 +163,7 @@ pub fn written_keys(command: &Command<'_>) -> Range<usize> {
 
 /// MSETEX and MSETNX write all keys, or none if the condition does not hold for one of them.
 async fn set_ex(
-    keyspace: &mut impl Keyspace,
+    keyspace: &mut impl FastPaths,
     pairs: &Keys<'_>,
     expiry: Expiry,
     condition: SetCondition<'_>,

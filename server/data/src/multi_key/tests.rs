@@ -84,7 +84,7 @@ fn mset_mget_and_del_span_several_prefetch_batches() {
 struct RemoteKeyspace<'a>(&'a mut TestClient);
 
 impl RemoteKeyspace<'_> {
-    fn local(&mut self) -> impl Keyspace {
+    fn local(&mut self) -> impl FastPaths {
         let TestClient { engine, ctx, db, proto } = self.0;
         LocalKeyspace { engines: engine, db: *db, ctx, proto: *proto }
     }
@@ -139,7 +139,9 @@ impl Keyspace for RemoteKeyspace<'_> {
         let outputs: Vec<_> = operations.map(|it| self.send(it.into_owned())).collect();
         outputs.into_iter().try_for_each(|output| receive(output?))
     }
+}
 
+impl FastPaths for RemoteKeyspace<'_> {
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
         self.local().for_each(action, keys).await
     }

@@ -14,8 +14,8 @@ use smallvec::SmallVec;
 use velodrome_access::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{
-    EachKey, ExecContext, Failure, KEPT_FULL, Keyspace, Operation, Output, ZeroCopyValue,
-    written_database,
+    EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
+    ZeroCopyValue, written_database,
 };
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
@@ -613,7 +613,9 @@ impl<W: Wire> Keyspace for Direct<'_, W> {
         }
         Ok(())
     }
+}
 
+impl<W: Wire> FastPaths for Direct<'_, W> {
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
         let name: &[u8] = match action {
             _ if keys.len() > KEYS_PER_OP_MAX => unless_waiting(Err(Waits)).await,
