@@ -8,8 +8,9 @@ use velodrome_engine::limits::{
 };
 use velodrome_engine::{Codec, Compressor};
 
-/// Enough compressors that the allocator's own overhead does not matter.
-const COMPRESSORS: usize = 64;
+/// Enough compressors, or enough of their memory, that the allocator's own overhead does not matter.
+const COMPRESSORS_MAX: usize = 64;
+const TOTAL_BYTES: usize = 64 << 20;
 
 fn rss_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").expect("is Linux");
@@ -44,12 +45,12 @@ fn contexts_match_their_reservation() {
         // The first use also allocates memory for the allocator itself, which must not count.
         Compressor::default().compress(codec, &raw[..len], &mut compressed);
         let before = rss_bytes();
-        let mut compressors: Vec<Compressor> =
-            (0..COMPRESSORS).map(|_| Compressor::default()).collect();
+        let count = COMPRESSORS_MAX.min(TOTAL_BYTES.div_ceil(bytes_max));
+        let mut compressors: Vec<Compressor> = (0..count).map(|_| Compressor::default()).collect();
         for compressor in &mut compressors {
             assert!(compressor.compress(codec, &raw[..len], &mut compressed), "{codec:?}");
         }
-        let each = rss_bytes().saturating_sub(before) / COMPRESSORS;
+        let each = rss_bytes().saturating_sub(before) / count;
         println!("{codec:?} of {len}: {each} bytes each");
         assert!(each <= bytes_max + bytes_max / 16, "{each} bytes of {codec:?}");
         assert!(each >= bytes_max / 4, "only {each} bytes of {codec:?}");

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::limits::COMPACT_WAIT_MS_MAX;
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Limits, Policy, Write};
+use velodrome_sample::sample;
 
 use crate::support::{self, START_MS, check_bounds, config, seed};
 
@@ -112,7 +113,7 @@ fn turn_over(count: u64, value_len: usize, with_ttl: bool) -> (f64, f64) {
 fn item_overhead_is_bounded_initially_and_after_ten_turnovers() {
     let cases = [(185_000, 32), (250_000, 32), (350_000, 100), (250_000, 216)];
     for with_ttl in [false, true] {
-        for (count, value_len) in cases {
+        for (count, value_len) in sample(cases) {
             let (fresh, turned) = turn_over(count, value_len, with_ttl);
             println!("{count} of {value_len} B, TTL {with_ttl}: {fresh:.1} B, then {turned:.1} B");
             let at = usize::from(with_ttl);
@@ -180,7 +181,7 @@ fn a_full_engine_wastes_little_memory() {
     let hasher = support::hasher();
     let mut rng = SmallRng::seed_from_u64(seed(42));
     let cases = [(Policy::Lru, 2 << 20), (Policy::S3Fifo, 2 << 20), (Policy::Lru, 32 << 20)];
-    for (policy, memory) in cases {
+    for (policy, memory) in sample(cases) {
         let config = Config { policy, ..config(memory, None) };
         let mut engine = Engine::new(config, ()).expect("starts");
         let (mut used, mut samples) = (0, 0);

@@ -5,6 +5,7 @@
 use std::num::NonZeroU64;
 
 use velodrome_engine::{Condition, Config, Engine, ExpiryUpdate, Key, SLOT_COUNT, Write};
+use velodrome_sample::sample;
 
 use crate::support::{START_MS, config};
 
@@ -90,18 +91,13 @@ fn cpu_ns_since(before_ns: u64) -> u64 {
 }
 
 #[test]
-fn ten_million_uniform_keys() {
-    grow(false);
-}
-
-#[test]
-fn ten_million_keys_of_one_tag() {
-    grow(true);
+fn ten_million_keys_in_all_slots_or_in_one() {
+    sample([false, true]).into_iter().for_each(grow);
 }
 
 #[test]
 fn churn_at_constant_count_does_not_grow_the_index() {
-    for (one_slot, count) in [(false, 200_000), (true, 200_000), (false, 500_000)] {
+    for (one_slot, count) in sample([(false, 200_000), (true, 200_000), (false, 500_000)]) {
         let mut engine = engine(256 << 20, one_slot);
         let (mut filled, mut settled) = (0, 0);
         for number in 0..count * 10_u64 {

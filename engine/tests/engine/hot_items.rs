@@ -1,6 +1,7 @@
 //! An item that is used many times in each turnover is never evicted, as under exact LRU and LFU.
 
 use velodrome_engine::{DatabaseSet, Engine, ExpiryUpdate, Policy, Write};
+use velodrome_sample::sample;
 
 use crate::support::exact::{Exact, Order, Ranked};
 use crate::support::{START_MS, engine, key};
@@ -96,7 +97,9 @@ fn misses(policy: Policy, setup: Setup, load: Load) -> u64 {
 fn items_in_constant_use_are_never_evicted() {
     let mut failures = Vec::new();
     for policy in [Policy::Lru, Policy::Lfu, Policy::VolatileLru, Policy::VolatileLfu] {
-        for setup in [Setup::Plain, Setup::ItemLimit, Setup::KeptDatabase, Setup::ReplicaSlots] {
+        for setup in
+            sample([Setup::Plain, Setup::ItemLimit, Setup::KeptDatabase, Setup::ReplicaSlots])
+        {
             for load in LOADS {
                 let misses = misses(policy, setup, load);
                 failures.extend(

@@ -4,6 +4,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use support::exact::{Exact, Order, Ranked};
 use velodrome_engine::{Effects, Engine, Write};
+use velodrome_sample::sample;
 
 use crate::support::{
     self, EffectRecorder, OwnedChange, OwnedEffect, START_MS, engine, key, seed, take,
@@ -140,7 +141,7 @@ fn compare(
 #[test]
 fn misses_by_items_are_close_to_exact() {
     let mut rng = SmallRng::seed_from_u64(seed(22));
-    for exponent in [0.7, 0.9, 1.1] {
+    for exponent in sample([0.7, 0.9, 1.1]) {
         let skewed = Skewed::new(100_000, exponent);
         let mut engine = engine(256 << 20, Some(10_000), ());
         let trace = (0..600_000).map(|_| skewed.draw(&mut rng));
@@ -154,7 +155,7 @@ fn misses_by_items_are_close_to_exact() {
 fn misses_by_bytes_are_close_to_exact() {
     let mut rng = SmallRng::seed_from_u64(seed(23));
     let memory = 48 << 20;
-    for exponent in [0.7, 0.9, 1.1] {
+    for exponent in sample([0.7, 0.9, 1.1]) {
         let skewed = Skewed::new(600_000, exponent);
         let mut engine = engine(memory, None, ());
         let trace = (0..1_200_000).map(|_| skewed.draw(&mut rng));

@@ -13,6 +13,7 @@ use velodrome_engine::{
     DatabaseSet, DictionaryMode, Engine, EngineError, ExpiryUpdate, Limits, Policy, Stored,
     Version, Write,
 };
+use velodrome_sample::sample;
 
 use crate::support::{
     self, EffectRecorder, Model, ModelItem, START_MS, check_bounds, config, content, expected, key,
@@ -531,7 +532,7 @@ fn limits_never_reached() {
 
 #[test]
 fn every_policy_under_an_item_limit() {
-    for policy in Policy::ALL {
+    for policy in sample(Policy::ALL) {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(16), 64 << 20, Some(300), 2000, 500).run(60_000);
         let protects_all = policy == Policy::NoEviction;
@@ -544,7 +545,7 @@ fn every_policy_under_an_item_limit() {
 
 #[test]
 fn every_policy_under_a_memory_limit() {
-    for policy in Policy::ALL {
+    for policy in sample(Policy::ALL) {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(17), 2 << 20, None, 20_000, 1500).run(100_000);
         let protects_all = policy == Policy::NoEviction;
@@ -558,7 +559,7 @@ fn every_policy_under_a_memory_limit() {
 
 #[test]
 fn every_policy_with_large_values() {
-    for policy in Policy::ALL {
+    for policy in sample(Policy::ALL) {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(18), 4 << 20, None, 1000, 150_000).run(30_000);
         assert_eq!(run.model.evicted == 0, policy == Policy::NoEviction);
@@ -608,7 +609,7 @@ fn compression_with_large_values() {
 
 #[test]
 fn compression_under_every_policy() {
-    for policy in Policy::ALL {
+    for policy in sample(Policy::ALL) {
         println!("{}", policy.name());
         run_compressed(Run::under(policy, seed(24), 4 << 20, None, 1000, 100_000), 20_000);
     }
@@ -616,7 +617,7 @@ fn compression_under_every_policy() {
 
 #[test]
 fn kept_databases_under_every_policy() {
-    for (policy, round) in Policy::ALL.into_iter().zip(0..) {
+    for (policy, round) in sample(Policy::ALL.into_iter().zip(0..)) {
         println!("{}", policy.name());
         let (items_max, value_max) = [(None, 1500), (None, 150_000), (Some(900), 500)][round % 3];
         let mut run = Run::under(policy, seed(25), 2 << 20, items_max, 20_000, value_max);
@@ -631,7 +632,7 @@ fn kept_databases_under_every_policy() {
 
 #[test]
 fn dictionaries_under_every_policy() {
-    for (policy, round) in Policy::ALL.into_iter().zip(0..) {
+    for (policy, round) in sample(Policy::ALL.into_iter().zip(0..)) {
         for mode in [DictionaryMode::NearLimit, DictionaryMode::Always] {
             println!("{} {mode:?}", policy.name());
             let mut run = Run::under(policy, seed(26), 2 << 20, None, 20_000, 1500);

@@ -6,6 +6,7 @@ use rand::{Rng, SeedableRng};
 use velodrome_engine::{
     Codec, Compression, Config, Effect, Engine, Limits, Policy, ValueRef, Write,
 };
+use velodrome_sample::sample;
 
 use crate::support::{
     EffectRecorder, Model, START_MS, check_bounds, config, content, engine, expected, hasher, key,
@@ -83,7 +84,7 @@ fn records_grow_while_a_walk_is_paused() {
 #[test]
 fn random_patches_under_memory_pressure_match_a_model_and_a_replica() {
     let mut rng = SmallRng::seed_from_u64(seed(5));
-    for policy in Policy::ALL {
+    for policy in sample(Policy::ALL) {
         let config = Config { policy, ..config(2 << 20, None) };
         let mut primary = Engine::new(config, EffectRecorder::default()).unwrap();
         let (mut replica, mut model) = (engine(256 << 20, None, ()), Model::default());

@@ -4,6 +4,7 @@
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Policy, Write};
+use velodrome_sample::sample;
 
 use crate::support::exact::exact;
 use crate::support::{self, START_MS, config, key, seed};
@@ -49,7 +50,7 @@ fn access(engine: &mut Engine<()>, number: u64, value: &[u8]) -> bool {
 fn policies_are_close_to_exact_under_an_item_limit() {
     let load = load(seed(31), 40_000, 400_000);
     for (policy, allowed) in [(Policy::Fifo, 0.0), (Policy::Lru, 0.010), (Policy::S3Fifo, 0.005)] {
-        for items_max in [20, 150, 1500, 10_000] {
+        for items_max in sample([20, 150, 1500, 10_000]) {
             let config = Config { policy, ..config(64 << 20, Some(items_max)) };
             let mut engine = Engine::new(config, ()).expect("starts");
             let mut exact = exact(policy.name(), items_max).expect("has one");
@@ -68,7 +69,7 @@ fn policies_are_close_to_exact_under_an_item_limit() {
 #[test]
 fn policies_are_close_to_exact_under_a_memory_limit() {
     let load = load(seed(32), 200_000, 500_000);
-    for (memory, shards) in [(16 << 20, 1), (32 << 20, 1), (64 << 20, 8)] {
+    for (memory, shards) in sample([(16 << 20, 1), (32 << 20, 1), (64 << 20, 8)]) {
         for policy in [Policy::Fifo, Policy::Lru, Policy::S3Fifo] {
             let of_shard = || {
                 let config = Config { policy, ..config(memory / shards, None) };

@@ -9,6 +9,7 @@ use velodrome_engine::{
     Change, Config, Effect, Effects, Engine, EngineError, ExpiryUpdate, Policy, ValueRef, Version,
     Write,
 };
+use velodrome_sample::sample;
 
 use crate::support::{START_MS, check_bounds, config, content, key, seed, slot_of};
 
@@ -54,7 +55,7 @@ fn set(engine: &mut Engine<()>, name: &[u8], value: &[u8]) -> Result<(), EngineE
 #[test]
 fn only_primary_items_are_evicted_even_for_replicated_writes() {
     let mut rng = SmallRng::seed_from_u64(seed(71));
-    for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::NoEviction) {
+    for policy in sample(Policy::ALL.into_iter().filter(|policy| *policy != Policy::NoEviction)) {
         for value_len in [100, 600] {
             let value = |rng: &mut SmallRng| vec![1; value_len + rng.random_range(0..20) * 2];
             let (mut engine, start) = (node(policy), Instant::now());

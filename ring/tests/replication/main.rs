@@ -29,15 +29,16 @@ const RECOVERY_MS: u64 = 2000;
 const SEEDS: u64 = 500;
 const FAULT_SEEDS: u64 = 6000;
 
-const FAULTS: [Fault; 8] = [
-    Fault::EarlyReport,
-    Fault::DirtyRead,
-    Fault::NoSeal,
-    Fault::NoFence,
-    Fault::EarlyAdmission,
-    Fault::EarlyAck,
-    Fault::LeastAdvanced,
-    Fault::KeptTail,
+/// Each with a seed that has detected it.
+const FAULTS: [(Fault, u64); 8] = [
+    (Fault::EarlyReport, 896),
+    (Fault::DirtyRead, 23),
+    (Fault::NoSeal, 64),
+    (Fault::NoFence, 492),
+    (Fault::EarlyAdmission, 32),
+    (Fault::EarlyAck, 6),
+    (Fault::LeastAdvanced, 0),
+    (Fault::KeptTail, 31),
 ];
 
 /// Runs one seed. Returns how many operations were confirmed, or what went wrong.
@@ -110,22 +111,28 @@ fn histories_are_linearizable_across_a_cluster_wide_power_loss() {
     });
 }
 
+/// The seeds that search for a fault. The one that detected it last comes first, which only saves
+/// time.
+fn fault_seeds(likely: u64) -> impl Iterator<Item = u64> {
+    [likely].into_iter().chain(0..FAULT_SEEDS)
+}
+
 /// The first seed that detects a fault.
-fn first_failure(prepare: fn(&mut Cluster)) -> Option<u64> {
+fn first_failure(likely: u64, prepare: fn(&mut Cluster)) -> Option<u64> {
     let passes = |seed| matches!(catch_unwind(|| run(seed, prepare)), Ok(Ok(_)));
-    (0..FAULT_SEEDS).find(|&seed| !passes(seed))
+    fault_seeds(likely).find(|&seed| !passes(seed))
 }
 
 #[test]
 fn injected_faults_are_detected() {
-    let amnesia = first_failure(|cluster| cluster.amnesia = true);
+    let amnesia = first_failure(57, |cluster| cluster.amnesia = true);
     println!("Amnesia: {amnesia:?}");
-    let stale_clocks = first_failure(|cluster| cluster.stale_clocks = true);
+    let stale_clocks = first_failure(5534, |cluster| cluster.stale_clocks = true);
     println!("Stale clocks: {stale_clocks:?}");
     let mut missed = Vec::new();
-    for fault in FAULTS {
+    for (fault, likely) in FAULTS {
         plant(Some(fault));
-        let seed = first_failure(|_| {});
+        let seed = first_failure(likely, |_| {});
         println!("{fault:?}: {seed:?}");
         if seed.is_none() {
             missed.push(fault);

@@ -12,7 +12,7 @@ use velodrome_ring::indexes::IndexEdit;
 
 use super::actor::{Actor, Argv, Reply, argv};
 use super::node::{Node, SimConfig};
-use super::seeds::each_seed;
+use super::seeds::all_seeds;
 use crate::planted::{Bug, PLANTED};
 
 pub(super) const WRITERS: usize = 4;
@@ -178,7 +178,7 @@ fn with_vector(request: &str, component: u16) -> Argv {
 
 #[test]
 fn searches_on_a_node_equal_a_scan() {
-    each_seed("search", 24, |seed| {
+    all_seeds("search", 24, |seed| {
         let items_max = (seed % 2 == 1).then_some(12);
         let shards = [1, 2, 4][seed as usize % 3];
         let mut node = Node::new(seed, SimConfig { shards, items_max, ..SimConfig::default() });

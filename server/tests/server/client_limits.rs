@@ -13,8 +13,8 @@ use velodrome_launcher::{
 
 macro_rules! on_few_and_many_shards {
     ($($test:ident,)+) => {
-        on_every_topology! { io_uring_1, "io_uring", 1, $($test,)+ }
-        on_every_topology! { epoll_16, "epoll", 16, $($test,)+ }
+        on_every_topology! { io_uring_1, "io_uring", [1], $($test,)+ }
+        on_every_topology! { epoll_16, "epoll", [16], $($test,)+ }
     };
 }
 

@@ -26,12 +26,12 @@ const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 
 #[test]
 fn connections_are_balanced_with_io_uring() {
-    velodrome_launcher::run_on("io_uring", 16, connections_are_balanced);
+    velodrome_launcher::run_on("io_uring", &[16], connections_are_balanced);
 }
 
 #[test]
 fn connections_are_balanced_with_epoll() {
-    velodrome_launcher::run_on("epoll", 16, connections_are_balanced);
+    velodrome_launcher::run_on("epoll", &[16], connections_are_balanced);
 }
 
 /// Opens fifty connections on sixteen shards a hundred times. Each shard must get two to five.

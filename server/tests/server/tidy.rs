@@ -12,7 +12,7 @@ use crate::sources::{collect_sources, imports, read_modules};
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine net protocol ring sync tls"),
     ("client", "launcher"),
-    ("engine", "collections"),
+    ("engine", "collections sample"),
     ("engine/collections", ""),
     ("net", ""),
     ("protocol", ""),
@@ -39,7 +39,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/sync", ""),
     ("server/tls", "config"),
     ("server/transactions", "access collections data engine protocol ring scripts"),
-    ("tests/launcher", "net"),
+    ("tests/launcher", "net sample"),
+    ("tests/sample", ""),
     ("tuning", ""),
 ];
 

@@ -3,6 +3,8 @@
 use std::io::Write;
 use std::sync::OnceLock;
 
+use velodrome_sample::sample;
+
 /// The shard count and I/O driver of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Topology {
@@ -17,33 +19,35 @@ impl Topology {
     pub const DEFAULT: Topology = Topology { shards: 1, driver: "epoll" };
 }
 
-/// Runs each test four times: with one and two shards, on io_uring and on epoll.
+/// Runs each test on io_uring and on epoll, with one and with two shards.
 #[macro_export]
 macro_rules! on_every_topology {
     ($($test:ident,)+) => {
-        $crate::on_every_topology! { io_uring_1, "io_uring", 1, $($test,)+ }
-        $crate::on_every_topology! { io_uring_2, "io_uring", 2, $($test,)+ }
-        $crate::on_every_topology! { epoll_1, "epoll", 1, $($test,)+ }
-        $crate::on_every_topology! { epoll_2, "epoll", 2, $($test,)+ }
+        $crate::on_every_topology! { io_uring, "io_uring", [2, 1], $($test,)+ }
+        $crate::on_every_topology! { epoll, "epoll", [1, 2], $($test,)+ }
     };
-    ($name:ident, $driver:literal, $shards:literal, $($test:ident,)+) => {
+    ($name:ident, $driver:literal, $shards:expr, $($test:ident,)+) => {
         mod $name {
             $(
                 #[test]
                 fn $test() {
-                    $crate::run_on($driver, $shards, super::$test);
+                    $crate::run_on($driver, &$shards, super::$test);
                 }
             )+
         }
     };
 }
 
-/// Runs a test on one topology. If the host forbids io_uring, the test is skipped with a message.
-pub fn run_on(driver: &'static str, shards: usize, test: impl FnOnce(Topology)) {
+/// Runs a test with a [`sample`] of these shard counts. If the host forbids io_uring, the test is
+/// skipped with a message.
+pub fn run_on(driver: &'static str, shard_counts: &[usize], test: fn(Topology)) {
     if driver == "io_uring" && !io_uring_allowed() {
         return;
     }
-    test(Topology { shards, driver });
+    for &shards in sample(shard_counts) {
+        println!("--shards {shards}");
+        test(Topology { shards, driver });
+    }
 }
 
 /// Whether the host allows io_uring. If not, it prints a message that the test scripts look for.

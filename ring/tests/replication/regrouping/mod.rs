@@ -19,7 +19,7 @@ use crate::replication::{
     Action, Configuration, Fault, Learner, Leases, Level, Member, Message, Outcome, Promise,
     Proposal, Replica, SEAL_MS_MAX, plant,
 };
-use crate::{FAULT_SEEDS, seeds};
+use crate::{fault_seeds, seeds};
 
 const FAULT_PHASE_MS: u64 = 8_000;
 const RECOVERY_MS_MAX: u64 = 30_000;
@@ -388,13 +388,14 @@ fn writes_stay_whole_and_last_while_logs_merge_and_split() {
 
 #[test]
 fn injected_faults_are_detected() {
-    let is_missed = |fault: &Fault| {
+    let is_missed = |(fault, likely): &(Fault, u64)| {
         plant(Some(*fault));
-        let seed = (0..FAULT_SEEDS).find(|seed| catch_unwind(|| run(*seed, false)).is_err());
+        let seed = fault_seeds(*likely).find(|seed| catch_unwind(|| run(*seed, false)).is_err());
         plant(None);
         println!("{fault:?}: {seed:?}");
         seed.is_none()
     };
-    let faults = [Fault::MajorityMerge, Fault::UncommittedSplit, Fault::UnjoinedLease];
+    let faults =
+        [(Fault::MajorityMerge, 0), (Fault::UncommittedSplit, 1008), (Fault::UnjoinedLease, 196)];
     assert_eq!(faults.into_iter().filter(is_missed).collect::<Vec<_>>(), []);
 }

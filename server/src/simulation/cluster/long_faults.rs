@@ -12,7 +12,7 @@ use super::transactions::{Teller, audit, bank_keys, open_bank};
 use super::{HistoryClient, SimCluster, Wakeups};
 use crate::limits::{CHUNK_BYTES, DOUBT_MS_MAX, FORGET_MS, LINK_SILENCE_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::simulation::actor::Actor;
-use crate::simulation::seeds::each_seed;
+use crate::simulation::seeds::all_seeds;
 
 /// The timeouts after which a node acts on another's silence. The manual's page on reliability has them all.
 const TIMEOUTS_MS: [u64; 11] = [
@@ -95,7 +95,7 @@ fn inject<A: Actor>(sim: &mut SimCluster<A>, fault: Fault, victims: &[usize], ms
 
 #[test]
 fn no_acknowledged_write_is_lost_however_long_a_fault_lasts() {
-    each_seed("long faults", 8, |seed| {
+    all_seeds("long faults", 8, |seed| {
         let (nodes, is_durable) = (4 + seed as usize % 4, seed / 4 % 2 == 0);
         let keys = bank_keys(seed);
         let mut sim = cluster::<Teller>(seed, nodes, is_durable, &keys);
@@ -144,7 +144,7 @@ fn request(sim: &mut SimCluster<HistoryClient>, at: usize, requests: &str) -> St
 
 #[test]
 fn a_group_stays_with_the_majority_of_its_replicas() {
-    each_seed("clean failover", 2, |seed| {
+    all_seeds("clean failover", 2, |seed| {
         let (mut sim, minority, majority) = partitioned(seed, "auto");
         sim.advance_time(REPLACE_AFTER_MS + EXCESS_MS_MAX);
         assert_eq!(request(&mut sim, minority, "INCR key"), ":2");
@@ -157,7 +157,7 @@ fn a_group_stays_with_the_majority_of_its_replicas() {
 
 #[test]
 fn a_primary_stops_before_an_unclean_failover_replaces_it() {
-    each_seed("unclean failover", 2, |seed| {
+    all_seeds("unclean failover", 2, |seed| {
         let (mut sim, minority, majority) = partitioned(seed, "yes");
         sim.advance_time(CONTACT_MS_MAX / 2);
         assert_eq!(request(&mut sim, minority, "INCR key"), ":2");

@@ -13,7 +13,7 @@ use super::shared_log::assert_found;
 use super::{HistoryClient, SimCluster, direct};
 use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv, wrap_in_script};
-use crate::simulation::seeds::each_seed;
+use crate::simulation::seeds::all_seeds;
 
 const CLIENTS: usize = 6;
 const FAULTS: u64 = 4;
@@ -182,7 +182,7 @@ fn run_pipelines(seed: u64) {
 
 #[test]
 fn pipelines_keep_their_order_under_faults() {
-    each_seed("pipelines", 4, run_pipelines);
+    all_seeds("pipelines", 4, run_pipelines);
 }
 
 #[test]

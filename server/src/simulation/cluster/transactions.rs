@@ -14,7 +14,7 @@ use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
 use crate::simulation::contract::checker::assert_serializable_in_real_time;
 use crate::simulation::histories::HistoryClient;
-use crate::simulation::seeds::each_seed;
+use crate::simulation::seeds::{all_seeds, each_seed};
 
 const ACCOUNTS: usize = 5;
 const FAULTY_MS: u64 = 4_000;
@@ -226,7 +226,7 @@ pub(super) fn audit(sim: &mut SimCluster<Teller>) {
 
 #[test]
 fn transfers_happen_wholly_and_once() {
-    each_seed("transfers", 12, |seed| _ = run_bank(seed));
+    all_seeds("transfers", 12, |seed| _ = run_bank(seed));
 }
 
 #[test]

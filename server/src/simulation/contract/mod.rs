@@ -33,7 +33,7 @@ use std::collections::HashMap;
 
 use self::node::Node;
 use super::node::SimConfig;
-use super::seeds::each_seed;
+use super::seeds::all_seeds;
 
 const SHARD_COUNTS: [usize; 4] = [1, 2, 16, 64];
 /// Building a large node costs more than a seed, so this many consecutive seeds share their nodes.
@@ -43,7 +43,7 @@ const SEEDS_PER_BATCH: u64 = 512;
 fn each_config(name: &str, count: u64, test: impl Fn(u64, SimConfig)) {
     let chosen = std::env::var("VELODROME_SHARDS").ok();
     let chosen = chosen.map(|text| text.parse::<usize>().expect("VELODROME_SHARDS is a number"));
-    each_seed(name, count, |seed| {
+    all_seeds(name, count, |seed| {
         let shards = SHARD_COUNTS[seed as usize % SHARD_COUNTS.len()];
         if chosen.is_none_or(|chosen| chosen == shards) {
             test(seed, SimConfig { shards, ..SimConfig::default() });

@@ -7,6 +7,8 @@ use std::hint::black_box;
 use std::io::ErrorKind;
 use std::process::Command;
 
+use velodrome_sample::sample;
+
 use super::{Run, WORKLOADS};
 
 /// Set for the process that runs under callgrind.
@@ -29,8 +31,10 @@ const CEILINGS: [[u64; 2]; WORKLOADS.len()] = [
 
 #[test]
 fn using_the_keys_of_sleeping_shards_adds_few_instructions() {
+    let workloads = sample(WORKLOADS.into_iter().zip(CEILINGS));
     if std::env::var_os(IS_COUNTED).is_some() {
-        for (workload, shards) in WORKLOADS.into_iter().flat_map(|it| SHARDS.map(|n| (it, n))) {
+        for (workload, shards) in workloads.into_iter().flat_map(|(it, _)| SHARDS.map(|n| (it, n)))
+        {
             let mut machine =
                 Run { pipelines: PIPELINES, ..Run::light(workload, shards) }.warmed_up();
             end_count();
@@ -44,11 +48,9 @@ fn using_the_keys_of_sleeping_shards_adds_few_instructions() {
     };
     // Each run follows its warm-up.
     let totals: Vec<u64> = totals.into_iter().skip(1).step_by(2).collect();
-    assert_eq!(totals.len(), WORKLOADS.len() * SHARDS.len());
+    assert_eq!(totals.len(), workloads.len() * SHARDS.len());
     let mut exceeded = Vec::new();
-    for ((workload, ceilings), totals) in
-        WORKLOADS.into_iter().zip(CEILINGS).zip(totals.chunks(SHARDS.len()))
-    {
+    for ((workload, ceilings), totals) in workloads.into_iter().zip(totals.chunks(SHARDS.len())) {
         let percents = [totals[1], totals[2]].map(|total| 100 * total / totals[0]);
         let each = totals[0] / PIPELINES;
         println!(

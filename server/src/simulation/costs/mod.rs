@@ -10,6 +10,7 @@ mod settings;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_config::FsyncPolicy;
+use velodrome_sample::sample;
 
 use self::machine::{Counts, Load, Machine};
 use self::settings::Setting;
@@ -233,13 +234,14 @@ const SIXTY_FOUR_SHARDS: Saturated = Saturated {
 
 impl Saturated {
     /// The results that exceed their ceilings.
-    fn excesses(&self, setting: Setting) -> Vec<String> {
+    fn excesses(&self, setting: Setting, workloads: &[&str]) -> Vec<String> {
         let Self { shards, popularity, wake_ups, batches } = *self;
         let excess = |(workload, (wake_ups, batches))| {
             let run = Run { popularity, setting, ..Run::saturated(workload, shards) };
             run.excess(wake_ups, batches)
         };
-        WORKLOADS.into_iter().zip(wake_ups.into_iter().zip(batches)).filter_map(excess).collect()
+        let all = WORKLOADS.into_iter().zip(wake_ups.into_iter().zip(batches));
+        all.filter(|(workload, _)| workloads.contains(workload)).filter_map(excess).collect()
     }
 }
 
@@ -260,32 +262,33 @@ fn assert_none(excesses: &[String]) {
 
 #[test]
 fn sixteen_saturated_shards_stay_within_their_ceilings() {
-    assert_none(&SIXTEEN_SHARDS.excesses(Setting::Default));
+    assert_none(&SIXTEEN_SHARDS.excesses(Setting::Default, &WORKLOADS));
 }
 
 #[test]
 fn hot_keys_stay_within_their_ceilings() {
-    assert_none(&HOT_KEYS.excesses(Setting::Default));
+    assert_none(&HOT_KEYS.excesses(Setting::Default, &WORKLOADS));
 }
 
 #[test]
 fn sixty_four_saturated_shards_stay_within_their_ceilings() {
-    assert_none(&SIXTY_FOUR_SHARDS.excesses(Setting::Default));
+    assert_none(&SIXTY_FOUR_SHARDS.excesses(Setting::Default, &sample(WORKLOADS)));
 }
 
 #[test]
 fn a_light_load_stays_within_its_ceilings_with_every_setting() {
-    assert_none(&Setting::OTHERS.map(light_excesses).concat());
+    sample(Setting::OTHERS).into_iter().for_each(|setting| assert_none(&light_excesses(setting)));
 }
 
 #[test]
 fn sixteen_shards_stay_within_their_ceilings_with_every_setting() {
-    let excesses = |setting| [SIXTEEN_SHARDS, HOT_KEYS].map(|it| it.excesses(setting)).concat();
-    assert_none(&Setting::OTHERS.map(excesses).concat());
+    let excesses =
+        |setting| [SIXTEEN_SHARDS, HOT_KEYS].map(|it| it.excesses(setting, &WORKLOADS)).concat();
+    sample(Setting::OTHERS).into_iter().for_each(|setting| assert_none(&excesses(setting)));
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn sixty_four_shards_stay_within_their_ceilings_with_every_setting() {
-    assert_none(&Setting::OTHERS.map(|it| SIXTY_FOUR_SHARDS.excesses(it)).concat());
+    assert_none(&Setting::OTHERS.map(|it| SIXTY_FOUR_SHARDS.excesses(it, &WORKLOADS)).concat());
 }
