@@ -53,7 +53,8 @@ pub(super) fn split_range(
     let from = from.clamp(position(slots.start, 0, 0).min(until), until);
     let trees = from >> FRAGMENT_BITS..until.div_ceil(FRAGMENTS.into());
     trees.map(move |tree| {
-        let [first, last] = [from, until].map(|at| at.saturating_sub(tree << FRAGMENT_BITS));
+        let start = tree << FRAGMENT_BITS;
+        let (first, last) = (from.saturating_sub(start), until.saturating_sub(start));
         let (slot, db) = (tree / DATABASES_MAX as u64, tree % DATABASES_MAX as u64);
         (slot as u16, db as u8, first as u32..last.min(FRAGMENTS.into()) as u32)
     })

@@ -197,6 +197,7 @@ impl Routes {
     }
 
     /// Whether this node belongs to a cluster or is waiting to join one.
+    #[inline]
     pub(crate) fn is_clustered(&self) -> bool {
         self.cluster.is_some() || self.shard_of(0) == NO_ADDRESS
     }

@@ -61,6 +61,7 @@ pub(crate) fn put_sources_first<T>(events: &mut [T], side: impl Fn(&T) -> Side) 
 
 impl Events {
     /// Whether no keyspace notifications are pending.
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }

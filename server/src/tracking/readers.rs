@@ -69,6 +69,7 @@ impl Readers {
     }
 
     /// Whether there are invalidations to send.
+    #[inline]
     pub(crate) fn has_invalidations(&self) -> bool {
         self.all_invalid || !self.invalidations.is_empty()
     }

@@ -315,6 +315,7 @@ impl Participants {
     }
 
     /// Notes a clock with which commands are about to run.
+    #[inline]
     pub(crate) fn see_time(&mut self, now_ms: u64) {
         self.latest_ms = self.latest_ms.max(now_ms);
     }

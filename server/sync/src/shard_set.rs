@@ -27,7 +27,7 @@ impl ShardSet {
     /// Adds all shards of another set.
     #[inline]
     pub fn merge(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own |= other);
+        (0..WORDS).for_each(|word| self.0[word] |= other.0[word]);
     }
 
     /// Whether it has this shard.
@@ -81,9 +81,13 @@ impl AtomicShardSet {
     /// Removes and returns all shards. An empty set is not written, so its cache line stays shared.
     #[inline]
     pub fn take(&self) -> ShardSet {
-        let take =
-            |word: &AtomicU64| if word.load(Relaxed) == 0 { 0 } else { word.swap(0, Acquire) };
-        ShardSet(self.0.each_ref().map(take))
+        let mut taken = ShardSet::default();
+        for (index, word) in self.0.iter().enumerate() {
+            if word.load(Relaxed) != 0 {
+                taken.0[index] = word.swap(0, Acquire);
+            }
+        }
+        taken
     }
 
     /// Whether it has no shard.
