@@ -8,6 +8,7 @@ import argparse
 import importlib
 import os
 import pathlib
+import random
 import socket
 import subprocess
 import sys
@@ -33,6 +34,7 @@ def parse_args():
     subset = parser.add_mutually_exclusive_group()
     subset.add_argument("--quick", action="store_true", help="only the first configuration")
     subset.add_argument("--others", action="store_true", help="only the other configurations")
+    parser.add_argument("--sample", type=int, metavar="SEED", help="only one of the others, which this seed chooses")
     parser.add_argument("--seed", type=int, help="seed of the random checks")
     return parser.parse_args()
 
@@ -41,6 +43,8 @@ def configs(options):
     if options.against_redis:
         return [NodeConfig()]
     pairs = [("io_uring", 1), ("epoll", 1), ("epoll", 2)] if options.others else [("io_uring", 2)]
+    if options.sample is not None:
+        pairs = [random.Random(options.sample).choice(pairs)]
     return [NodeConfig(velodrome=options.velodrome, driver=d, shards=n) for d, n in pairs]
 
 

@@ -6,6 +6,7 @@ The checks share one cluster, and each must leave it healthy. Takes about ten mi
 import argparse
 import functools
 import pathlib
+import random
 import queue
 import shutil
 import subprocess
@@ -365,6 +366,21 @@ ISOLATED_CHECKS = {
 }
 
 
+# Checks of the same kind. A sample has one of each group.
+ALTERNATIVES = [
+    [f"jobs of {name} survive a failover" for name in FRAMEWORKS],
+    ["redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster"],
+    ["kept databases: jobs on one shard", "kept databases: jobs on eight shards"],
+]
+
+
+def left_out(seed):
+    if seed is None:
+        return set()
+    rng = random.Random(seed)
+    return {name for group in ALTERNATIVES for name in rng.sample(group, len(group) - 1)}
+
+
 class SharedCluster:
     """The cluster that the checks share. It starts on first use, and again after a failed check."""
 
@@ -392,17 +408,19 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     parser.add_argument("--only", default="", help="only checks whose name contains this")
+    parser.add_argument("--sample", type=int, metavar="SEED", help="of similar checks, only the one that this seed chooses")
     options = parser.parse_args()
+    chosen = {name for name in CHECKS | ISOLATED_CHECKS if options.only in name} - left_out(options.sample)
     tally, shared = Tally(), SharedCluster(options.velodrome)
     try:
         for name, check in CHECKS.items():
-            if options.only in name:
+            if name in chosen:
                 print(f"== {name}", flush=True)
                 tally.run(name, shared.run, check)
     finally:
         shared.close()
     for name, check in ISOLATED_CHECKS.items():
-        if options.only in name:
+        if name in chosen:
             print(f"== {name}", flush=True)
             tally.run(name, check, options.velodrome)
     tally.close()

@@ -109,7 +109,9 @@ def upgrade(cluster, previous, velodrome):
             cluster.wait_until_healthy()
             upgraded = upgraded - {index} if binary == previous else upgraded | {index}
             check_versions(cluster, upgraded, build)
-            check_cross_shard_commands(cluster, f"phase{phase}")
+            # From the rollback on, each combination of versions occurs once.
+            if phase >= replacements.index((1, previous)):
+                check_cross_shard_commands(cluster, f"phase{phase}")
             equal(cluster.status()["primaries"], "spread")
             check_during_upgrade(cluster, is_complete=phase == len(replacements) - 1)
             with RawClient(cluster[0]) as conn:

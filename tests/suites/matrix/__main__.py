@@ -23,7 +23,7 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--valkey", default=os.environ.get("VALKEY"), help="path of a Valkey 9")
     names = [topology.name for topology in TOPOLOGIES]
     parser.add_argument("--topology", action="append", choices=names, help="only this topology; repeatable")
-    parser.add_argument("--sample", type=int, metavar="SEED", help="only the topologies that this seed chooses")
+    parser.add_argument("--sample", type=int, metavar="SEED", help="only the combinations that this seed chooses")
     parser.add_argument("--mode", action="append", type=Mode, choices=list(Mode), help="only this mode; repeatable")
     parser.add_argument("--command", action="append", type=str.lower, help="only this command, such as xinfo|groups")
     parser.add_argument("--random", type=int, metavar="N", help="N random cases instead of the table")
@@ -66,7 +66,7 @@ def run_topologies(
     context = multiprocessing.get_context("spawn")
     with concurrent.futures.ProcessPoolExecutor(options.jobs, context) as pool:
         runs = {
-            pool.submit(run_topology, topology, programs, cases, options.mode or list(Mode)): topology
+            pool.submit(run_topology, topology, programs, cases, options.mode or list(Mode), options.sample): topology
             for topology in TOPOLOGIES
             if not options.topology or topology.name in options.topology
         }

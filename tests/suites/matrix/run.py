@@ -2,6 +2,7 @@
 
 import dataclasses
 import itertools
+import random
 import time
 import traceback
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from matrix.generate import is_intentional
 from matrix.observe import DATABASES, Address, ByKey, Conditions, Observation, list_keys, observe, read_contents
 from matrix.table import Case, Instance, Layout, Mode, Reference, instances
 from matrix.topologies import Deployment, Programs, Topology, deploy, deploy_reference
+from node import CLUSTER_PORT_OFFSET
 from resp import OK, Connection, Frame, Reply, error_of, show
 
 PROTOCOLS = (2, 3)
@@ -26,7 +28,11 @@ class Result:
     executed: int = 0
 
 
-def run_topology(topology: Topology, programs: Programs, cases: list[Case], modes: list[Mode]) -> Result:
+def run_topology(
+    topology: Topology, programs: Programs, cases: list[Case], modes: list[Mode], seed: int | None
+) -> Result:
+    """With a seed, each mode runs in only one protocol, and through only two of a cluster's clients."""
+    rng = None if seed is None else random.Random(f"{seed} {topology.name}")
     result = Result()
     with deploy(topology, programs) as deployment:
         for reference in Reference:
@@ -34,7 +40,7 @@ def run_topology(topology: Topology, programs: Programs, cases: list[Case], mode
             if not chosen:
                 continue
             with deploy_reference(reference, programs) as oracle:
-                comparison = Comparison(topology, deployment, oracle, result)
+                comparison = Comparison(topology, deployment, oracle, result, rng)
                 try:
                     comparison.run(instances(chosen, deployment.owner, deployment.owners), modes)
                 except (OSError, AssertionError) as error:
@@ -45,7 +51,10 @@ def run_topology(topology: Topology, programs: Programs, cases: list[Case], mode
 class Comparison:
     """Compares a deployment under test with one reference server."""
 
-    def __init__(self, topology: Topology, deployment: Deployment, oracle: Deployment, result: Result) -> None:
+    def __init__(
+        self, topology: Topology, deployment: Deployment, oracle: Deployment, result: Result, rng: random.Random | None
+    ) -> None:
+        self._rng = rng
         self._topology = topology
         self._deployment = deployment
         self._oracle = oracle
@@ -61,10 +70,18 @@ class Comparison:
                 expected = observe(self._oracle, batch, Client(), conditions)
                 if conditions.mode is Mode.BARE and not conditions.full:
                     _check_marks(expected)
-                for client in self._clients:
+                for client in self._chosen_clients():
                     self._compare_batch(batch, client, conditions, expected)
         if self._topology.compares_accesses:
             self._compare_accesses(all_instances, modes)
+
+    def _chosen_clients(self) -> list[Client]:
+        """A sample always has a plain client of a node that is not the sole primary."""
+        if self._rng is None or self._topology.nodes == 1:
+            return self._clients
+        primary = self._deployment.ports.index(self._deployment.cluster_port_of(0) - CLUSTER_PORT_OFFSET)
+        forwarded = self._rng.choice([it for it in self._clients if not it.cluster and it.node != primary])
+        return [forwarded, self._rng.choice([it for it in self._clients if it.cluster or it.node == primary])]
 
     def _compare_accesses(self, chosen: list[Instance], modes: list[Mode]) -> None:
         if self._topology.nodes > 1:
@@ -76,7 +93,10 @@ class Comparison:
             self._fail(cell, instance, Aspect.ACCESS, str(request), found, expected, request.command)
 
     def _conditions(self, modes: list[Mode]) -> Iterator[Conditions]:
-        for mode, protocol in itertools.product(modes, PROTOCOLS):
+        pairs = list(itertools.product(modes, PROTOCOLS))
+        if self._rng:
+            pairs = list(zip(modes, itertools.cycle(self._rng.sample(PROTOCOLS, len(PROTOCOLS)))))
+        for mode, protocol in pairs:
             yield Conditions(mode, protocol, self._topology.full)
         if self._topology.filters_events and Mode.PIPELINED in modes:
             # Enabling notifications changes the code path, so "" covers the default one.
