@@ -29,6 +29,8 @@ pub(crate) struct Arguments {
     pub ignored: Vec<String>,
     /// `--port 0` or `-p 0` was given, which disables TCP in Redis and memcached.
     pub has_port_zero: bool,
+    /// The peers were given as `--cache-nodes`.
+    pub has_cache_nodes: bool,
 }
 
 /// Flags that are not in the settings table.
@@ -129,6 +131,7 @@ fn arguments(matches: &ArgMatches, mut found: Arguments) -> Arguments {
             }
         }
     }
+    found.has_cache_nodes = matches.contains_id("cache-nodes");
     found.check_config = matches.get_flag("check-config");
     found.file = found.file.or_else(|| matches.get_one::<String>("config").cloned());
     found.has_port_zero |= matches.get_one::<String>("port").is_some_and(|port| port == "0");

@@ -42,6 +42,9 @@ const NON_SETTING_VARS: [&str; 10] = [
 /// The ports that are enabled by default.
 const DEFAULT_PORTS: [&str; 3] = ["resp-port", "memcached-port", "http-port"];
 
+/// The settings that list the nodes of a cluster.
+const NODE_LISTS: [&str; 2] = ["peers", "join"];
+
 /// The environment variables of a process.
 pub(crate) type Environment = BTreeMap<String, String>;
 
@@ -93,6 +96,8 @@ pub struct Loaded {
     pub file: String,
     /// By the name of the setting.
     origins: BTreeMap<&'static str, Origin>,
+    /// The `NODE_LISTS` as they were written, because parsing reduces a remote URL to its host.
+    node_lists: BTreeMap<&'static str, String>,
     /// Only while the sources are applied: any problem fails the load.
     problems: Vec<String>,
 }
@@ -163,6 +168,7 @@ impl Config {
             loaded.apply(settings::named("peers"), nodes, origin);
             loaded.config.join.clear();
         }
+        loaded.spread_foreign_cluster(arguments.has_cache_nodes);
         loaded.read_secret(read_file);
         loaded.problems.extend(rules::violations(&loaded.config));
         if loaded.problems.is_empty() {
@@ -207,6 +213,7 @@ impl Loaded {
             warnings: Vec::new(),
             file: String::new(),
             origins: settings::all().map(|(_, setting)| (setting.name, Origin::Default)).collect(),
+            node_lists: BTreeMap::new(),
             problems: Vec::new(),
         }
     }
@@ -254,6 +261,9 @@ impl Loaded {
 
     /// Parses `text` into `setting` and records its origin. An invalid value goes to `problems`.
     fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
+        if NODE_LISTS.contains(&setting.name) {
+            self.node_lists.insert(setting.name, text.into());
+        }
         match (setting.set)(&mut self.config, text) {
             Ok(()) => _ = self.origins.insert(setting.name, origin),
             Err(reason) => self.problems.push(origin.error_message(&reason)),
@@ -292,6 +302,25 @@ impl Loaded {
                 )),
                 None => {}
             }
+        }
+    }
+
+    /// Makes `spread` the default if the nodes are listed as for another cache: by HTTP URL, or under
+    /// that cache's name for the list. Its users expect a hash ring.
+    fn spread_foreign_cluster(&mut self, has_cache_nodes: bool) {
+        let has_foreign_name = |name: &str| match &self.origins[name] {
+            Origin::Default => false,
+            Origin::File { key, .. } => key != name,
+            Origin::Environment(variable) => variable.ends_with("CACHE_NODES"),
+            Origin::Flag(_) => has_cache_nodes,
+        };
+        let mut lists = self.node_lists.iter().filter(|(_, text)| !text.is_empty());
+        let foreign = lists.find(|(name, text)| text.contains("://") || has_foreign_name(name));
+        if let Some((name, _)) = foreign
+            && self.origins["primaries"] == Origin::Default
+        {
+            let origin = self.origins[name].clone();
+            self.apply(settings::named("primaries"), "spread", origin);
         }
     }
 
@@ -642,6 +671,31 @@ mod tests {
         assert_eq!((config.http_port, config.max_items), (9090, Some(5)));
         let both = [("PORT", "1"), ("VELODROME_HTTP_PORT", "2")];
         assert_eq!(load(&[], &both, None).unwrap().config.http_port, 2);
+    }
+
+    #[test]
+    fn node_lists_of_other_caches_spread_the_primaries() {
+        let check = |flags: &[&str], env: &[(&str, &str)], file, expected: &str| {
+            let table = load(flags, env, file).unwrap().table();
+            let row = table.lines().find_map(|line| line.strip_prefix("  primaries ")).unwrap();
+            let shown = row.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert_eq!(shown, expected, "{flags:?} {env:?} {file:?}");
+        };
+        let (nodes, url) = ([("CACHE_NODES", "a,b")], "http://localhost:8081");
+        check(&["--peers", url], &[], None, "spread flag --peers");
+        check(&["--join=https://a:8080"], &[], None, "spread flag --join");
+        check(&["--cache-nodes=a,b"], &[], None, "spread flag --peers");
+        check(&[], &nodes, None, "spread environment CACHE_NODES");
+        check(&[], &[(INVITATION_VAR, url)], None, "spread environment VELODROME_INVITATION");
+        check(&[], &[], Some("peers = ['http://a:8080']"), "spread node.conf line 1");
+        check(&[], &[], Some(r#"{"cluster": {"seeds": ["a"]}}"#), "spread node.conf line 1");
+
+        check(&["--primaries=together"], &nodes, None, "together flag --primaries");
+        check(&[], &nodes, Some("primaries = 'together'"), "together node.conf line 1");
+        check(&["--peers=a:7946,b:7946"], &nodes, None, "together default");
+        check(&[], &[("VELODROME_PEERS", "a,b"), ("PORT", "80")], None, "together default");
+        check(&[], &[], Some("peers = ['a', 'b']"), "together default");
+        check(&[], &[], Some(r#"{"cluster": {"seeds": []}}"#), "together default");
     }
 
     #[test]

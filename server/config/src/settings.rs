@@ -510,7 +510,8 @@ const CLUSTER: [Setting; 20] = [
         "primaries",
         "MODE",
         "together makes one node the primary of all keys while there are no more nodes than \
-         replicas; spread gives every node a share. Read when the cluster is bootstrapped; \
+         replicas; spread gives every node a share, and is the default if the nodes are listed as \
+         for another cache, such as by HTTP URL. Read when the cluster is bootstrapped; \
          velodrome cluster primaries changes it later",
         field!(primaries, PrimariesChoice::parse),
     ),

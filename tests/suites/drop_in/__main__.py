@@ -104,6 +104,11 @@ def static_peer_list(velodrome):
             others = ",".join(f"http://localhost:{other}" for other in ports if other != port)
             deployment.start(f"--port=:{port}", f"--node-id=node{index + 1}", f"--peers={others}")
         assert_one_cluster(ports)
+        eventually(
+            lambda: all(node["primaries"] for node in request_json(8080, "/cluster/status")["nodes"]),
+            READY_WAIT_MAX_S,
+            "every node is the primary of some keys",
+        )
 
 
 if __name__ == "__main__":
