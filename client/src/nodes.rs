@@ -290,21 +290,16 @@ fn choose_provider() -> Result<(), Error> {
     ))
 }
 
-/// The addresses in a reply to `CLUSTER SLOTS`.
+/// The addresses in a reply to `CLUSTER SLOTS`. Replicas count, because a failover promotes one.
 fn addresses(slots: &Value) -> BTreeSet<(String, u16)> {
-    // A range is its first slot, its last slot and a node; a node is a host, a port and more.
-    let Value::Array(ranges) = slots else { return BTreeSet::new() };
-    let address = |range: &Value| match range {
-        Value::Array(range) => match range.get(2)? {
-            Value::Array(node) => {
-                let host = redis::from_redis_value_ref(node.first()?).ok()?;
-                Some((host, redis::from_redis_value_ref(node.get(1)?).ok()?))
-            }
-            _ => None,
-        },
-        _ => None,
+    // A range is its first slot, its last slot, its primary and its replicas; a node is a host, a
+    // port and more.
+    let address = |node: &Value| {
+        let [host, port, ..] = node.as_sequence()? else { return None };
+        Some((redis::from_redis_value_ref(host).ok()?, redis::from_redis_value_ref(port).ok()?))
     };
-    ranges.iter().filter_map(address).collect()
+    let ranges = slots.as_sequence().unwrap_or_default().iter().filter_map(Value::as_sequence);
+    ranges.flat_map(|range| range.iter().skip(2)).filter_map(address).collect()
 }
 
 /// The same connection settings with another node's address.

@@ -424,7 +424,7 @@ async fn near_cache_drops_a_value_invalidated_on_arrival() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
-    let cluster = LocalCluster::start(3, &[]);
+    let cluster = LocalCluster::start(3, &["--primaries=spread"]);
     let (reader, writer) = (open(&cluster.url(0), near), open(&cluster.url(0), long_timeouts));
     let addresses = cluster.ports.iter().map(|port| format!("redis://127.0.0.1:{port}"));
     let addresses = addresses.collect::<Vec<_>>().join(",");
@@ -455,6 +455,31 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
     kill(&mut cluster.connect(0));
     eventually("the client works again", async || write(3).await).await;
     assert!(write(4).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_seed_is_enough_when_the_only_primary_dies() {
+    for seed_offset in [0, 1] {
+        let cluster = LocalCluster::start(3, &[]);
+        let mut admin = cluster.connect(0);
+        let status: String = redis::cmd("CLUSTER").arg("STATUS").query(&mut admin).unwrap();
+        let is_primary = |at: &usize| status.contains(&format!(r#""primary":"node-{}""#, at + 1));
+        let primary = (0..3).find(is_primary).expect("one primary");
+        let seed = cluster.url((primary + seed_offset) % 3);
+        let caches = [open(&seed, long_timeouts), open(&seed, near)];
+        for cache in &caches {
+            cache.set("old", &1, HOUR).await.unwrap();
+        }
+        kill(&mut cluster.connect(primary));
+        for cache in &caches {
+            eventually("a write succeeds", async || cache.set("new", &2, HOUR).await.is_ok()).await;
+            eventually("both values are read", async || {
+                cache.get_many::<u8>(["old", "new"]).await.is_ok_and(|it| it == [Some(1), Some(2)])
+            })
+            .await;
+            assert_eq!(cache.connection().await.unwrap().del("new").await, Ok(1));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -549,7 +574,7 @@ async fn unreachable_advertised_addresses_fall_back_to_the_seed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_port_works_as_a_seed() {
     let cluster = LocalCluster::start(3, &[]);
-    let url = format!("127.0.0.1:{}", cluster.ports[0] + 10_000);
+    let url = format!("127.0.0.1:{}", cluster.ports[1] + 10_000);
     let keys = || (0..20).map(|i| format!("k{i}"));
     for configure in [long_timeouts, near] {
         let cache = open(&url, configure);
