@@ -15,7 +15,6 @@ use tempfile::TempDir;
 use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
 
 const NODES: usize = 3;
-const TOGETHER: &str = "--primaries=together";
 const WRITERS: usize = 6;
 const KEYS_PER_WRITER: u64 = 40;
 const KILLS: usize = 3;
@@ -58,10 +57,7 @@ impl DurableCluster {
         let secret_file = write_secret(&self.dirs[at]);
         let secret = ["--cluster-secret-file", &secret_file];
         let http_port = self.http_ports[at].to_string();
-        let mut args = [&own[..], &more, &secret, &["--http-port", &http_port], self.args].concat();
-        if !args.contains(&TOGETHER) {
-            args.push("--primaries=spread");
-        }
+        let args = [&own[..], &more, &secret, &["--http-port", &http_port], self.args].concat();
         self.nodes[at] = Some(Node::start(topology, &args));
     }
 
@@ -202,8 +198,8 @@ fn acknowledged_writes_survive_killing_all_nodes() {
 }
 
 #[test]
-fn acknowledged_writes_survive_killing_all_nodes_with_one_primary() {
-    kill_all_nodes_under_writes(&["--appendonly", "--appendfsync", "always", TOGETHER]);
+fn acknowledged_writes_survive_killing_all_nodes_with_spread_primaries() {
+    kill_all_nodes_under_writes(&["--appendonly", "--appendfsync", "always", "--primaries=spread"]);
 }
 
 fn kill_all_nodes_under_writes(args: &'static [&'static str]) {

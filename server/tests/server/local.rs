@@ -128,7 +128,7 @@ fn last_of_three_nodes_reports_failure_serves_reads_and_recovers() {
 
 #[test]
 fn a_cluster_client_works_while_a_node_dies() {
-    let (mut local, ports) = start(3, &[]);
+    let (mut local, ports) = start(3, &["--primaries=spread"]);
     let urls = ports.iter().map(|port| format!("redis://127.0.0.1:{port}/"));
     let client = ClusterClient::builder(urls).max_retry_wait(200).build().expect("addresses");
     // The blocking client of redis-rs does not refresh its slot map when a node dies, so each round

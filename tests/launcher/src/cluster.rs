@@ -15,16 +15,13 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts `count` nodes with these flags, and waits until the cluster has formed. Its primaries
-    /// are spread, so that requests cross nodes, unless `flags` has `--primaries`.
+    /// Starts `count` nodes with these flags, and waits until the cluster has formed.
     pub fn start(count: usize, flags: &[&str]) -> Self {
         let (count_text, first_port) = (count.to_string(), free_port().to_string());
         let args = ["local", "--nodes", &count_text, "--port", &first_port, "--"];
         // Parallel tests would compete for the default ports.
         let other_ports = ["--http-port", "0", "--memcached-port", "0"];
-        let is_chosen = flags.iter().any(|flag| flag.starts_with("--primaries"));
-        let spread = if is_chosen { &[][..] } else { &["--primaries=spread"] };
-        let parent = Node::spawn_with_args(&[&args[..], &other_ports, spread, flags].concat());
+        let parent = Node::spawn_with_args(&[&args[..], &other_ports, flags].concat());
         parent.wait_for_log("Ctrl-C ends all nodes");
         let port = |number: usize| {
             let line = parent.wait_for_log(&format!("node-{number}  127.0.0.1:"));
