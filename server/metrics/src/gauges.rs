@@ -265,6 +265,8 @@ metrics! {
     transaction_restarts,
     /// Commits across replication groups that this shard has coordinated.
     atomic_commits,
+    /// Commands and transactions that ran here and used more than one slot.
+    cross_slot_commands,
     /// Microseconds that requests were queued before they ran here.
     queued_us,
     /// CPU time of the shard's thread in microseconds.

@@ -1,5 +1,7 @@
 //! The reply of CLUSTER STATS.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -54,6 +56,25 @@ pub struct StatsCounters {
     pub ops_per_second: u64,
     /// Open client connections.
     pub connections: u64,
+    /// CPU time of the shards, in microseconds. Releases up to 0.2.0 do not report it.
+    pub cpu_us: Option<u64>,
+    /// Commands and transactions that used more than one slot. Releases up to 0.2.0 do not report it.
+    pub cross_slot_commands: Option<u64>,
+    /// How far each replica is behind this primary, by node ID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replica_lags: BTreeMap<String, ReplicaLag>,
+}
+
+/// How far a replica is behind its primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaLag {
+    /// Writes that it has not acknowledged.
+    pub writes: u64,
+    /// The age of the oldest of them, in milliseconds.
+    pub age_ms: u64,
+    /// It is not fully synchronised, so it may lack more than that.
+    pub is_syncing: bool,
 }
 
 impl StatsCounters {
@@ -71,5 +92,14 @@ impl StatsCounters {
         self.expired += other.expired;
         self.ops_per_second += other.ops_per_second;
         self.connections += other.connections;
+        let sum = |one: Option<u64>, other| one.into_iter().chain(other).reduce(|a, b| a + b);
+        self.cpu_us = sum(self.cpu_us, other.cpu_us);
+        self.cross_slot_commands = sum(self.cross_slot_commands, other.cross_slot_commands);
+        for (node, lag) in &other.replica_lags {
+            let total = self.replica_lags.entry(node.clone()).or_default();
+            total.writes += lag.writes;
+            total.age_ms = total.age_ms.max(lag.age_ms);
+            total.is_syncing |= lag.is_syncing;
+        }
     }
 }

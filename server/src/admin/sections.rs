@@ -281,6 +281,7 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsubshard_channels", shard_channels);
     field(text, "transaction_restarts", sum.transaction_restarts);
     field(text, "atomic_commits", sum.atomic_commits);
+    field(text, "cross_slot_commands", sum.cross_slot_commands);
     field(text, "pubsub_messages_to_nodes", sum.published_to_nodes);
     field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "tracking_total_items", sum.tracked_reads);
