@@ -22,7 +22,7 @@ use velodrome_tuning::{self as tuning, Verdict};
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
 use crate::hot_transactions::HotTransaction;
 use crate::table::{bytes, has_colour, number};
-use crate::{Failure, Output, memory_advice, tune, usage_error};
+use crate::{Failure, Output, busy_primary, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
@@ -109,6 +109,8 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     }));
     let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
     findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Slight, problem, fix)));
+    let busy = node_info.cluster.as_ref().and_then(|it| busy_primary::advice(&mut connection, it));
+    findings.extend(busy.map(|(problem, fix)| finding(Severity::Serious, problem, fix)));
     if connection.is_local {
         findings.extend(host_findings()?);
     }

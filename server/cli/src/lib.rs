@@ -1,6 +1,7 @@
 //! The operator sub-commands of the `velodrome` binary. Without a sub-command, the binary runs a node.
 
 mod api_key;
+mod busy_primary;
 mod cluster;
 mod connection;
 mod data;
