@@ -1563,6 +1563,16 @@ export interface components {
             connections: number;
             /**
              * Format: int64
+             * @description CPU time of the shards, in microseconds. Releases up to 0.2.0 do not report it.
+             */
+            cpuUs?: number | null;
+            /**
+             * Format: int64
+             * @description Commands and transactions that used more than one slot. Releases up to 0.2.0 do not report it.
+             */
+            crossSlotCommands?: number | null;
+            /**
+             * Format: int64
              * @description Calls of commands such as DEL, counted once regardless of the number of keys.
              */
             deletes: number;
@@ -1606,6 +1616,10 @@ export interface components {
              * @description Current commands per second.
              */
             opsPerSecond: number;
+            /** @description How far each replica is behind this primary, by node ID. */
+            replicaLags?: {
+                [key: string]: components["schemas"]["ReplicaLag"];
+            };
             /**
              * Format: int64
              * @description Calls of commands such as SET, counted once regardless of the number of keys.
@@ -2153,6 +2167,21 @@ export interface components {
             /** @description With `EXEC`: the commands of the transaction. */
             queued?: string[][];
         };
+        /** @description How far a replica is behind its primary. */
+        ReplicaLag: {
+            /**
+             * Format: int64
+             * @description The age of the oldest of them, in milliseconds.
+             */
+            ageMs: number;
+            /** @description It is not fully synchronised, so it may lack more than that. */
+            isSyncing: boolean;
+            /**
+             * Format: int64
+             * @description Writes that it has not acknowledged.
+             */
+            writes: number;
+        };
         Ring: {
             /** @description The URLs of the nodes that are up. */
             activeNodes: string[];
@@ -2472,6 +2501,8 @@ export interface components {
             nodes: components["schemas"]["NodeState"][];
             /** @description The index of each group's primary node; -1 if there is none. */
             owners: number[];
+            /** @description The name of the primary of all groups, while primaries are together. */
+            primary?: string | null;
             /** @description The indexes of each group's replica nodes. */
             replicas: number[][];
             /** Format: int64 */

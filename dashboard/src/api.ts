@@ -56,6 +56,7 @@ export type NodeSummary = Schemas["NodeNow"];
 export type Failover = Schemas["Failover"];
 
 export type KeyLocation = Schemas["Located"];
+export type ReplicaLag = Schemas["ReplicaLag"];
 export type NodeStats = Schemas["NodeFigures"];
 export type ClusterStats = Schemas["ClusterTotals"];
 

@@ -1,10 +1,10 @@
 import { useState } from "react";
-import type { ClusterNode, ClusterStats, KeyLocation, Topology } from "../api";
+import type { ClusterNode, ClusterStats, KeyLocation, ReplicaLag, Topology } from "../api";
 import { Action } from "../components/Action";
 import { Notice } from "../components/Notice";
 import { ReplicationStatus } from "../components/ReplicationStatus";
-import { Table } from "../components/Table";
-import { bytes, count, exact, percent, rate } from "../format";
+import { type Column, Table } from "../components/Table";
+import { bytes, count, exact, micros, percent, rate } from "../format";
 import { send } from "../http";
 import { refreshAll, useResource, useResources } from "../resource";
 import { confirm } from "../shell/Confirmation";
@@ -21,7 +21,7 @@ export default function Cluster() {
   const [hovered, setHovered] = useState<number>();
 
   if (!topology) return error ? <Notice error={error} /> : <p className="dim">Loading topology…</p>;
-  const route = routeOf(topology, located?.data, hovered);
+  const route = routeOf(topology, located?.data, topology.primary ? undefined : hovered);
   return (
     <>
       <Notice error={error} stale />
@@ -31,7 +31,7 @@ export default function Cluster() {
         <Notice error={located?.error} stale={!!located?.data} />
         <RouteSteps route={route} topology={topology} />
       </div>
-      <Ring topology={topology} route={route} onHover={setHovered} />
+      {!topology.primary && <Ring topology={topology} route={route} onHover={setHovered} />}
       <Nodes topology={topology} />
       <ScaleOutHint topology={topology} />
     </>
@@ -82,7 +82,12 @@ function Placement({ topology }: { topology: Topology }) {
       {unserved > 0 && <strong className="bad">{slots(unserved)} are unavailable. </strong>}
       {down.length > 0 && <strong className="bad">{downText(down)} </strong>}
       {topology.clustered && <ReplicationStatus copies={topology.copies} />}
-      {isHealthy && (
+      {topology.primary && unserved === 0 && (
+        <span>
+          <strong>{topology.primary}</strong> is the primary of all {slots(groups)}.
+        </span>
+      )}
+      {isHealthy && !topology.primary && (
         <span className="dim">
           {topology.clustered
             ? `All ${slots(groups)} are assigned and balanced.`
@@ -90,6 +95,7 @@ function Placement({ topology }: { topology: Topology }) {
         </span>
       )}
       {isFailedOver &&
+        !topology.primary &&
         misplaced > unserved &&
         `${slots(misplaced - unserved)} have failed over to other nodes.`}
       {!isFailedOver && misplaced + moving + copying > 0 && (
@@ -126,14 +132,19 @@ function LocateForm() {
 
 /** The highlighted route as text. */
 function RouteSteps({ route, topology }: { route: KeyRoute | undefined; topology: Topology }) {
-  if (!route) return <p className="dim">Enter a key, or hover over the ring.</p>;
+  if (!route)
+    return (
+      <p className="dim">
+        {topology.primary ? "Enter a key to see its slot and shard." : "Enter a key, or hover over the ring."}
+      </p>
+    );
   const name = (node: number) => topology.nodes[node]?.name ?? "none";
   const steps = [
     route.key !== undefined && ["key", route.key],
     route.firstSlot === route.lastSlot
       ? ["slot", route.firstSlot]
       : ["slots", `${route.firstSlot}–${route.lastSlot}`],
-    ["ring position", route.position.toFixed(4)],
+    !topology.primary && ["ring position", route.position.toFixed(4)],
     ["primary", name(route.node)],
     route.node >= 0 && ["shard", route.shard],
   ].filter((step) => step !== false);
@@ -157,10 +168,38 @@ type Row = ClusterNode & {
   hitRatio: number;
   items: number;
   memoryBytes: number;
+  role: "primary" | "replica" | "–";
+  /** As the only primary reports it. */
+  lag?: ReplicaLag;
 };
+
+const ROLE_COLUMNS: Column<Row>[] = [
+  { name: "role", value: (n) => n.role },
+  {
+    name: "lag",
+    hint: "Writes that this replica has not acknowledged, and the age of the oldest",
+    value: (n) => n.lag?.writes ?? -1,
+    show: lagText,
+  },
+];
+
+function lagText({ role, learning, lag }: Row): string {
+  if (role !== "replica") return "–";
+  if (learning > 0 || lag?.isSyncing) return "syncing";
+  if (!lag) return "–";
+  if (lag.writes === 0) return "in sync";
+  const writes = `${count(lag.writes)} ${lag.writes === 1 ? "write" : "writes"}`;
+  return lag.ageMs > 0 ? `${writes}, ${micros(lag.ageMs * 1000)}` : writes;
+}
+
+function roleOf(node: ClusterNode, topology: Topology): Row["role"] {
+  if (node.state === "down" || node.copies + node.learning === 0) return "–";
+  return node.name === topology.primary ? "primary" : "replica";
+}
 
 function Nodes({ topology }: { topology: Topology }) {
   const { data: stats, error } = useResource<ClusterStats>("/cluster/stats", 2000);
+  const lags = stats?.perNode.find(({ nodeId }) => nodeId === topology.primary)?.replicaLags;
   const rows: Row[] = topology.nodes.map((node, index) => {
     const found = stats?.perNode.find(({ nodeId, answers }) => answers && nodeId === node.name);
     const reads = found ? found.hits + found.misses : 0;
@@ -171,12 +210,20 @@ function Nodes({ topology }: { topology: Topology }) {
       hitRatio: found && reads ? found.hits / reads : -1,
       items: found?.items ?? -1,
       memoryBytes: found?.memoryBytes ?? -1,
+      role: roleOf(node, topology),
+      lag: lags?.[node.id],
     };
   });
   /** -1 means that the node reported no value. */
   const formatOrDash = (value: number, format: (value: number) => string) =>
     value < 0 ? "–" : format(value);
   const slots = (groups: number) => exact(groups * topology.slotsPerGroup);
+  const slotsColumn: Column<Row> = {
+    name: "slots",
+    hint: "Slots for which this node is the primary",
+    value: (n) => n.primaries,
+    show: (n) => slots(n.primaries),
+  };
   return (
     <>
       <Notice error={error} stale={!!stats} />
@@ -193,7 +240,9 @@ function Nodes({ topology }: { topology: Topology }) {
             value: (n) => n.name,
             show: (n) => (
               <>
-                <i className={css.swatch} style={{ background: hueOf(topology, n.index) }} />
+                {!topology.primary && (
+                  <i className={css.swatch} style={{ background: hueOf(topology, n.index) }} />
+                )}
                 {n.name === topology.thisNode || n.state === "down" ? (
                   n.name
                 ) : (
@@ -210,12 +259,7 @@ function Nodes({ topology }: { topology: Topology }) {
           },
           { name: "address", value: (n) => n.address, show: (n) => <code>{n.address}</code>, minor: true },
           { name: "zone", value: (n) => n.zone ?? "–", minor: true },
-          {
-            name: "slots",
-            hint: "Slots for which this node is the primary",
-            value: (n) => n.primaries,
-            show: (n) => slots(n.primaries),
-          },
+          ...(topology.primary ? ROLE_COLUMNS : [slotsColumn]),
           {
             name: "copies",
             heading: "stored slots",
@@ -252,7 +296,7 @@ function badgesOf(node: ClusterNode, topology: Topology): string {
 const OPERATIONS = {
   failover: {
     name: "Fail over",
-    text: "Replicas on other nodes are promoted for its slots. It stays a replica, and the slots fail back after a minute.",
+    text: "Replicas on other nodes are promoted for its slots. It stays a replica. If primaries are spread, the slots fail back after a minute.",
   },
   leave: {
     name: "Remove",
@@ -268,9 +312,10 @@ const OPERATIONS = {
   },
 };
 
-function operationsFor(state: string): (keyof typeof OPERATIONS)[] {
+function operationsFor({ state, primaries }: ClusterNode): (keyof typeof OPERATIONS)[] {
   if (state === "down") return ["forget"];
-  return state === "leaving" ? ["stay"] : ["failover", "leave"];
+  if (state === "leaving") return ["stay"];
+  return primaries > 0 ? ["failover", "leave"] : ["leave"];
 }
 
 function NodeActions({ node }: { node: ClusterNode }) {
@@ -280,7 +325,7 @@ function NodeActions({ node }: { node: ClusterNode }) {
     await send("POST", `/cluster/nodes/${encodeURIComponent(node.name)}/${operation}`);
     await refreshAll("/cluster/");
   };
-  return operationsFor(node.state).map((operation) => (
+  return operationsFor(node).map((operation) => (
     <Action
       key={operation}
       needs="admin"

@@ -479,6 +479,8 @@ async fn status_of(app: &AppState) -> Result<Status, Problem> {
 #[serde(rename_all = "camelCase")]
 struct Topology {
     clustered: bool,
+    /// The name of the primary of all groups, while primaries are together.
+    primary: Option<String>,
     leader: Option<String>,
     term: u64,
     this_node: String,
@@ -528,6 +530,7 @@ async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
     });
     Ok(Json(Topology {
         clustered: app.config.is_clustered(),
+        primary: status.primary,
         leader: status.leader,
         term: status.term,
         this_node: status.this_node,

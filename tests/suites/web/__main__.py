@@ -103,7 +103,9 @@ def the_dashboard_works_in_a_browser(velodrome):
 
 def the_dashboard_shows_a_cluster(velodrome):
     require_browser()
-    with Cluster(velodrome, http=True) as cluster:
+    with Cluster(velodrome, http=True, primaries=None) as cluster:
+        run_browser_test("one-primary", cluster[1].http_url)
+    with Cluster(velodrome, http=True, primaries="spread") as cluster:
         run_browser_test("cluster", cluster[0].http_url)
         run_browser_test("cluster", cluster[0].http_url, "node-3", *(str(cluster[it].process.pid) for it in (2, 1)))
 
