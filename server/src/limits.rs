@@ -398,6 +398,13 @@ pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;
 /// nodes, each connection that adds one waits for its replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 
+/// A connection waits for its replies once it has sent this much to other nodes, where requests may
+/// have to wait in memory.
+pub(crate) const FORWARDED_BYTES_MAX: usize = 256 << 10;
+
+/// A longer transaction is not forwarded whole. Its client's shard sends it in pieces.
+pub(crate) const BARRIER_BYTES_MAX: usize = 16 << 20;
+
 /// The compression thread frees its codec contexts after being idle for this long.
 pub(crate) const COMPRESSOR_IDLE_MS_MAX: u64 = 1_000;
 

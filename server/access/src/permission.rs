@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
 
@@ -9,7 +10,7 @@ use crate::selector::Denied;
 use crate::user::User;
 
 /// Where a command is checked. Redis words its error and its entry in `ACL LOG` by that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Context {
     /// A client sends it outside a transaction.
     TopLevel,
@@ -22,7 +23,7 @@ pub enum Context {
 }
 
 /// What a user was denied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
     /// The command itself.
     Command,

@@ -162,8 +162,7 @@ impl User {
     pub fn rules(&self) -> String {
         let mut rules: Vec<String> = self.flags().map(str::to_owned).collect();
         rules.extend(self.passwords().map(|password| format!("#{password}")));
-        rules.push(self.root.rules());
-        rules.extend(self.selectors.iter().map(|selector| format!("({})", selector.rules())));
+        rules.push(self.permissions());
         rules.extend(self.rate.iter().map(|rate| format!("rate={}", rate.per_s)));
         rules.join(" ")
     }
@@ -174,6 +173,12 @@ impl User {
         user.root.drop_unsupported_rules();
         user.selectors.iter_mut().for_each(Selector::drop_unsupported_rules);
         user.rules()
+    }
+
+    /// The rules for its commands, keys, channels and databases.
+    pub fn permissions(&self) -> String {
+        let selectors = self.selectors.iter().map(|selector| format!(" ({})", selector.rules()));
+        std::iter::once(self.root.rules()).chain(selectors).collect()
     }
 
     /// The user's flags, as ACL GETUSER lists them.

@@ -29,7 +29,7 @@ impl Features {
     /// Strings are sent in slices too, and so are the values of transactions and of replies: the
     /// server's `cluster/slices.rs`.
     pub const ALL_SLICES: Features = Features(1 << 23);
-    /// A forwarded request is logged and audited by its client's node: `Message::Report`.
+    /// `Message::Report` is understood.
     pub const CLIENT_REPORTS: Features = Features(1 << 24);
     /// Any shard may send a group's changes, because replicas put them in order: the server's
     /// `cluster/window.rs`.
@@ -57,8 +57,11 @@ impl Features {
     pub const FLAGS: Features = Features(1 << 34);
     /// Nodes share the scripts of `EVAL`: `Message::Script` and `Request::FlushScripts`.
     pub const SCRIPTS: Features = Features(1 << 35);
+    /// Requests bring their client and its node's thresholds, any transaction may be forwarded whole,
+    /// and records return: the server's `cluster/callers.rs` and `mail/records.rs`.
+    pub const CALLERS: Features = Features(1 << 36);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 36) - 1);
+    pub const SUPPORTED: Features = Features((1 << 37) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

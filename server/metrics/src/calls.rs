@@ -39,13 +39,22 @@ pub struct Calls {
     pub known_errors: ErrorCounts,
     /// Errors by their code, such as `ERR` or `OOM`.
     errors: BTreeMap<String, u64>,
+    /// `called` as others have last seen it.
+    published: Counts,
 }
 
 impl Default for Calls {
     fn default() -> Self {
         let none = || Box::new([0; SPEC_COUNT]);
         let (known_errors, errors) = Default::default();
-        Self { called: none(), failed: none(), rejected: none(), known_errors, errors }
+        Self {
+            called: none(),
+            failed: none(),
+            rejected: none(),
+            known_errors,
+            errors,
+            published: none(),
+        }
     }
 }
 
@@ -84,6 +93,23 @@ impl Calls {
         self.error(error.as_bytes());
     }
 
+    /// Counts a request that was counted as a call, and then did not run. It becomes a failed call if
+    /// that is published, because a counter that falls would be taken for a reset.
+    pub fn revoke(&mut self, spec: &Spec, error: &[u8]) {
+        let id = usize::from(spec.id);
+        if self.called[id] == self.published[id] {
+            return self.failed(spec, error);
+        }
+        self.called[id] -= 1;
+        self.rejected[id] += 1;
+        self.error(error);
+    }
+
+    /// Notes that others have seen the counts.
+    pub fn mark_published(&mut self) {
+        self.published.clone_from(&self.called);
+    }
+
     /// Counts an error by its code (the first word), for INFO errorstats.
     pub fn error(&mut self, error: &[u8]) {
         let code = code_of(error);
@@ -115,6 +141,11 @@ impl Calls {
             let _ = write!(out, "{code} {count} ");
         }
     }
+}
+
+/// As much of an error as its statistics need.
+pub fn error_prefix(error: &[u8]) -> Vec<u8> {
+    [code_of(error).as_bytes(), b" "].concat()
 }
 
 fn code_of(error: &[u8]) -> Cow<'_, str> {

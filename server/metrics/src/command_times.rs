@@ -8,7 +8,7 @@
 use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
 use velodrome_protocol::resp::Args;
 
-use crate::buckets::{Buckets, counter_delta};
+use crate::buckets::Buckets;
 
 /// Writing a value of at least this many bytes may take long, so it is always timed.
 pub const HEAVY_VALUE_BYTES: usize = 16 << 10;
@@ -78,8 +78,8 @@ pub struct CommandTimes {
     samples: u64,
     /// The weight of the timed calls that [`CommandTimes::resample`] has passed over.
     skipped_weight: u32,
-    /// The weighted number of timed calls at the last tick.
-    calls_at_last_tick: u64,
+    /// The weighted number of timed calls since the last tick, wherever they were recorded.
+    calls: u64,
     /// When the current requests started queueing.
     pub since_ns: u64,
     /// Their client, if it has enabled CLIENT COST.
@@ -108,7 +108,7 @@ impl Default for CommandTimes {
             until_sample: PERIODS[0],
             samples: 0,
             skipped_weight: 0,
-            calls_at_last_tick: 0,
+            calls: 0,
             since_ns: 0,
             cost_client: None,
             always_time_all: false,
@@ -127,9 +127,7 @@ impl CommandTimes {
 
     /// Adapts the sampling period to the number of commands since the last tick.
     pub fn tick(&mut self) {
-        let calls = self.latencies.executed.calls();
-        let target_period = counter_delta(self.calls_at_last_tick, calls) / TIMED_PER_TICK;
-        self.calls_at_last_tick = calls;
+        let target_period = std::mem::take(&mut self.calls) / TIMED_PER_TICK;
         self.choose_period(target_period);
     }
 
@@ -150,6 +148,11 @@ impl CommandTimes {
         self.time_all = self.always_time_all | cost_client.is_some();
     }
 
+    /// Times all requests of the current run.
+    pub fn time_whole_run(&mut self) {
+        self.time_all = true;
+    }
+
     /// Whether a call takes little time, whatever the data.
     #[must_use]
     pub fn is_fast(&self, spec: &Spec, args: Args<'_>) -> bool {
@@ -164,6 +167,7 @@ impl CommandTimes {
             && args.len().max(1) <= self.sampled_args_max[id].into();
         if self.time_all || !short {
             self.sampled_args_max[id] = self.fast_args_max[id];
+            self.calls += 1;
             return 1;
         }
         self.until_sample -= 1;
@@ -171,6 +175,7 @@ impl CommandTimes {
             return 0;
         }
         self.until_sample = self.period;
+        self.calls += u64::from(self.period);
         self.period
     }
 
@@ -242,7 +247,7 @@ mod tests {
         let (get, append) = (find(b"get").unwrap(), find(b"append").unwrap());
         let weigh = |times: &mut CommandTimes, spec| times.weight_of(spec, NONE, 5);
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1]);
-        times.add(get, 0, 2_000, 251 * TIMED_PER_TICK as u32);
+        (0..251 * TIMED_PER_TICK).for_each(|_| _ = weigh(&mut times, get));
         times.tick();
         let weights: Vec<u32> = (0..2 * 251).map(|_| weigh(&mut times, get)).collect();
         assert_eq!(weights.iter().sum::<u32>(), 2 * 251);
@@ -259,7 +264,7 @@ mod tests {
         assert_eq!(weigh(&mut times, get), 0);
         times.reset();
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 0]);
-        times.tick();
+        (0..2).for_each(|_| times.tick());
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1]);
     }
 

@@ -33,6 +33,8 @@ pub struct Metrics {
     pub calls: Calls,
     /// Those that ran wholly or partly on other shards.
     pub cross_shard_commands: u64,
+    /// Those that named keys of several slots, in a cluster with one primary.
+    pub cross_slot_commands: u64,
     /// Published messages sent to other nodes, once for each node.
     pub published_to_nodes: u64,
     /// Attempts of transactions that were rolled back and begun again.

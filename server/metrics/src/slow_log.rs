@@ -7,8 +7,10 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use velodrome_access::audit::first_secret_arg;
-use velodrome_protocol::command::{CommandLog, Spec};
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
+
+use crate::command_times::HEAVY_VALUE_BYTES;
 
 /// Arguments kept per command.
 const ARGS_MAX: usize = 32;
@@ -24,28 +26,44 @@ pub struct Measured {
     pub reply_bytes: usize,
 }
 
-/// From where on a command may belong in a command log, among the latency spikes, or to a session of
-/// HOTKEYS.
-#[derive(Clone, Copy, Debug, Default)]
+/// Which commands a node wants for its command logs, latency spikes, hot keys and monitors. Nodes
+/// exchange it, so its fields never change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Thresholds {
-    /// The shortest execution time.
+    /// The shortest execution time that may be logged.
     pub took_ns: u64,
-    /// The longest request that does not.
+    /// The longest request that is not logged.
     pub request_bytes: usize,
-    /// The longest reply that does not.
+    /// The longest reply that is not logged.
     pub reply_bytes: usize,
     /// The slow log also gets the calls of scripts, because its threshold is so low that every
     /// command is timed.
     pub logs_script_calls: bool,
+    /// A session of HOTKEYS wants all commands.
+    pub tracks_keys: bool,
+    /// So does MONITOR.
+    pub is_monitored: bool,
 }
 
 impl Thresholds {
     /// The most that RESP adds to an argument: its length, and two line ends.
     const FRAMING_BYTES_MAX: usize = 16;
 
-    /// Whether a command may have reached one of them.
+    /// Whether a sample of the fast commands is not enough.
+    #[inline]
+    pub fn time_all(&self) -> bool {
+        self.logs_script_calls || self.tracks_keys || self.request_bytes < HEAVY_VALUE_BYTES
+    }
+
+    /// Whether a command may be logged, or counts among the hot keys.
     #[inline]
     pub fn are_reached(&self, measured: Measured, args: Args<'_>) -> bool {
+        self.tracks_keys || self.may_log(measured, args)
+    }
+
+    /// Whether a command may belong in a command log, or among the latency spikes.
+    #[inline]
+    pub fn may_log(&self, measured: Measured, args: Args<'_>) -> bool {
         measured.took_ns >= self.took_ns
             || measured.reply_bytes > self.reply_bytes
             || args.total_len_max() + (args.len() + 1) * Self::FRAMING_BYTES_MAX
@@ -75,15 +93,6 @@ impl Excerpt {
         let more = (omitted > 0).then(|| format!("... ({omitted} more arguments)").into_bytes());
         Self(args.iter().take(kept_count).enumerate().map(shorten).chain(more).collect())
     }
-}
-
-/// A command on its way to the logs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct LoggedCommand {
-    /// Each log whose threshold it reaches, with its time or size.
-    pub amounts: Vec<(CommandLog, u64)>,
-    /// Its arguments, which are shortened first because they may be very large.
-    pub excerpt: Excerpt,
 }
 
 /// A slow command.

@@ -27,11 +27,16 @@ pub(crate) struct Call {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     reply: Vec<u8>,
+    ignores_reply: bool,
 }
 
 impl Call {
     pub(crate) fn args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans)
+    }
+
+    pub(crate) fn ignores_reply(&self) -> bool {
+        self.ignores_reply
     }
 
     pub(crate) fn set_reply(&mut self, reply: &[u8]) {
@@ -49,6 +54,7 @@ impl Call {
     fn read(&mut self, lua: &Stack<'_>) -> std::result::Result<(), &'static str> {
         self.bytes.clear();
         self.spans.clear();
+        self.ignores_reply = lua.discards_results();
         for position in 1..=lua.top() {
             let start = self.bytes.len();
             match lua.value(position) {

@@ -249,6 +249,12 @@ impl ScriptRun {
         self.call.as_ref().map_or(Args::new(&[], &[]), Call::args)
     }
 
+    /// Whether the script discards the reply to the pending command, unless that is an error.
+    #[must_use]
+    pub fn ignores_reply(&self) -> bool {
+        self.call.as_ref().is_some_and(Call::ignores_reply)
+    }
+
     /// The RESP version in which the script expects the reply.
     #[must_use]
     pub fn proto(&self) -> Proto {

@@ -1,12 +1,9 @@
 //! CLUSTER: the topology reported to cluster-aware clients, and the commands for operators.
 //!
-//! Clients see each node once, as the primary of its slots, and no replicas: redis-py would
-//! otherwise treat some nodes as replicas and leave them out of FLUSHALL. With `--port-per-core`
-//! they see each core as a node. The slot map never has gaps, because Jedis rejects those, and any
-//! node can serve any key.
-//!
-//! While primaries are together, the slot map lists the nodes without slots as replicas. Clients
-//! forget the nodes that it omits, and could not find the next primary.
+//! Clients see each node once: as a replica if it follows a sole primary (`sentinel/topology.rs`), and
+//! otherwise as the primary of its slots. redis-py would leave a node that is listed as both out of
+//! FLUSHALL. With `--port-per-core` they see each core as a node. The slot map never has gaps,
+//! because Jedis rejects those, and any node can serve any key.
 //!
 //! A standalone node acts as a cluster of one. `discovery` decides which clients see a cluster.
 
@@ -24,9 +21,10 @@ use velodrome_ring::cluster::{Cluster, Group, NodeInfo, Primaries, SLOTS_PER_GRO
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use crate::admin::cluster_stats::of_cluster;
-use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology};
+use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology, needs_replicas};
 use crate::admin::{NO_CLUSTER, container_help, json};
 use crate::cluster::long_id;
+use crate::sentinel::topology::Topology;
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -41,9 +39,20 @@ const STANDALONE: &str = "ERR this node is standalone: use --peers or --join to 
 /// What cluster-aware clients see as a node: a node, or one of its cores if each has a port.
 type Endpoint = (NodeId, Option<u16>);
 
+/// An endpoint as CLUSTER NODES, SLOTS, SHARDS and REPLICAS describe it.
+struct Entry {
+    endpoint: Endpoint,
+    is_down: bool,
+    ranges: Vec<RangeInclusive<u16>>,
+    /// Set for a replica.
+    primary: Option<Endpoint>,
+}
+
 /// The cluster as one client sees it.
 pub(crate) struct ClientView<'a> {
     cluster: Arc<Cluster>,
+    /// `None` unless this node has joined a cluster.
+    topology: Option<Arc<Topology>>,
     /// This node.
     me: NodeId,
     /// The host through which the client reached this node, unless `--announce` names one.
@@ -63,7 +72,8 @@ impl<'a> ClientView<'a> {
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
         let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
         let (cluster, me) = cluster_and_self(shard);
-        Self { cluster, me, reached, port, is_encrypted: session.profile().is_encrypted }
+        let topology = shard.env.node_state.cluster_topology();
+        Self { cluster, topology, me, reached, port, is_encrypted: session.profile().is_encrypted }
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
@@ -73,12 +83,14 @@ impl<'a> ClientView<'a> {
         (endpoint.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
     }
 
-    /// Where clients should send requests for a replication group: to its primary, else to a live
-    /// replica, else to this node.
+    /// Where clients should send requests for a replication group: to its primary, else to the next
+    /// sole primary, else to a live replica, else to this node.
     fn endpoint(&self, group: &Group) -> Endpoint {
         let is_up = |node: &NodeId| self.cluster.nodes.get(node).is_some_and(|n| !n.is_down);
         let configuration = &group.configuration;
-        let members = configuration.primary.iter().chain(&configuration.copies);
+        let sole =
+            self.topology.as_ref().and_then(|it| it.sole_primary()).map(|it| &it.info.member);
+        let members = configuration.primary.iter().chain(sole).chain(&configuration.copies);
         let node = members.map(|member| member.node).find(is_up).unwrap_or(self.me);
         let has_ports = self.info(node).is_some_and(|info| !self.core_ports(info).is_empty());
         (node, has_ports.then(|| group.core(node).unwrap_or(0)))
@@ -114,33 +126,33 @@ impl<'a> ClientView<'a> {
         self.cluster.ranges_by(|group| Some(self.endpoint(group)))
     }
 
-    /// Every endpoint (node or core) with its slot ranges, including endpoints without slots.
-    fn endpoints(&self) -> Vec<(Endpoint, Vec<RangeInclusive<u16>>)> {
-        let mut endpoints = Vec::new();
+    /// Every endpoint (node or core) with its role.
+    fn entries(&self) -> Vec<Entry> {
+        let entry =
+            |endpoint, is_down| Entry { endpoint, is_down, ranges: Vec::new(), primary: None };
+        let mut entries = Vec::new();
         for (node, state) in &self.cluster.nodes {
             match self.core_ports(&state.info).len() as u16 {
-                0 => endpoints.push(((*node, None), Vec::new())),
-                cores => endpoints.extend((0..cores).map(|core| ((*node, Some(core)), Vec::new()))),
+                0 => entries.push(entry((*node, None), state.is_down)),
+                cores => {
+                    entries.extend((0..cores).map(|it| entry((*node, Some(it)), state.is_down)))
+                }
             }
         }
         for (range, endpoint) in self.ranges() {
-            match endpoints.iter_mut().find(|(other, _)| *other == endpoint) {
-                Some((_, ranges)) => ranges.push(range),
-                None => endpoints.push((endpoint, vec![range])),
+            match entries.iter_mut().find(|it| it.endpoint == endpoint) {
+                Some(it) => it.ranges.push(range),
+                None => entries.push(Entry { ranges: vec![range], ..entry(endpoint, false) }),
             }
         }
-        endpoints
-    }
-
-    /// The endpoints that are listed as replicas of every slot: one of each live node without slots.
-    fn replicas(&self) -> Vec<Endpoint> {
-        let ranges = self.ranges();
-        let nodes = self.cluster.nodes.iter().filter(|(node, state)| {
-            self.cluster.is_together()
-                && !state.is_down
-                && ranges.iter().all(|(_, it)| it.0 != **node)
-        });
-        nodes.map(|(node, it)| (*node, self.core_ports(&it.info).first().map(|_| 0))).collect()
+        let primaries: Vec<_> =
+            entries.iter().filter(|it| !it.ranges.is_empty()).map(|it| it.endpoint).collect();
+        for Entry { endpoint: (node, core), ranges, primary, .. } in &mut entries {
+            if ranges.is_empty() && self.topology.as_ref().is_some_and(|it| it.is_follower(*node)) {
+                *primary = Some(primaries[usize::from(core.unwrap_or(0)) % primaries.len()]);
+            }
+        }
+        entries
     }
 
     /// The endpoint that the client is connected to.
@@ -152,13 +164,14 @@ impl<'a> ClientView<'a> {
 
     /// Writes the reply to CLUSTER SLOTS.
     fn slots(&self, out: &mut Encoder<'_>) {
-        let (ranges, replicas) = (self.ranges(), self.replicas());
+        let (ranges, entries) = (self.ranges(), self.entries());
         out.array(ranges.len());
         for (range, primary) in ranges {
-            out.array(3 + replicas.len());
+            let replicas = replicas_of(&entries, primary).filter(|it| !it.is_down);
+            out.array(3 + replicas.clone().count());
             out.integer((*range.start()).into());
             out.integer((*range.end()).into());
-            for &endpoint in [primary].iter().chain(&replicas) {
+            for endpoint in [primary].into_iter().chain(replicas.map(|it| it.endpoint)) {
                 let (host, port) = self.address(endpoint);
                 out.array(4);
                 out.bulk_str(host);
@@ -172,20 +185,21 @@ impl<'a> ClientView<'a> {
 
     /// Writes the reply to CLUSTER SHARDS.
     fn shards(&self, out: &mut Encoder<'_>) {
-        let endpoints = self.endpoints().into_iter().filter(|(_, ranges)| !ranges.is_empty());
-        let (endpoints, replicas): (Vec<_>, _) = (endpoints.collect(), self.replicas());
-        out.array(endpoints.len());
-        for (primary, ranges) in endpoints {
+        let entries = self.entries();
+        let primaries = entries.iter().filter(|it| !it.ranges.is_empty());
+        out.array(primaries.clone().count());
+        for primary @ Entry { ranges, .. } in primaries {
             out.map(2);
             out.field("slots").array(ranges.len() * 2);
             for range in ranges {
                 out.integer((*range.start()).into());
                 out.integer((*range.end()).into());
             }
-            out.field("nodes").array(1 + replicas.len());
-            for &endpoint in [primary].iter().chain(&replicas) {
+            let nodes = [primary].into_iter().chain(replicas_of(&entries, primary.endpoint));
+            out.field("nodes").array(nodes.clone().count());
+            for &Entry { endpoint, is_down, primary, .. } in nodes {
                 let (host, port) = self.address(endpoint);
-                let role = if endpoint == primary { "master" } else { "replica" };
+                let role = if primary.is_none() { "master" } else { "replica" };
                 out.map(7);
                 out.field("id").bulk_str(&id(endpoint));
                 out.field("port").integer(port.into());
@@ -193,31 +207,72 @@ impl<'a> ClientView<'a> {
                 out.field("endpoint").bulk_str(host);
                 out.field("role").bulk_str(role);
                 out.field("replication-offset").integer(0);
-                out.field("health").bulk_str("online");
+                out.field("health").bulk_str(if is_down { "fail" } else { "online" });
             }
         }
     }
 
     /// The text of CLUSTER NODES.
     fn nodes(&self) -> String {
-        let mut text = String::new();
-        for (endpoint, ranges) in self.endpoints() {
-            let (host, port) = self.address(endpoint);
-            let bus_port = port.checked_add(BUS_PORT_OFFSET).unwrap_or(port);
-            let is_down = self.cluster.nodes.get(&endpoint.0).is_some_and(|node| node.is_down);
-            let (flags, link) = match endpoint == self.own_endpoint() {
-                true => ("myself,master", "connected"),
-                false if is_down => ("master,fail", "disconnected"),
-                false => ("master", "connected"),
-            };
-            let (id, epoch) = (id(endpoint), self.cluster.revision);
-            text.push_str(&format!("{id} {host}:{port}@{bus_port} {flags} - 0 0 {epoch} {link}"));
-            for range in ranges {
-                text.push_str(&format!(" {}-{}", range.start(), range.end()));
+        self.entries().iter().map(|entry| self.line(entry) + "\n").collect()
+    }
+
+    /// Further lines that make each primary without a live replica its own, under another id.
+    fn aliases(&self) -> String {
+        let entries = self.entries();
+        let lacks_replica = |it: &&Entry| {
+            !it.ranges.is_empty() && replicas_of(&entries, it.endpoint).all(|it| it.is_down)
+        };
+        let alias = |&Entry { endpoint, .. }: &Entry| {
+            let ((host, port), id, epoch) =
+                (self.address(endpoint), id(endpoint), self.cluster.revision);
+            let alias: String = id.chars().rev().collect();
+            format!("{alias} {host}:{port}@{port} slave {id} 0 0 {epoch} connected\n")
+        };
+        entries.iter().filter(lacks_replica).map(alias).collect()
+    }
+
+    fn line(&self, entry: &Entry) -> String {
+        let (host, port) = self.address(entry.endpoint);
+        let bus_port = port.checked_add(BUS_PORT_OFFSET).unwrap_or(port);
+        let (role, primary) = entry.primary.map_or(("master", "-".into()), |it| ("slave", id(it)));
+        let (flags, link) = match entry.endpoint == self.own_endpoint() {
+            true => (format!("myself,{role}"), "connected"),
+            false if entry.is_down => (format!("{role},fail"), "disconnected"),
+            false => (role.to_owned(), "connected"),
+        };
+        let (id, epoch) = (id(entry.endpoint), self.cluster.revision);
+        let mut line =
+            format!("{id} {host}:{port}@{bus_port} {flags} {primary} 0 0 {epoch} {link}");
+        line.extend(entry.ranges.iter().map(|it| format!(" {}-{}", it.start(), it.end())));
+        line
+    }
+
+    /// Writes the reply to CLUSTER REPLICAS.
+    fn replicas(&self, node: &[u8], out: &mut Encoder<'_>) {
+        let entries = self.entries();
+        match entries.iter().find(|it| id(it.endpoint).as_bytes() == node) {
+            None => out.error(&format!("ERR Unknown node {}", String::from_utf8_lossy(node))),
+            Some(Entry { primary: Some(_), .. }) => {
+                out.error("ERR The specified node is not a master")
             }
-            text.push('\n');
+            Some(primary) => {
+                let lines: Vec<_> =
+                    replicas_of(&entries, primary.endpoint).map(|it| self.line(it)).collect();
+                out.bulks(lines.iter());
+            }
         }
-        text
+    }
+
+    /// CLUSTER MYSHARDID, which a primary shares with its replicas.
+    fn shard_id(&self) -> String {
+        let own = self.own_endpoint();
+        id(self
+            .entries()
+            .iter()
+            .find(|it| it.endpoint == own)
+            .and_then(|it| it.primary)
+            .unwrap_or(own))
     }
 
     /// The text of CLUSTER INFO, which begins with the state.
@@ -225,15 +280,17 @@ impl<'a> ClientView<'a> {
         let served =
             self.cluster.groups.iter().filter(|group| group.configuration.primary.is_some());
         let served = served.count() * SLOTS_PER_GROUP;
-        let endpoints = self.endpoints();
-        let size = endpoints.iter().filter(|(_, ranges)| !ranges.is_empty()).count();
+        let entries = self.entries();
+        let size = entries.iter().filter(|it| !it.ranges.is_empty()).count();
+        let has_quorum = self.topology.as_ref().is_none_or(|it| it.has_quorum());
+        let is_ok = has_quorum && self.cluster.is_served();
         let fields = [
-            ("cluster_state", if self.cluster.is_served() { "ok" } else { "fail" }.to_owned()),
+            ("cluster_state", if is_ok { "ok" } else { "fail" }.to_owned()),
             ("cluster_slots_assigned", SLOT_COUNT.to_string()),
             ("cluster_slots_ok", served.to_string()),
             ("cluster_slots_pfail", "0".into()),
             ("cluster_slots_fail", (SLOT_COUNT - served).to_string()),
-            ("cluster_known_nodes", endpoints.len().to_string()),
+            ("cluster_known_nodes", entries.len().to_string()),
             ("cluster_size", size.to_string()),
             ("cluster_current_epoch", self.cluster.revision.to_string()),
             ("cluster_my_epoch", self.cluster.revision.to_string()),
@@ -258,6 +315,10 @@ impl<'a> ClientView<'a> {
             }
         }
     }
+}
+
+fn replicas_of(entries: &[Entry], primary: Endpoint) -> impl Iterator<Item = &Entry> + Clone {
+    entries.iter().filter(move |it| it.primary == Some(primary))
 }
 
 /// The MOVED error for a client that contacted the wrong node; `None` if no other node is better.
@@ -329,6 +390,9 @@ pub(crate) fn cluster(
     match command {
         ClusterCommand::Slots => view.slots(out),
         ClusterCommand::Shards => view.shards(out),
+        ClusterCommand::Nodes if config.is_clustered() && needs_replicas(session) => {
+            out.verbatim(*b"txt", (view.nodes() + &view.aliases()).as_bytes())
+        }
         ClusterCommand::Nodes => out.verbatim(*b"txt", view.nodes().as_bytes()),
         ClusterCommand::Info => match cluster_info(config, session) {
             ClusterInfo::Whole => out.verbatim(*b"txt", view.info_text().as_bytes()),
@@ -338,15 +402,10 @@ pub(crate) fn cluster(
             }
             ClusterInfo::Rejected => out.error(NO_CLUSTER),
         },
-        ClusterCommand::MyId | ClusterCommand::MyShardId => out.bulk_str(&id(view.own_endpoint())),
+        ClusterCommand::MyShardId => out.bulk_str(&view.shard_id()),
+        ClusterCommand::MyId => out.bulk_str(&id(view.own_endpoint())),
         ClusterCommand::KeySlot { key } => out.integer(velodrome_ring::slot(key).into()),
-        ClusterCommand::Replicas { node } => {
-            if view.endpoints().iter().any(|(endpoint, _)| id(*endpoint).as_bytes() == *node) {
-                out.array(0);
-            } else {
-                out.error(&format!("ERR Unknown node {}", String::from_utf8_lossy(node)));
-            }
-        }
+        ClusterCommand::Replicas { node } => view.replicas(node, out),
         ClusterCommand::Links => view.links(out),
         ClusterCommand::Status => {
             out.bulk_str(&status::status(&view.cluster, view.me, &RaftStatus::default()));
@@ -489,7 +548,8 @@ mod tests {
 
     fn view(cluster: &Cluster) -> ClientView<'static> {
         let (cluster, me, reached) = (Arc::new(cluster.clone()), NodeId(1), Some("192.168.0.1"));
-        ClientView { cluster, me, reached, port: 6379, is_encrypted: false }
+        let topology = Topology::of(&cluster, &[].into(), None).map(Arc::new);
+        ClientView { cluster, topology, me, reached, port: 6379, is_encrypted: false }
     }
 
     fn check_no_holes(ranges: &[(RangeInclusive<u16>, Endpoint)]) {

@@ -80,6 +80,11 @@ pub(super) fn cluster_info(config: &Config, session: &Session) -> ClusterInfo {
     }
 }
 
+/// Whether a client may refuse to read a slot that has no replica, as Lettuce's `ReadFrom.REPLICA` does.
+pub(super) fn needs_replicas(session: &Session) -> bool {
+    session.profile().name == "lettuce#ClusterTopologyRefresh"
+}
+
 /// Whether a client routes its requests by the slot map.
 pub(super) fn is_cluster_client(session: &Session) -> bool {
     session.options().scope != Scope::Cluster || session.profile().expects_cluster == Some(true)

@@ -45,7 +45,8 @@ const SECTIONS: [Section; 17] = [
     ("Shards", true, sections::shards),
 ];
 
-/// With "Server", the only section on the Sentinel port.
+/// With "Server", the only section on the Sentinel port. Ray and exporters take any port that has it
+/// for a Sentinel.
 const SENTINEL: Section = ("Sentinel", true, sections::sentinel);
 
 /// INFO: writes the requested sections, for a client that has selected `db`. `reports` has each
@@ -101,14 +102,11 @@ pub(crate) fn info<'a>(
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(8192);
-    let sections = if sentinel.is_some_and(SentinelView::is_on_sentinel_port) {
-        [&SECTIONS[..1], &[SENTINEL]].concat()
-    } else {
-        // Exporters take a server for a Sentinel if `INFO all` has that section.
-        let is_named = requested.iter().any(|name| name.eq_ignore_ascii_case(b"sentinel"));
-        SECTIONS.into_iter().chain(is_named.then_some(SENTINEL)).collect()
+    let sections: &[Section] = match sentinel.is_some_and(SentinelView::is_on_sentinel_port) {
+        true => &[SECTIONS[0], SENTINEL],
+        false => &SECTIONS,
     };
-    for (name, is_default, write) in sections {
+    for &(name, is_default, write) in sections {
         if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");

@@ -125,7 +125,7 @@ pub(crate) fn run_on_connection(
         // Redis does not reply to a client that is already monitoring.
         Command::Monitor if session.profile().is_monitor => {}
         Command::Monitor => {
-            shard.worker.start_monitoring(&shard.env, session);
+            shard.worker.start_monitoring(&mut shard.env, session);
             out.ok();
         }
         Command::Shutdown(shutdown) if shutdown.abort => out.error("ERR No shutdown in progress."),

@@ -338,7 +338,7 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
-    let (cluster, me) = cluster_and_self(context.shard);
+    let (env, (cluster, _)) = (&context.shard.env, cluster_and_self(context.shard));
     let is_replica = context.sentinel.is_some_and(SentinelView::reports_replica);
     field(text, "role", if is_replica { "slave" } else { "master" });
     if let Some(primary) = cluster.sole_primary() {
@@ -346,18 +346,17 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
         field(text, "primary_host", &primary.client_host);
         field(text, "primary_port", primary.resp_port);
     }
-    field(
-        text,
-        "connected_slaves",
-        cluster.peers(me).filter(|p| !is_replica && !p.is_down).count(),
-    );
+    let replicas = if is_replica { 0 } else { env.node_state.topology(&env.config).replicas_min() };
+    field(text, "connected_slaves", replicas);
     for (name, value) in context.sentinel.into_iter().flat_map(SentinelView::replication_fields) {
         field(text, &name, value);
     }
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", &context.shard.env.node_state.run_id);
     field(text, "master_replid2", "0".repeat(40));
-    field(text, "master_repl_offset", context.sum.replicated_effects);
+    // Lettuce takes a replica at offset 0 for one that is loading, and does not read from it.
+    let offset_min = u64::from(cluster.nodes.len() > 1);
+    field(text, "master_repl_offset", context.sum.replicated_effects.max(offset_min));
     field(text, "unconfirmed_effects", context.sum.unconfirmed_effects);
     field(text, "replication_lag_ms", context.sum.replication_lag_ms);
     field(text, "second_repl_offset", -1);

@@ -10,10 +10,12 @@ use velodrome_control::features::Features;
 use velodrome_protocol::command::SentinelCommand;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::NodeInfo;
 
 use crate::admin::discovery::{expects_sentinel, is_cluster_client};
 use crate::cluster::long_id;
-use crate::mail::batch::Message;
+use crate::mail::batch::{Message, Scope};
 use crate::sentinel::addresses::{Addresses, joined};
 use crate::sentinel::referrals::host_of;
 use crate::sentinel::topology::{Health, Instance, Topology};
@@ -46,8 +48,9 @@ pub(crate) struct SentinelView<'a> {
     addresses: Addresses,
     master_name: String,
     is_on_sentinel_port: bool,
-    /// To a cluster client, every node is a master.
+    /// To a cluster client, every node with slots is a master.
     is_cluster_client: bool,
+    is_on_cluster_port: bool,
 }
 
 impl<'a> SentinelView<'a> {
@@ -60,6 +63,7 @@ impl<'a> SentinelView<'a> {
             master_name: profile.master_name.as_ref().unwrap_or(&config.sentinel_master).clone(),
             is_on_sentinel_port: profile.is_on_sentinel_port,
             is_cluster_client: is_cluster_client(session),
+            is_on_cluster_port: session.options().scope != Scope::Cluster,
         }
     }
 
@@ -73,8 +77,8 @@ impl<'a> SentinelView<'a> {
             out.array(2);
             out.bulk_str("sentinel");
             out.bulks([&self.master_name].into_iter());
-        } else if self.is_replica() {
-            let (host, port) = self.master_address();
+        } else if self.is_replica(self.env.node_state.node) {
+            let (host, port) = self.address(&self.topology.master().info);
             out.array(5);
             out.bulk_str("slave");
             out.bulk_str(host);
@@ -98,10 +102,12 @@ impl<'a> SentinelView<'a> {
     }
 
     /// Whether INFO and HELLO report a replica. Every node accepts writes, and some standalone clients
-    /// would not send them to a replica. So they do only where a Sentinel port shows that clients
-    /// are expected to look for the master.
+    /// would not send them to a replica. So on the Redis port they do only where a Sentinel port shows
+    /// that clients are expected to look for the master.
     pub(super) fn reports_replica(&self) -> bool {
-        self.is_replica() && self.env.config.has_sentinel_port()
+        self.is_replica(self.env.node_state.node)
+            && (self.is_on_cluster_port
+                || !self.is_cluster_client && self.env.config.has_sentinel_port())
     }
 
     /// The fields of `INFO replication` about this node's master or replicas.
@@ -113,7 +119,7 @@ impl<'a> SentinelView<'a> {
             };
             return self.own_replicas().into_iter().enumerate().map(line).collect();
         }
-        let (host, port) = self.master_address();
+        let (host, port) = self.address(&self.topology.master().info);
         let link = if self.reaches(self.topology.master()) { "up" } else { "down" };
         let fields = [
             ("master_host", host),
@@ -139,12 +145,20 @@ impl<'a> SentinelView<'a> {
         )
     }
 
-    fn is_master(&self) -> bool {
-        self.topology.master().node() == self.env.node_state.node
+    fn is_replica(&self, node: NodeId) -> bool {
+        match self.is_cluster_client {
+            true => self.topology.is_follower(node),
+            false => self.topology.master().node() != node,
+        }
     }
 
-    fn is_replica(&self) -> bool {
-        !self.is_master() && !self.is_cluster_client
+    /// Where this client reaches a node's data.
+    fn address<'i>(&'i self, info: &'i NodeInfo) -> (&'i str, u16) {
+        if self.is_cluster_client {
+            self.addresses.cluster(info)
+        } else {
+            self.addresses.data(info)
+        }
     }
 
     fn master_address(&self) -> (&str, u16) {
@@ -153,9 +167,13 @@ impl<'a> SentinelView<'a> {
 
     /// The addresses of the live replicas, if this node is their master.
     fn own_replicas(&self) -> Vec<(&str, u16)> {
-        let is_listed = self.is_master() && !self.is_cluster_client;
-        let replicas = self.topology.replicas().iter().filter(|it| is_listed && it.is_up());
-        replicas.map(|it| self.addresses.data(&it.info)).collect()
+        let is_master = self.topology.master().node() == self.env.node_state.node;
+        let replicas = self
+            .topology
+            .replicas()
+            .iter()
+            .filter(|it| is_master && it.is_up() && self.is_replica(it.node()));
+        replicas.map(|it| self.address(&it.info)).collect()
     }
 
     /// A link closes long before its node is declared down. Meanwhile node-redis must not be sent

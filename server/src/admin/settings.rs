@@ -176,7 +176,7 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.env.metrics.turn_times.reset();
     shard.env.metrics.command_times.reset();
     shard.env.metrics.turns = 0;
-    shard.env.metrics.cross_shard_commands = 0;
+    (shard.env.metrics.cross_shard_commands, shard.env.metrics.cross_slot_commands) = (0, 0);
     (shard.env.metrics.transaction_restarts, shard.env.metrics.atomic_commits) = (0, 0);
     shard.env.metrics.hot_transactions = Default::default();
     shard.worker.reset_stats();

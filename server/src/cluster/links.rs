@@ -20,6 +20,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Reply;
 
+use crate::cluster::callers::Callers;
 use crate::cluster::lane::BulkLane;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::CHUNK_BYTES;
@@ -91,6 +92,7 @@ pub(crate) struct Link {
     /// The peer is not reading, and the output buffer is full.
     pub(crate) is_full: bool,
     pub(crate) interest: Interest,
+    pub(crate) callers: Callers,
 }
 
 impl Link {
@@ -116,10 +118,12 @@ impl Link {
         out: &mut Vec<u8>,
     ) {
         if let Some(mut large) = self.lane.split_off_large(batch) {
+            large.append_cores(to);
             let transfers = self.slice_sender.detach(&mut large, (to, self.features), sliced_count);
             self.lane.push(transfers, &mut large, (to, from));
         }
         if !batch.is_empty() {
+            batch.append_cores(to);
             write_frame(out, to, from, |out| batch.write(out));
         }
     }

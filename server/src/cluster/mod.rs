@@ -4,6 +4,7 @@
 //! authenticated connection. Requests, replies and effects then travel directly from shard to shard
 //! and bypass the control thread.
 
+pub(crate) mod callers;
 pub(crate) mod coalescing;
 pub(crate) mod lane;
 pub(crate) mod ledger;

@@ -11,21 +11,22 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use velodrome_access::permission::Denial;
 use velodrome_config::Consistency;
 use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
+use velodrome_metrics::slow_log::Thresholds;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::replication::Promise;
 use velodrome_transactions::Reply;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
-use crate::mail::client::{Client, Report};
+use crate::mail::client::{Client, Introduction};
 use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
+use crate::mail::records::{OldReport, Records};
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
@@ -163,7 +164,7 @@ pub(crate) struct BatchOp {
 pub(crate) enum OpKind {
     /// Run the arguments as a command.
     Run,
-    /// Read the item of the key, which is the only argument, without removing it.
+    /// Read the item of the key without removing it. The second argument is the originating command.
     Fetch,
     /// Store an item under the key. The second argument is the originating command.
     Put(ItemTransfer),
@@ -284,8 +285,8 @@ pub(crate) enum Message {
     HasSubscribers { asked_ms: u64 },
     /// Reply to [`Message::HasSubscribers`].
     NoSubscribers { asked_ms: u64 },
-    /// Something to log about a client of the receiver.
-    Report { conn: ConnId, client: u64, report: Report },
+    /// Something to log about a client of the receiver. Only release 0.2.0 sends it.
+    Report { conn: ConnId, client: u64, report: OldReport },
     /// A Sentinel client on this host has been given the address of the receiver's node.
     Referral { host: IpAddr },
     /// A script for the cache of the receiver's node.
@@ -293,6 +294,14 @@ pub(crate) enum Message {
         #[serde(with = "serde_bytes")]
         source: Vec<u8>,
     },
+    /// The client of a script or an `EXEC` in this batch, and in later ones.
+    Client(Introduction),
+    /// What the sender's node wants recorded of the requests in this batch, and in later ones.
+    Thresholds(Thresholds),
+    /// What requests of the receiver's clients have left for its statistics and logs.
+    Records(Records),
+    /// [`ForwardedRequest::core`] of each request, as the last entry of their batch.
+    Cores(#[serde(with = "serde_bytes")] Vec<u8>),
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
@@ -320,9 +329,6 @@ pub(crate) enum Message {
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
     LongReply { conn: ConnId, reply_index: u32, reply: Reply },
-    /// A command of a client's transaction was denied.
-    #[serde(skip)]
-    Denied { client: Arc<Client>, denial: Box<Denial> },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),
@@ -381,9 +387,33 @@ pub(crate) struct ForwardedRequest {
     /// For a remote shard: the request is sent in chunks.
     #[serde(skip)]
     pub(crate) is_large: bool,
+    /// For a remote shard: the core of its node that has the key, unless it is that shard's own.
+    #[serde(skip)]
+    pub(crate) core: Option<u8>,
+}
+
+impl ForwardedRequest {
+    #[inline]
+    pub(crate) fn needs_client(&self) -> bool {
+        self.spec.is_some_and(makes_calls)
+    }
+}
+
+/// Whether a command is a script or `EXEC`, whose calls are checked and recorded for its client.
+#[inline]
+pub(crate) fn makes_calls(spec: &Spec) -> bool {
+    !spec.routes_by_key && (spec.flags.contains(flags::RUNS_SCRIPT) || spec.name == "exec")
 }
 
 impl Request {
+    /// The connection of a whole request, and the index of its reply.
+    pub(crate) fn reply_place(&self) -> (ConnId, u32) {
+        let Ticket::Reply { conn, reply_index } = self.ticket else {
+            unreachable!("it is no part of a transaction")
+        };
+        (conn, reply_index)
+    }
+
     /// A request template for consecutive forwarded requests of one connection;
     /// [`Request::reuse_for`] fills it in for each.
     pub(crate) fn for_run(run: &RequestRun) -> Self {
@@ -444,7 +474,7 @@ impl Message {
                 | Self::Published { .. }
                 | Self::Invalidate(_)
                 | Self::Report { .. }
-                | Self::Denied { .. }
+                | Self::Records(_)
                 | Self::Adopt { .. }
                 | Self::MemoryRequest
         )
@@ -480,9 +510,12 @@ pub(crate) struct MessageBatch {
     /// paired with its index in `requests`, in ascending order.
     #[serde(skip)]
     attached: VecDeque<(usize, LargeRequest)>,
-    /// The clients whose scripts are among the requests.
+    /// The clients whose scripts or `EXEC` are among the requests.
     #[serde(skip)]
     pub(crate) clients: Vec<Arc<Client>>,
+    /// Those of the sender, if that is another node and takes records.
+    #[serde(skip)]
+    pub(crate) thresholds: Option<Thresholds>,
     pub(crate) reply_spans: Vec<ReplySpan>,
     /// Empty batches being returned to the receiver. Without them, a shard that sends more than it
     /// receives would run out.
@@ -512,7 +545,7 @@ impl MessageBatch {
         self.has_store_message || !self.requests.is_empty()
     }
 
-    /// Lets the receiver check and record the calls of a client's script.
+    /// Lets the receiver admit a client's request, and check and record its calls.
     pub(crate) fn add_client(&mut self, client: Arc<Client>) {
         if self.clients.last().is_none_or(|last| !Arc::ptr_eq(last, &client)) {
             self.clients.push(client);
@@ -522,6 +555,11 @@ impl MessageBatch {
     pub(crate) fn push_message(&mut self, message: Message) {
         self.has_store_message |= message.concerns_store();
         self.entries.push_back(BatchEntry::Message(Box::new(message)));
+    }
+
+    /// Puts a message before all else in a batch for another node.
+    pub(crate) fn prepend_message(&mut self, message: Message) {
+        self.entries.push_front(BatchEntry::Message(Box::new(message)));
     }
 
     /// The last entry, if it is a message.
@@ -542,6 +580,22 @@ impl MessageBatch {
                 self.entries.push_back(BatchEntry::Requests(RequestRun { conn, caller, count: 1 }))
             }
         }
+    }
+
+    /// Adds a request that has been sent before. `offset` is as in [`ForwardedRequest`].
+    pub(crate) fn push_again(
+        &mut self,
+        request: &Request,
+        spec: &'static Spec,
+        args: Args<'_>,
+        offset: u32,
+    ) {
+        let ((conn, reply_index), slot) = (request.reply_place(), request.slot);
+        let (spec, args) = (Some(spec), self.args.push_received(args));
+        // Never chunked: its client may not wait for the reply, so its next request would overtake it.
+        let forwarded =
+            ForwardedRequest { spec, reply_index, args, slot, offset, is_large: false, core: None };
+        self.push_request(conn, request.caller, forwarded);
     }
 
     /// Moves a large request's receive buffer into the batch, so that its arguments are not copied.
@@ -658,6 +712,7 @@ impl MessageBatch {
             matches!(entry, BatchEntry::Replies { .. } | BatchEntry::SingleReply { .. })
         });
         self.requests.clear();
+        self.clients.clear();
         self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
     }
 

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde::{Deserialize, Serialize};
 use velodrome_access::audit;
 use velodrome_access::user::User;
-use velodrome_metrics::slow_log::LoggedCommand;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::Source;
@@ -14,52 +13,92 @@ use velodrome_transactions::Source;
 use crate::limits::AUDITED_RESTORES_MAX;
 
 /// A client as permissions and logs know it. This outlives its connection, and goes with its scripts
-/// to other shards of the node.
+/// and its `EXEC` to other shards and nodes.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) id: u64,
+    pub(crate) identity: Identity,
     /// The shard that has its connection.
     pub(crate) shard: u16,
+    pub(crate) user: Option<Arc<User>>,
+    pub(crate) is_http: bool,
+    /// The user lacks some permission.
+    is_restricted: bool,
+    /// How often it has called `RESTORE`.
+    restores: AtomicUsize,
+}
+
+/// A client as logs name it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) id: u64,
     pub(crate) conn: ConnId,
+    /// Its address; empty if only its own shard knows that and its name.
     pub(crate) peer: String,
     pub(crate) name: String,
-    pub(crate) user: Option<Arc<User>>,
-    /// The user lacks some permission.
-    pub(crate) is_restricted: bool,
+}
+
+/// A [`Client`] on its way to another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    pub(crate) identity: Identity,
+    pub(crate) user: String,
+    /// The user's rules as the client's node knows them. Nodes learn of a change at different times.
+    pub(crate) permissions: String,
     pub(crate) is_http: bool,
-    /// How often it has called `RESTORE`.
-    pub(crate) restores: AtomicUsize,
+}
+
+/// Who has run an administrative command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Audit {
+    user: String,
+    address: String,
 }
 
 impl Client {
+    pub(crate) fn new(
+        identity: Identity,
+        shard: u16,
+        user: Option<Arc<User>>,
+        is_http: bool,
+    ) -> Self {
+        let is_restricted = user.as_ref().is_some_and(|it| !it.is_unrestricted());
+        Self { identity, shard, user, is_http, is_restricted, restores: AtomicUsize::new(0) }
+    }
+
     /// The user whose permissions must be checked; `None` if the client may do everything.
     #[inline]
     pub(crate) fn restricted_user(&self) -> Option<&User> {
         self.user.as_deref().filter(|_| self.is_restricted)
     }
 
-    /// A client that is known only by its request: one of another node, or one that has disconnected.
-    pub(crate) fn anonymous(shard: u16, conn: ConnId, id: u64) -> Self {
-        let (peer, name, user, is_restricted, is_http, restores) = Default::default();
-        Self { id, shard, conn, peer, name, user, is_restricted, is_http, restores }
+    pub(crate) fn introduction(&self) -> Introduction {
+        let user = self.user.as_ref().map(|it| (it.name.to_string(), it.permissions()));
+        // Without a user, it has no permission.
+        let (user, permissions) = user.unwrap_or_default();
+        Introduction { identity: self.identity.clone(), user, permissions, is_http: self.is_http }
     }
 
-    /// Writes the audit record of an administrative command.
-    pub(crate) fn audit(&self, spec: &Spec, source: Source) {
+    /// The audit record of an administrative command, if one is due.
+    pub(crate) fn audit(&self, spec: &Spec, source: Source) -> Option<Audit> {
         let is_import = !spec.keys.is_empty()
             && self.restores.fetch_add(1, Ordering::Relaxed) >= AUDITED_RESTORES_MAX;
         // The HTTP thread reports by itself who sends one.
-        if !is_import && (!self.is_http || source == Source::Script) {
-            audit::report(spec, self.user.as_ref().map_or("", |user| &user.name), &self.peer);
-        }
+        (!is_import && (!self.is_http || source == Source::Script)).then(|| Audit {
+            user: self.user.as_ref().map_or("", |user| &user.name).to_owned(),
+            address: self.identity.peer.clone(),
+        })
     }
 }
 
-/// What a forwarded request has left for the logs of the shard that knows its client.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Report {
-    /// It was slow or large.
-    Command(LoggedCommand),
-    /// Its script has called the administrative command with this full name.
-    Audit { command: String },
+impl Identity {
+    /// A client that is known only by its request.
+    pub(crate) fn anonymous(conn: ConnId, id: u64) -> Self {
+        Self { id, conn, peer: String::new(), name: String::new() }
+    }
+}
+
+impl Audit {
+    pub(crate) fn write(&self, spec: &Spec) {
+        audit::report(spec, &self.user, &self.address);
+    }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod batch;
 pub(crate) mod client;
 pub(crate) mod deferred;
+pub(crate) mod delayed;
 pub(crate) mod distributed;
 pub(crate) mod event;
 pub(crate) mod groups;
@@ -13,6 +14,7 @@ pub(crate) mod order;
 pub(crate) mod outbox;
 pub(crate) mod packed_exec;
 pub(crate) mod pool;
+pub(crate) mod records;
 #[cfg(test)]
 mod released;
 pub(crate) mod remote;
@@ -27,9 +29,11 @@ use velodrome_transactions::Position;
 
 use crate::allocator::mimalloc::RemoteFrees;
 use crate::mail::batch::MessageBatch;
+use crate::mail::delayed::DelayedRequests;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;
 use crate::mail::pool::BatchPool;
+use crate::mail::records::RemoteRecords;
 
 /// A batch that has been received.
 #[derive(Debug)]
@@ -61,6 +65,8 @@ pub(crate) struct Mail {
     pub(crate) for_stores: Vec<(u16, Delivery)>,
     /// Requests of other nodes that wait for a busy store, each with the shard that owns it.
     pub(crate) postponed: Vec<(u16, Delivery)>,
+    pub(crate) delayed: DelayedRequests,
+    pub(crate) records: RemoteRecords,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.
     pub(crate) horizon_ms: u64,
@@ -82,11 +88,22 @@ impl Mail {
         self.remote.extend(due.map(|(_, delivery)| delivery));
     }
 
+    /// Delivers the delayed requests again, before all later ones.
+    #[cold]
+    pub(crate) fn resume_delayed(&mut self, is_delaying: bool) {
+        if self.undelivered.is_empty() {
+            let due = self.delayed.take(is_delaying).into_iter();
+            self.remote
+                .splice(..0, due.map(|(from, batch)| Delivery { from, position: None, batch }));
+        }
+    }
+
     /// Drops what these shards of another node have sent and this one has not processed.
     pub(crate) fn discard_from(&mut self, addresses: &Range<u16>) {
         let stays = |delivery: &Delivery| !addresses.contains(&delivery.from);
         self.undelivered.retain(stays);
         self.remote.retain(stays);
+        self.delayed.discard_from(addresses);
         self.for_stores.retain(|(_, delivery)| stays(delivery));
         self.postponed.retain(|(_, delivery)| stays(delivery));
     }

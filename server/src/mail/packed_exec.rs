@@ -1,13 +1,14 @@
 //! An `EXEC` together with its commands, as one forwarded request.
 //!
 //! ```text
-//!   EXEC  slot:u16  (count:u32  argument × count)…        little-endian numbers
+//!   EXEC  slot:u16 (core:u16 watched_slot:u16)…  (count:u32  argument × count)…
 //! ```
 //!
-//! A client's `EXEC` has no arguments, so it cannot be mistaken for one. Only clusters with one primary
-//! send it, and all their nodes can read it.
+//! Numbers are little-endian, and all slots form one argument. A client's `EXEC` has no arguments, so it
+//! cannot be mistaken for one.
 
-use velodrome_protocol::command::{Spec, flags};
+use smallvec::SmallVec;
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::SLOT_COUNT;
 
@@ -15,10 +16,14 @@ use velodrome_ring::SLOT_COUNT;
 pub(crate) fn pack<'a>(
     name: [u8; 4],
     slot: u16,
+    watched: impl Iterator<Item = (u16, u16)>,
     commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
 ) -> ArgumentBuffer {
     let mut packed = ArgumentBuffer::default();
-    packed.push([&name[..], &slot.to_le_bytes()].into_iter());
+    let mut slots = SmallVec::<[u8; 16]>::from_slice(&slot.to_le_bytes());
+    watched
+        .for_each(|(core, slot)| slots.extend([core, slot].into_iter().flat_map(u16::to_le_bytes)));
+    packed.push([&name[..], &slots].into_iter());
     for (_, args) in commands {
         packed.push([&(args.len() as u32).to_le_bytes()[..]].into_iter().chain(args.iter()));
     }
@@ -27,9 +32,16 @@ pub(crate) fn pack<'a>(
 
 /// The row of `EXEC` and the slot, if this request is a packed transaction.
 pub(crate) fn recognise(args: Args<'_>) -> Option<(&'static Spec, u16)> {
-    let slot = u16::from_le_bytes(args.try_get(1)?.try_into().ok()?);
+    let slot = u16::from_le_bytes(*args.try_get(1)?.first_chunk()?);
     let spec = Spec::lookup(args).filter(|spec| spec.name == "exec")?;
-    (usize::from(slot) < SLOT_COUNT).then_some((spec, slot))
+    let mut slots = watched(args).map(|(_, slot)| slot).chain([slot]);
+    slots.all(|it| usize::from(it) < SLOT_COUNT).then_some((spec, slot))
+}
+
+/// The slots of the watched keys, each with the receiver's shard that watches it.
+pub(crate) fn watched(args: Args<'_>) -> impl Iterator<Item = (u16, u16)> {
+    let pairs = args.try_get(1).and_then(|it| it.get(2..)).unwrap_or_default().as_chunks().0;
+    pairs.iter().map(|&[a, b, c, d]| (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d])))
 }
 
 /// Visits the commands. `None` if they are malformed, or this release lacks one.
@@ -50,12 +62,6 @@ pub(crate) fn command_of<'a>(spec: &Spec, args: Args<'a>) -> Args<'a> {
     if spec.routes_by_key || spec.name != "exec" { args } else { args.range(0..1) }
 }
 
-/// Whether a forwarded request may change data.
-#[inline]
-pub(crate) fn may_write(spec: &Spec) -> bool {
-    spec.flags.contains(flags::WRITE) || spec.name == "exec"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,12 +75,17 @@ mod tests {
     #[test]
     fn commands_round_trip_and_a_part_of_one_is_refused() {
         let sent = ["SET a 1", "INCR b"].map(words);
-        let packed =
-            pack(*b"exec", 7, sent.iter().map(|it| (Spec::of(it.all()).unwrap(), it.all())));
+        let packed = pack(
+            *b"exec",
+            7,
+            [(1, 300)].into_iter(),
+            sent.iter().map(|it| (Spec::of(it.all()).unwrap(), it.all())),
+        );
         assert_eq!(
             recognise(packed.all()).map(|(spec, slot)| (spec.name, slot)),
             Some(("exec", 7))
         );
+        assert!(watched(packed.all()).eq([(1, 300)]));
         let mut found = Vec::new();
         unpack(packed.all(), |spec, args| found.push((spec.name, args.len(), args.get(1)[0])))
             .unwrap();
@@ -82,7 +93,7 @@ mod tests {
         for len in [3, 4, 5, 7, 8] {
             assert_eq!(unpack(packed.all().range(0..len), |_, _| {}), None, "{len}");
         }
-        for other in ["EXEC", "EXEC x", "EXEC zz", "GET ab"] {
+        for other in ["EXEC", "EXEC x", "EXEC zz", "EXEC 0000zz", "GET ab"] {
             assert!(recognise(words(other).all()).is_none(), "{other}");
         }
     }

@@ -9,6 +9,7 @@ use velodrome_data::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_protocol::command::{Route, Spec};
 use velodrome_protocol::resp::Args;
+use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::replication::Message as ReplicationMessage;
 
 use crate::mail::batch::{
@@ -17,12 +18,14 @@ use crate::mail::batch::{
 use crate::mail::distributed::{LockShards, RemoteStep};
 use crate::mail::groups::SHARED_LOG;
 use crate::mail::packed_exec;
+use crate::mail::records::Record;
 use crate::mail::replication::Change;
 use crate::tracking::Invalidation;
 
 /// The low bits of a client id. The bits above them are 0 for local clients and contain the
 /// sender's address for remote ones.
 const CLIENT_BITS: u32 = 48;
+const _: () = assert!(CORES_MAX <= 1 << u8::BITS, "a core travels as one byte");
 
 /// A part of a batch that may have large values, or times of the sender's clock.
 pub(crate) enum Carrier<'a> {
@@ -95,6 +98,23 @@ impl MessageBatch {
                     found.map_or((None, NO_SLOT), |it| (Some(it.0), it.1));
                 true
             })
+    }
+
+    /// Ends a batch for core `to` with the cores of its requests, if any is another one.
+    pub(crate) fn append_cores(&mut self, to: u16) {
+        if self.requests.iter().any(|it| it.core.is_some()) {
+            let cores = self.requests.iter().map(|it| it.core.unwrap_or(to as u8)).collect();
+            self.push_message(Message::Cores(cores));
+        }
+    }
+
+    /// Reverses that on a node with this many shards. Returns whether the cores exist.
+    pub(crate) fn take_cores(&mut self, shards: usize) -> bool {
+        let Some(Message::Cores(cores)) = self.last_message_mut() else { return true };
+        let cores = std::mem::take(cores);
+        self.entries.pop_back();
+        self.requests.iter_mut().zip(&cores).for_each(|(it, core)| it.core = Some(*core));
+        cores.iter().all(|core| usize::from(*core) < shards)
     }
 
     /// Removes and returns the sender's clock reading, if the batch starts with one.
@@ -177,7 +197,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
                 if let Invalidation::Read { client: id, .. }
                 | Invalidation::Prefixed { by: id, .. } = invalidation
                 {
-                    *id &= (1 << CLIENT_BITS) - 1;
+                    *id = local_client_id(*id);
                 }
             }
         }
@@ -185,7 +205,59 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::Probe { transaction }
         | Message::Fetched { transaction, .. } => transaction.shard = to,
         Message::Replication(all) => return all.iter().all(|(_, message)| message.is_sound()),
-        _ => {}
+        Message::Client(it) => it.identity.id = remote_client_id(it.identity.id, from),
+        Message::Report { client, .. } => *client = local_client_id(*client),
+        Message::Records(records) => {
+            for record in &mut records.others {
+                match record {
+                    Record::Notable { client, .. } | Record::Denied { client, .. } => {
+                        client.id = local_client_id(client.id)
+                    }
+                    Record::Errors { .. } | Record::Audit(..) | Record::Monitored { .. } => {}
+                }
+            }
+        }
+        // These have no ids, or ones that only their sender interprets.
+        Message::Locked { .. }
+        | Message::LockQueueFull { .. }
+        | Message::Unlock { .. }
+        | Message::MemoryShortage { .. }
+        | Message::Publish { .. }
+        | Message::TrackPrefixes(_)
+        | Message::Clock { .. }
+        | Message::LeaseRequest { .. }
+        | Message::LeaseGrant(_)
+        | Message::Block(_)
+        | Message::Unblock { .. }
+        | Message::KeyReady { .. }
+        | Message::Slice(_)
+        | Message::Commit(_)
+        | Message::HasSubscribers { .. }
+        | Message::NoSubscribers { .. }
+        | Message::Referral { .. }
+        | Message::Script { .. }
+        | Message::Cores(_)
+        | Message::Thresholds(_) => {}
+        // These never leave their node.
+        Message::Step(_)
+        | Message::StepResults(_)
+        | Message::End { .. }
+        | Message::OnConnection { .. }
+        | Message::Park(_)
+        | Message::Claim { .. }
+        | Message::Release { .. }
+        | Message::LongReply { .. }
+        | Message::Monitor(_)
+        | Message::Published { .. }
+        | Message::RedirectInvalidation { .. }
+        | Message::RedirectBroken { .. }
+        | Message::Adopt { .. }
+        | Message::Routes(_)
+        | Message::Remote { .. }
+        | Message::NodeLost(_)
+        | Message::QuotaRequest(_)
+        | Message::QuotaGrant(_)
+        | Message::MemoryRequest => return false,
     }
     operations_of(message).is_none_or(|batch| validate_transaction_batch(batch, from))
 }
@@ -232,7 +304,12 @@ fn validate_caller(caller: &mut Caller, from: u16) -> bool {
 
 /// Maps the id of a remote client into a range that cannot collide with local ids.
 fn remote_client_id(client: u64, from: u16) -> u64 {
-    client & ((1 << CLIENT_BITS) - 1) | u64::from(from) << CLIENT_BITS
+    local_client_id(client) | u64::from(from) << CLIENT_BITS
+}
+
+/// The id that a client has on its own node.
+fn local_client_id(client: u64) -> u64 {
+    client & ((1 << CLIENT_BITS) - 1)
 }
 
 /// The address of the shard that has a remote client.

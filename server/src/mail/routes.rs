@@ -51,7 +51,6 @@ pub(crate) struct Routes {
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
     are_together: bool,
-    is_sole_primary: bool,
     /// The groups that a simulated cluster creates. The others have no keys and need no primary.
     #[cfg(test)]
     pub(crate) groups: GroupSet,
@@ -84,7 +83,6 @@ impl Routes {
             all_shards: (0..shards).collect(),
             was_served: true,
             are_together: false,
-            is_sole_primary: false,
             #[cfg(test)]
             groups: GroupSet::ALL,
         }
@@ -154,7 +152,6 @@ impl Routes {
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
             are_together: cluster.is_together(),
-            is_sole_primary: cluster.sole_primary().is_some_and(|it| it.member == me),
             cluster: Some(cluster),
             shards,
             addresses,
@@ -189,11 +186,6 @@ impl Routes {
     #[inline]
     pub(crate) fn are_together(&self) -> bool {
         self.are_together
-    }
-
-    /// Whether this node is the primary of all groups, or is becoming it.
-    pub(crate) fn is_sole_primary(&self) -> bool {
-        self.is_sole_primary
     }
 
     /// Whether this node belongs to a cluster or is waiting to join one.

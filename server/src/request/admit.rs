@@ -1,17 +1,25 @@
 //! Whether a client's request runs, is queued, waits or is refused.
 //!
-//! Only the client's own shard asks this. It looks at the client, its permissions, the node and the
-//! disk. Locks and replicas have their say where the keys are.
+//! The client's own shard looks at the client, its permissions, the node and the disk. Another node
+//! that gets the request looks at itself and its disk too. Locks and replicas have their say where the
+//! keys are.
+
+use std::sync::Arc;
 
 use velodrome_access::RateLimit;
 use velodrome_control::status::JOIN_WAIT_MS_MAX;
 use velodrome_data as data;
 use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::slot;
 
 use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
 use crate::limits::LARGE_WRITE_BYTES;
+use crate::mail::batch::Request;
+use crate::mail::client::Client;
+use crate::mail::packed_exec;
+use crate::request::reply::rejection_of;
+use crate::request::serve::client_of;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
@@ -34,6 +42,8 @@ const MONITORS: &str = "ERR Replica can't interact with the keyspace";
 const LISTENS: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                        context";
 
+const TOO_MANY_DELAYED: &str =
+    "TRYAGAIN Too many requests are waiting for the primary; this one has not run";
 const ONLY_SENTINEL: &str =
     "ERR unknown command on the Sentinel port: ask it for the master, or use the Redis port";
 
@@ -194,6 +204,7 @@ impl Shard {
         let is_early = self.env.routes.awaits_cluster() && needs_cluster(spec, command);
         let needs_user = !spec.flags.contains(flags::NO_AUTH);
         let (profile, throttle) = (session.profile(), session.profile().throttle.as_ref());
+        let knows_busy = !(profile.is_http || profile.is_memcached);
         Some(if is_early && self.env.ctx.now_ms < profile.connected_ms + JOIN_WAIT_MS_MAX {
             Verdict::Waits
         } else if is_early && needs_user {
@@ -206,37 +217,96 @@ impl Shard {
             refused(LOADS)
         } else if let Some(error) = self.worker.refusal(&self.env, session, spec, args) {
             Verdict::Refused(Some(spec), error)
-        } else if let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command.ok())
-            && !(profile.is_http || profile.is_memcached)
-        {
-            refused(text)
         } else if session.in_subscriber_mode() && !serves_listeners(command) {
             let text = format!("ERR Can't execute '{}': {LISTENS}", spec.full_name);
             Verdict::Refused(Some(spec), CommandError::Formatted(text.into()))
         } else if profile.is_monitor && spec.touches_keys() {
             refused(MONITORS)
         } else if self.store.is_starved(&self.env)
-            && (queues && !spec.flags.contains(flags::NO_MULTI) || does.contains(flags::DENYOOM))
+            && queues
+            && !spec.flags.contains(flags::NO_MULTI)
         {
             refused(data::OUT_OF_MEMORY)
-        } else if self.worker.is_pausing(&self.env)
-            && match within {
-                Some(queued) => self.is_paused_for_exec(queued),
-                None => self.is_paused_for(spec, command.ok()),
-            }
-            || self.store.aof_backpressure() == Backpressure::Delay && does.contains(flags::WRITE)
-            || throttle.is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms))
-        {
+        } else if let Some(verdict) = self.node_obstacle(spec, command.ok(), within, knows_busy) {
+            verdict
+        } else if throttle.is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms)) {
             Verdict::Waits
-        } else if let Some(excess) = self.rate_limit_error(session, spec) {
-            Verdict::Refused(Some(spec), excess)
-        } else if self.store.aof_backpressure() == Backpressure::Reject
-            && does.contains(flags::WRITE)
+        } else {
+            Verdict::Refused(Some(spec), self.rate_limit_error(session, spec)?)
+        })
+    }
+
+    /// Why this node cannot run a command now, whoever has sent it. An `EXEC` has its commands `within`.
+    /// Only Redis clients know the error `BUSY`.
+    fn node_obstacle(
+        &mut self,
+        spec: &'static Spec,
+        command: Option<&Command<'_>>,
+        within: Option<&MultiQueue>,
+        knows_busy: bool,
+    ) -> Option<Verdict> {
+        let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
+        let disk = does.contains(flags::WRITE).then(|| self.store.aof_backpressure());
+        let refused = |text| Some(Verdict::Refused(Some(spec), CommandError::Static(text)));
+        if knows_busy && let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command)
         {
+            refused(text)
+        } else if self.store.is_starved(&self.env) && does.contains(flags::DENYOOM) {
+            refused(data::OUT_OF_MEMORY)
+        } else if disk == Some(Backpressure::Delay)
+            || self.worker.is_pausing(&self.env)
+                && match within {
+                    Some(queued) => self.is_paused_for_exec(queued),
+                    None => self.is_paused_for(spec, command),
+                }
+        {
+            Some(Verdict::Waits)
+        } else if disk == Some(Backpressure::Reject) {
             refused(AOF_WRITE_ERROR)
         } else {
-            return None;
-        })
+            None
+        }
+    }
+
+    /// Whether a forwarded request runs now. If not, it is delayed or has its reply.
+    #[cold]
+    pub(crate) fn admit_forwarded(
+        &mut self,
+        (from, clients): (u16, &[Arc<Client>]),
+        request: &Request,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> bool {
+        let (routes, conn) = (&self.env.routes, request.reply_place().0);
+        let verdict = if self.env.mail.delayed.has(from, conn) {
+            Some(Verdict::Waits)
+        } else if routes.is_local(from) || !routes.is_local(routes.shard_of(request.slot)) {
+            None
+        } else {
+            let command = spec.decode(packed_exec::command_of(spec, args)).ok();
+            let within = (command == Some(Command::Exec)).then(|| self.unpack(args)).flatten();
+            let knows_busy = !matches!(request.caller.proto, Proto::Memcached(_))
+                && client_of(request, clients).is_none_or(|it| !it.is_http);
+            self.node_obstacle(spec, command.as_ref(), within.as_deref(), knows_busy)
+        };
+        let limit = self.env.ctx.result_limit.budget();
+        let refused = match verdict {
+            None | Some(Verdict::Runs(_) | Verdict::Queues(_)) => return true,
+            Some(Verdict::Refused(_, error)) => error,
+            Some(Verdict::Waits) if limit.check(self.env.mail.delayed.memory_bytes()).is_err() => {
+                CommandError::Static(TOO_MANY_DELAYED)
+            }
+            Some(Verdict::Waits) => {
+                let batch = self.repack((from, clients), request, spec, args);
+                self.env.mail.delayed.push(from, conn, batch);
+                return false;
+            }
+        };
+        if spec.name == "exec" {
+            self.end_watch(&packed_exec::watched(args).collect::<Vec<_>>(), request.caller.client);
+        }
+        self.answer_rejection(from, request, Some(spec), &rejection_of(Some(spec), &refused));
+        false
     }
 
     /// Whether a subscription must wait until all other nodes send their messages here again.
@@ -250,7 +320,8 @@ impl Shard {
         self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));
         self.restricted = self.worker.is_pausing(&self.env)
             || self.store.is_starved(&self.env)
-            || self.worker.is_monitored()
+            || self.env.thresholds.is_monitored
+            || !self.env.mail.delayed.is_empty()
             || self.store.aof_backpressure() != Backpressure::Admit
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()

@@ -1,93 +1,158 @@
-//! Scripts, `EXEC` and reads of several shards that another node sends to the sole primary.
+//! Transactions that go whole to the node that has all their keys.
 //!
 //! They are barriers: their connection has nothing else outstanding (`session/write_order.rs`), so
 //! they need not take the path of their keys. They go to the shard at the other end of the link, which
-//! treats them like its own clients' requests. It borrows their stores, waits a little for those that
-//! are busy, and otherwise passes them on to the shard that would coordinate them.
+//! treats them like its own clients' requests (`serve.rs`). They are never relayed: if their keys have
+//! moved, that node coordinates them across nodes.
+//!
+//! A blocking command stays with its client's shard. There it outlasts a failover, and its commit
+//! record keeps the element from being lost with the reply.
 
-use velodrome_control::features::Features;
-use velodrome_data as data;
-use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::Proto;
+use velodrome_protocol::command::{Command, Route, ScriptRef, Spec, flags};
+use velodrome_protocol::resp::Args;
+use velodrome_ring::slot;
 use velodrome_transactions::Call;
 
-use crate::limits::{KEYS_PER_OP_MAX, LOCK_PATIENCE_MS};
-use crate::mail::Delivery;
-use crate::mail::batch::{Caller, ForwardedRequest, MessageBatch, Request, Scope, Ticket};
-use crate::session::wire::Wire;
+use crate::limits::BARRIER_BYTES_MAX;
+use crate::mail::batch::{NO_SLOT, Scope, makes_calls};
+use crate::mail::packed_exec;
+use crate::mail::routes::NO_ADDRESS;
+use crate::request::plan::exceeds_step;
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
-use crate::shard::loans::Obstacle;
+use crate::transaction::job::{keys_of, runs_on_any_node, sorts_by_other_slots};
 
 impl Shard {
-    /// The shard that takes this shard's barriers for the node of `home`, if that is the sole primary.
-    pub(super) fn link_end_at(&self, home: u16) -> Option<u16> {
-        let peer = self.env.routes.peer(home).filter(|_| self.env.sends_barriers())?;
-        // Batches leave over the newest link.
-        let link = self.env.links.to(peer.member).last()?;
-        let core = link.number % peer.addresses.len() as u16;
-        link.features.contains(Features::ANY_RECEIVER).then_some(peer.addresses.start + core)
+    /// Whether a forwarded command is more than a step in one store and one replication group.
+    pub(crate) fn is_barrier(&self, spec: &Spec, command: &Command<'_>) -> bool {
+        makes_calls(spec)
+            || self.env.routes.is_clustered()
+                && match command.route() {
+                    Route::Keys(keys) if command.block_ms().is_none() => {
+                        exceeds_step(command, keys)
+                            || spec.flags.contains(flags::WRITE)
+                                && self.spans_groups(keys_of(command).map(slot))
+                            || self.only_shard_of(keys).is_none()
+                    }
+                    route => route == Route::AllShards && runs_on_any_node(command),
+                }
     }
 
-    /// The keys of a plain read that one step could do, but not one shard.
-    pub(crate) fn split_read<'a>(
-        &self,
-        caller: &Caller,
-        (spec, command): (&Spec, &Command<'a>),
-    ) -> Option<Keys<'a>> {
-        let Route::Keys(keys) = command.route() else { return None };
-        (self.env.sends_barriers()
-            && spec.flags.contains(flags::READONLY)
-            && data::is_bulk(command)
-            && keys.len() <= KEYS_PER_OP_MAX
-            && caller.scope == Scope::Cluster
-            && caller.consistency.is_none()
-            && !caller.tracks
-            && !matches!(caller.proto, Proto::Memcached(_))
-            && self.only_shard_of(keys).is_none())
-        .then_some(keys)
+    /// Sends a command or a script to another node, or makes it wait for that. Returns false if this
+    /// node must run it.
+    pub(super) fn forward_whole(&mut self, session: &mut Session, call: &Call<'_>) -> bool {
+        let Call { spec, ref command, args, .. } = *call;
+        let slots = keys_of(command).map(slot);
+        let has_further_keys = call.is_script() || sorts_by_other_slots(command);
+        let Some((to, slot)) = self.other_primary(session, spec, slots, has_further_keys) else {
+            return false;
+        };
+        let is_sent = self.is_barrier(spec, command)
+            && (call.is_script() || args.total_len_max() <= BARRIER_BYTES_MAX)
+            && self.has_script_of(command);
+        if is_sent && self.may_send_barrier(session, to) {
+            self.worker.send_script_of(&mut self.env, to, command);
+            self.send_barrier(session, (to, slot), (spec, args), spec.flags.contains(flags::WRITE));
+        }
+        is_sent
     }
 
-    /// Whether a request of shard `from` is a barrier. It has no position before it runs, so a loan
-    /// may move that.
-    pub(super) fn takes_barriers_of(&self, from: u16) -> bool {
-        !self.env.routes.is_local(from)
-            && self.env.routes.is_sole_primary()
-            && self.env.supports(from, Features::ANY_RECEIVER)
-    }
-
-    /// Tries a barrier again when a busy store may be free. Returns false if that would not help, or
-    /// if it has waited enough.
-    pub(super) fn postpone_barrier(
+    /// The same for an `EXEC`. Its receiver ends the client's watch.
+    pub(super) fn forward_exec(
         &mut self,
-        (from, request): (u16, &Request),
-        call: &Call<'_>,
-        obstacle: Obstacle,
-        wire: &impl Wire,
+        session: &mut Session,
+        spec: &'static Spec,
+        queued: &MultiQueue,
     ) -> bool {
-        let Obstacle::Busy(shard) = obstacle else { return false };
-        let until_ns = self.env.metrics.command_times.since_ns + LOCK_PATIENCE_MS * 1_000_000;
-        if !self.loans.may_borrow() || wire.now_ns() >= until_ns {
+        let slots = queued.slots().chain(session.watching().iter().map(|(_, slot)| *slot));
+        let Some((to, slot)) = self.other_primary(session, spec, slots, queued.needs_coordinator)
+        else {
+            return false;
+        };
+        let scripts = || {
+            queued
+                .calls()
+                .filter(|it| makes_calls(it.0))
+                .filter_map(|(spec, args)| spec.decode(args).ok())
+        };
+        let shards = self.env.routes.peer(to).map_or(0..0, |peer| peer.addresses.clone());
+        let is_sent = !queued.needs_own_node
+            && queued.memory_bytes() <= BARRIER_BYTES_MAX
+            && session.watching().iter().all(|(shard, _)| shards.contains(shard))
+            && scripts().all(|it| self.has_script_of(&it));
+        if is_sent && self.may_send_barrier(session, to) {
+            scripts().for_each(|it| self.worker.send_script_of(&mut self.env, to, &it));
+            let may_repeat = !(queued.may_write() || queued.flags.contains(flags::MAY_REPLICATE))
+                && session.watching().is_empty();
+            let watched =
+                session.watching_mut().drain(..).map(|(shard, slot)| (shard - shards.start, slot));
+            let packed = packed_exec::pack(queued.exec_name, slot, watched, queued.calls());
+            self.send_barrier(session, (to, slot), (spec, packed.all()), !may_repeat);
+        }
+        is_sent
+    }
+
+    /// The shard of another node that takes a transaction on these slots, and the first of them. It
+    /// may be unreachable.
+    #[inline]
+    fn other_primary(
+        &self,
+        session: &Session,
+        spec: &Spec,
+        mut slots: impl Iterator<Item = u16>,
+        has_further_keys: bool,
+    ) -> Option<(u16, u16)> {
+        let (routes, first) = (&self.env.routes, slots.next());
+        let (slot, home) = (first.unwrap_or(NO_SLOT), routes.shard_of(first.unwrap_or(NO_SLOT)));
+        let is_with_home = |it| [home, it].contains(&NO_ADDRESS) || routes.on_same_node(home, it);
+        let is_sent = match first {
+            _ if routes.is_local(home) => false,
+            None => {
+                routes.are_together()
+                    && session.options().scope == Scope::Cluster
+                    && self.env.reaches(home)
+            }
+            Some(_) if self.redirection(session, spec, slot).is_some() => false,
+            Some(_) if routes.are_together() => true,
+            // A third node could not send invalidations to the client.
+            Some(_) if has_further_keys && session.tracking().is_some() => false,
+            Some(_) => slots.all(|slot| is_with_home(routes.shard_of(slot))),
+        };
+        if !is_sent {
+            return None;
+        }
+        match self.env.link_end(home) {
+            Some((end, _)) => Some((end, slot)),
+            None if !self.env.has_link(home) => Some((home, slot)),
+            // Release 0.2.0 knows neither what the client may do nor what it reads.
+            None if !session.is_unrestricted() || session.tracking().is_some() => None,
+            None => Some(home).zip(first).filter(|_| spec.flags.contains(flags::RUNS_SCRIPT)),
+        }
+    }
+
+    /// The cache of the client's node must learn a script, and decides whether it exists.
+    fn has_script_of(&self, command: &Command<'_>) -> bool {
+        !matches!(command, Command::Eval { script: ScriptRef::Text(_) | ScriptRef::Sha1(_), .. })
+            || self.worker.host().script_of(command).is_ok()
+    }
+
+    fn may_send_barrier(&mut self, session: &mut Session, to: u16) -> bool {
+        if !session.replies().is_empty() {
+            session.wait_for_replies();
             return false;
         }
-        self.loans.await_store(&self.env, shard);
-        let delivery = Delivery { from, position: None, batch: self.repack(request, call) };
-        self.env.mail.postponed.push((shard, delivery));
-        true
+        self.may_send(session, to)
     }
 
-    /// The current request as a batch of its own, which is timed when it runs.
-    pub(super) fn repack(&mut self, request: &Request, call: &Call<'_>) -> MessageBatch {
-        let Request { ticket: Ticket::Reply { conn, reply_index }, caller, slot, .. } = *request
-        else {
-            unreachable!("a barrier is a whole request")
-        };
-        let mut batch = MessageBatch::default();
-        let (spec, args) = (Some(call.spec), batch.args.push_received(call.args));
-        let request =
-            ForwardedRequest { spec, reply_index, args, slot, offset: 0, is_large: false };
-        batch.push_request(conn, caller, request);
-        batch.queued_ns = self.env.metrics.command_times.since_ns;
-        self.env.metrics.runs_elsewhere = true;
-        batch
+    fn send_barrier(
+        &mut self,
+        session: &mut Session,
+        (to, slot): (u16, u16),
+        (spec, args): (&'static Spec, Args<'_>),
+        writes: bool,
+    ) {
+        self.send_to_other_node(session, session.caller(), (to, slot), (spec, args), writes);
+        session.drain();
+        session.pipeline_mut().ran_transaction = true;
     }
 }

@@ -4,12 +4,13 @@
 use velodrome_access::users::Edit;
 use velodrome_control::Operation;
 use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand};
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Encoder, Proto, SimpleReply};
 use velodrome_transactions::Call;
 
 use crate::admin::{self, After};
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::Ticket;
+use crate::mail::records::{Counted, Name};
 use crate::pubsub::Publication;
 use crate::session::Session;
 use crate::session::output::{flush_replies, push};
@@ -38,6 +39,7 @@ impl Shard {
             Command::Sync => self.sync(session),
             Command::Save if let Some(snapshots) = self.env.node_state.snapshots.clone() => {
                 let ticket = self.reserve_reply(session);
+                session.drain();
                 if snapshots.request_with_reply(self.env.id, ticket).is_err() {
                     let refuse = |out: &mut Encoder<'_>| out.error(admin::SAVE_IN_PROGRESS);
                     self.env.answer(self.env.id, ticket, session.proto(), refuse);
@@ -54,10 +56,10 @@ impl Shard {
         let reserve = |shard: &mut Self, session: &mut Session| {
             // The rest of a pipeline must see the change.
             session.drain();
-            shard.reserve_reply(session)
+            shard.own_request(session).ticket
         };
         let after = self.run_on_connection(session, &call.command, out, reserve);
-        self.record_reply(call.spec, &reply);
+        self.record_reply(self.env.id, call.spec, &reply);
         match call.command {
             _ if reply.bytes.is_empty() => {}
             // To Redis a confirmation is a message, which CLIENT REPLY does not concern.
@@ -116,6 +118,19 @@ impl Shard {
             }
         }
         After::Nothing
+    }
+
+    /// Replies to a client whose operation another thread has completed.
+    pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<SimpleReply, String>) {
+        // The connection has run no command since.
+        if let (Ticket::Reply { conn, .. }, Err(_)) = (ticket, outcome) {
+            let spec = self.worker.session(conn).and_then(|session| session.last_command());
+            self.record_error(self.env.id, Counted::Failed(Name(spec)), b"ERR ");
+        }
+        self.env.answer(self.env.id, ticket, Proto::Resp2, |out| match outcome {
+            Ok(done) => done.write(out),
+            Err(text) => out.error(&format!("ERR {text}")),
+        });
     }
 
     /// Lets a client's next command see a change of users.

@@ -6,9 +6,8 @@ use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentRange};
 
 use crate::admin;
-use crate::limits::REQUESTS_IN_FLIGHT_MAX;
-use crate::mail::batch::{ForwardedRequest, Scope};
-use crate::mail::packed_exec;
+use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
+use crate::mail::batch::{Caller, ForwardedRequest, Scope, makes_calls};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::Session;
 use crate::session::sent_reads::SentRead;
@@ -52,7 +51,7 @@ impl Shard {
     pub(super) fn forward(
         &mut self,
         session: &mut Session,
-        core: u16,
+        mut to: u16,
         slot: u16,
         spec: &'static Spec,
         args: Args<'_>,
@@ -60,30 +59,46 @@ impl Shard {
         if session.wait_if_ahead() {
             return;
         }
-        if !self.env.routes.is_local(core) {
-            return self.send_to_other_node(session, core, slot, spec, args);
+        let mut caller = session.caller();
+        if !self.env.routes.is_local(to) {
+            if let Some(replica) = self.replica_for(&caller, spec, slot) {
+                session.inbound_mut().waits_until_ms = None;
+                session.tracking_mut().iter_mut().for_each(|it| it.has_read_replica = true);
+                (to, caller) =
+                    (replica, Caller { consistency: Some(Consistency::One), ..session.caller() });
+            }
+            if !self.env.routes.is_local(to) {
+                if let Some(text) = self.redirection(session, spec, slot) {
+                    self.reply_with_error(session, &text);
+                } else if self.may_send(session, to) {
+                    let writes = spec.flags.contains(flags::WRITE);
+                    self.send_to_other_node(session, caller, (to, slot), (spec, args), writes);
+                }
+                return;
+            }
         }
-        let place = session.reserve_reply(core, false);
-        let heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
-        let attached = if heavy { self.attach(core, args) } else { None };
+        let reply_index = session.reserve_reply(to, false);
+        let is_large = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
+        let attached = if is_large { self.attach(to, args) } else { None };
         let offset = self.env.mail.order.next_offset();
         session.pipeline_mut().last_send = self.env.mail.order.outgoing();
-        let batch = &mut self.env.mail.outbox[core];
+        let batch = &mut self.env.mail.outbox[to];
         let args = attached.unwrap_or_else(|| batch.args.push_received(args));
         let request = ForwardedRequest {
             spec: Some(spec),
-            reply_index: place,
+            reply_index,
             args,
             slot,
             offset,
-            is_large: heavy,
+            is_large,
+            core: None,
         };
-        batch.push_request(session.conn(), session.caller(), request);
+        batch.push_request(session.conn(), caller, request);
         self.env.mail.outstanding += 1;
         self.env.metrics.runs_elsewhere = true;
         self.env.budget.record_forwarded();
         let lock_waiters = self.env.node_state.lock_waiters.of(self.env.id);
-        if lock_waiters > if heavy { 0 } else { self.env.lock_waiters_max } {
+        if lock_waiters > if is_large { 0 } else { self.env.lock_waiters_max } {
             // It may have to wait too, and is copied for that.
             session.drain();
         }
@@ -103,86 +118,83 @@ impl Shard {
         session.drain();
     }
 
-    /// Sends a command to a shard of another node.
+    /// Sends a command to a shard of another node. Unless it `writes`, it is repeated if that is lost.
     #[inline(never)]
-    fn send_to_other_node(
+    pub(super) fn send_to_other_node(
         &mut self,
         session: &mut Session,
-        to: u16,
-        slot: u16,
-        spec: &'static Spec,
-        args: Args<'_>,
+        caller: Caller,
+        (to, slot): (u16, u16),
+        (spec, args): (&'static Spec, Args<'_>),
+        writes: bool,
     ) {
-        if spec.flags.contains(flags::READONLY)
-            && self.may_read_replicas(session)
-            && let Some(copy) = self.store.replica_of(&self.env, slot)
-            && (!self.env.reaches(to) || self.env.reads_nearest() && self.env.routes.is_local(copy))
-        {
-            session.inbound_mut().waits_until_ms = None;
-            session.tracking_mut().iter_mut().for_each(|tracking| tracking.has_read_replica = true);
-            let level = session.options_mut().consistency.replace(Consistency::One);
-            self.forward(session, copy, slot, spec, args);
-            session.options_mut().consistency = level;
-            return;
-        }
-        if let Some(text) = self.redirection(session, slot) {
-            return self.reply_with_error(session, &text);
-        }
-        if !self.may_send(session, to) {
-            return;
-        }
         self.env.metrics.runs_elsewhere = true;
-        let writes = packed_exec::may_write(spec);
-        let place = session.reserve_reply(to, writes);
-        let is_first = session.replies().len() == 1;
+        let reply_index = session.reserve_reply(to, writes);
+        let (is_first, pipeline) = (session.replies().len() == 1, session.pipeline_mut());
         if writes {
-            session.pipeline_mut().sent_reads.note_write(slot, is_first);
+            pipeline.sent_reads.note_write(slot, is_first);
         } else {
-            let read = SentRead {
-                reply_index: place,
-                spec,
-                slot,
-                caller: session.caller(),
-                args: ArgumentRange::default(),
-            };
-            session.pipeline_mut().sent_reads.push(read, args, is_first);
+            let read = SentRead { reply_index, spec, slot, caller, args: ArgumentRange::default() };
+            pipeline.sent_reads.push(read, args, is_first);
         }
-        let batch = &mut self.env.mail.outbox[to];
-        let before = batch.args.len_bytes();
-        let args = batch.args.push_received(args);
-        let heavy = writes && batch.args.len_bytes() - before >= self.env.links.chunk_bytes;
+        let (end, core) = self.env.link_end(to).filter(|(end, _)| *end != to).unzip();
+        let batch = &mut self.env.mail.outbox[end.unwrap_or(to)];
+        let (before, args) = (batch.args.len_bytes(), batch.args.push_received(args));
+        let len = batch.args.len_bytes() - before;
+        let is_large = writes && len >= self.env.links.chunk_bytes;
+        pipeline.forwarded_bytes = len + if is_first { 0 } else { pipeline.forwarded_bytes };
         self.env.mail.remote_outstanding += 1;
-        if heavy || self.env.mail.remote_outstanding > REQUESTS_IN_FLIGHT_MAX {
+        if is_large
+            || pipeline.forwarded_bytes > FORWARDED_BYTES_MAX
+            || self.env.mail.remote_outstanding > REQUESTS_IN_FLIGHT_MAX
+        {
             session.drain();
         }
         let request = ForwardedRequest {
             spec: Some(spec),
-            reply_index: place,
+            reply_index,
             args,
             slot,
             offset: 0,
-            is_large: heavy,
+            is_large,
+            core,
         };
-        batch.push_request(session.conn(), session.caller(), request);
+        batch.push_request(session.conn(), caller, request);
+        if makes_calls(spec) || session.profile().is_http {
+            batch.add_client(session.client(self.env.id).clone());
+        }
     }
 
-    /// The MOVED error for a cluster client, if another node serves the slot.
-    pub(super) fn redirection(&self, session: &Session, slot: u16) -> Option<String> {
-        let to = self.env.routes.shard_of(slot);
-        let is_elsewhere = session.options().scope != Scope::Cluster
-            && to != NO_ADDRESS
-            && !self.env.routes.is_local(to);
+    /// The MOVED error for a cluster client, if another node serves the slot. A node that is listed as
+    /// a replica takes all reads after READONLY.
+    #[inline]
+    pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: u16) -> Option<String> {
+        let (routes, options) = (&self.env.routes, session.options());
+        let is_elsewhere = options.scope != Scope::Cluster
+            && routes.shard_of(slot) != NO_ADDRESS
+            && !routes.is_local(routes.shard_of(slot))
+            && !(options.reads_replicas
+                && routes.are_together()
+                && spec.flags.contains(flags::READONLY));
         is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
     }
 
-    /// Whether a client is content with what any replica has, if the primary is gone.
-    fn may_read_replicas(&self, session: &Session) -> bool {
-        session.options().consistency.unwrap_or(self.env.config.consistency) == Consistency::One
+    /// The replica that answers a read that may be old, if it is nearer or the primary is gone.
+    #[inline]
+    fn replica_for(&self, caller: &Caller, spec: &Spec, slot: u16) -> Option<u16> {
+        let (env, level) = (&self.env, caller.consistency.unwrap_or(self.env.config.consistency));
+        if level != Consistency::One || !spec.flags.contains(flags::READONLY) {
+            return None;
+        }
+        let is_near = |it: &u16| env.reads_nearest(caller) && env.routes.is_local(*it);
+        self.store
+            .replica_of(env, slot)
+            .filter(|it| is_near(it) || !env.reaches(env.routes.shard_of(slot)))
     }
 
     /// Whether a shard of another node can be reached. If not, the request waits for a while, and
     /// is then refused.
-    fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
+    pub(super) fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
         if self.env.reaches(to) {
             session.inbound_mut().waits_until_ms = None;
             return true;

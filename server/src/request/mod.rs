@@ -13,7 +13,7 @@
 //! | `plan` | where it runs; acquires its stores |
 //! | `step` | runs one command in its stores; the only caller of command code |
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
-//! | `barrier` | on a sole primary: runs other nodes' transactions in borrowed stores |
+//! | `barrier` | sends a transaction whole to the node of its keys; runs it there |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
@@ -48,16 +48,17 @@ use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
 use crate::limits::DIRECT_SEND_MEAN_RECORD_BYTES;
+use crate::mail::batch::Scope;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::{Outcome, is_about_node};
 use crate::request::step::{Step, Stores, get_long_value};
-use crate::session::Session;
 use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
+use crate::session::{Options, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
-use crate::transaction::job::mode_of;
+use crate::transaction::job::{keys_of, mode_of};
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly
@@ -138,13 +139,8 @@ impl Shard {
                 return Outcome::Ran;
             }
         };
-        // After READONLY, a replica may answer reads.
-        let is_relaxed = session.options().reads_replicas
-            && session.options().consistency.is_none()
-            && spec.flags.contains(flags::READONLY);
-        if is_relaxed {
-            session.options_mut().consistency = Some(Consistency::One);
-        }
+        let is_relaxed = session.options().reads_replicas && spec.flags.contains(flags::READONLY);
+        let chosen = is_relaxed.then(|| self.relax_read(session, &call.command));
         let located;
         let key = match call.command.route() {
             _ if call.is_script() => None,
@@ -158,11 +154,14 @@ impl Shard {
         // The command may delete its own user.
         let auditee = is_audited(spec).then(|| session.client(self.env.id).clone());
         let outcome = self.dispatch(session, &call, key, wire);
-        if is_relaxed {
-            session.options_mut().consistency = None;
+        if let Some(options) = chosen {
+            *session.options_mut() = options;
         }
         if let Some(client) = auditee.filter(|_| !session.must_retry()) {
-            client.audit(spec, call.source);
+            self.audit(&client, spec, call.source);
+        }
+        if key.is_none() && self.env.routes.are_together() && !session.must_retry() {
+            self.count_if_cross_slot(keys_of(&call.command).map(velodrome_ring::slot));
         }
         match outcome {
             Outcome::Ran if session.profile().is_http && is_about_node(&call.command) => {
@@ -170,6 +169,21 @@ impl Shard {
             }
             outcome => outcome,
         }
+    }
+
+    /// Applies READONLY to the current read, and returns the options that the client has chosen. A
+    /// replica may answer, and one that is listed as such has all keys for `SCAN` and its like.
+    #[cold]
+    fn relax_read(&self, session: &mut Session, command: &Command<'_>) -> Options {
+        let (chosen, node) = (*session.options(), &self.env.node_state);
+        session.options_mut().consistency.get_or_insert(Consistency::One);
+        if chosen.scope == Scope::Node
+            && command.route() == Route::AllShards
+            && node.cluster_topology().is_some_and(|it| it.is_follower(node.node))
+        {
+            session.options_mut().scope = Scope::Cluster;
+        }
+        chosen
     }
 
     /// Plans and executes any command.
@@ -226,7 +240,7 @@ impl Shard {
         if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
             return self.forward_long(session, (shard, slot), spec, args);
         }
-        if store.needs_acknowledgement(env, session, spec, slot) {
+        if store.needs_acknowledgement(env, session.options().consistency, spec, slot) {
             return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
         }
         if session.tracking().is_some() || store.names_events() {

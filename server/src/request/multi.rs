@@ -11,12 +11,11 @@ use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode, Reply};
 
-use crate::limits::{
-    INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX,
-};
+use crate::limits::{INPUT_BYTES_ALWAYS, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX};
 use crate::mail::batch::Caller;
 use crate::mail::packed_exec;
 use crate::request::confirm::{Deferral, Dependency};
+use crate::request::plan::exceeds_step;
 use crate::request::record::{Outcome, REQUEST_NS};
 use crate::session::output::reply;
 use crate::session::wire::Wire;
@@ -24,7 +23,7 @@ use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::worker::lost_replies::{LOST_RESULT, close_for_lost_result};
-use crate::transaction::job::{Work, keys_of, places_of, sorts_by_other_slots};
+use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node};
 use crate::transaction::runtime::direct::Origin;
 use crate::transaction::side_effects::SideEffects;
 
@@ -116,6 +115,7 @@ impl Shard {
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
+        self.count_if_cross_slot(queued.slots());
         let acquired = match self.is_in_order(session) {
             true => self.acquire_for_exec((&queued, session.watching()), &session.caller()),
             false => Err(Obstacle::Other),
@@ -123,8 +123,7 @@ impl Shard {
         match acquired {
             Ok(acquired) => {
                 self.exec_at_once(session, (call.spec, &queued), acquired, wire);
-                queued.clear();
-                self.worker.clients_mut().spare_queue = Some(queued);
+                self.worker.clients_mut().keep_queue(queued);
                 return Outcome::Ran;
             }
             Err(obstacle) if self.postpone(session, obstacle) || session.wait_if_ahead() => {
@@ -138,30 +137,19 @@ impl Shard {
             self.fail(session, call.spec, ABORTED, wire);
             return Outcome::Ran;
         }
-        if let Some(slot) = self.home_of(session, &queued) {
-            let packed = packed_exec::pack(queued.exec_name, slot, queued.calls());
-            self.forward_transaction(session, slot, (call.spec, packed.all()), false);
-            queued.clear();
-            self.worker.clients_mut().spare_queue = Some(queued);
+        if self.env.routes.is_clustered() && self.forward_exec(session, call.spec, &queued) {
+            if session.must_retry() {
+                *session.queued_mut() = Some(queued);
+            } else {
+                self.unwatch(session);
+                self.worker.clients_mut().keep_queue(queued);
+            }
             return Outcome::Ran;
         }
         queued.keeps_position =
             self.pipelines_exec(session, &queued) && self.is_self_contained(&queued);
         let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
-    }
-
-    /// A slot of a transaction that the sole primary could run, if that is another node.
-    fn home_of(&self, session: &Session, queued: &MultiQueue) -> Option<u16> {
-        let slot = queued.slots().next().filter(|_| self.env.sends_barriers())?;
-        (self.env.reaches(self.env.routes.shard_of(slot))
-            && queued.flags.contains(flags::WRITE)
-            && queued.is_short()
-            && session.watching().is_empty()
-            && session.options().consistency.is_none()
-            && self.may_forward_transaction(session)
-            && self.redirection(session, slot).is_none())
-        .then_some(slot)
     }
 
     /// Acquires the stores of a transaction that can run at once. Returns those that it may write,
@@ -248,21 +236,16 @@ impl Shard {
     fn exec_at_once(
         &mut self,
         session: &mut Session,
-        (spec, queued): (&Spec, &MultiQueue),
+        (spec, queued): (&'static Spec, &MultiQueue),
         (written, dependency): (ShardSet, Dependency),
         wire: &mut impl Wire,
     ) {
-        let (id, mut is_clean) = (session.id(), true);
-        for (shard, _) in session.watching_mut().drain(..) {
-            let watch = &mut self.loans.store(&mut self.store, shard).consumers_mut().watch;
-            is_clean &= watch.clean(id, self.env.ctx.now_ms);
-            watch.forget(id);
-        }
+        let is_clean = self.end_watch_at_once(session.watching(), session.id());
+        session.watching_mut().clear();
         let origin = Origin::of(session, self.env.id);
         if !is_clean {
-            let exec = Some((queued.exec_name, origin.caller.db));
-            self.commit_side_effects(&mut SideEffects::default(), origin.client, exec);
-            return reply(session, wire, |out| out.null_array());
+            let aborted = self.abort_exec(queued, &origin);
+            return self.send_reply(session, aborted, None, wire);
         }
         let (results, deferral, is_incomplete) =
             self.exec_direct(queued, &origin, (written, dependency), wire);
@@ -273,7 +256,7 @@ impl Shard {
         if deferral.is_some() {
             wire.cork(session.conn(), Some(TRANSACTION_CORK_US_MAX));
         }
-        self.record_reply(spec, &results);
+        self.record_reply(self.env.id, spec, &results);
         self.send_reply(session, results, deferral, wire);
     }
 
@@ -284,19 +267,53 @@ impl Shard {
         origin: &Origin<'_>,
         wire: &impl Wire,
     ) -> Result<(Reply, Option<Deferral>), Obstacle> {
-        let queued = unpack(call.args, |queued, spec, args| {
-            classify(queued, spec.decode(args).as_ref().ok());
-        });
-        let queued = queued.ok_or(Obstacle::Other)?;
-        let acquired = self.acquire_for_exec((&queued, &[]), &origin.caller)?;
+        let queued = self.unpack(call.args).ok_or(Obstacle::Other)?;
+        let watched: Vec<_> = packed_exec::watched(call.args).collect();
+        let acquired = self.acquire_for_exec((&queued, &watched), &origin.caller)?;
+        if !self.end_watch_at_once(&watched, origin.caller.client) {
+            return Ok((self.abort_exec(&queued, origin), None));
+        }
         let (mut results, deferral, is_incomplete) =
             self.exec_direct(&queued, origin, acquired, wire);
         self.add_group_times(&queued);
-        self.record_reply(call.spec, &results);
-        if is_incomplete {
+        self.worker.clients_mut().keep_queue(queued);
+        self.record_reply(origin.client_shard, call.spec, &results);
+        if is_incomplete && !acquired.0.is_empty() {
             results = Reply::of(origin.caller.proto, |out| out.error(LOST_RESULT));
         }
         Ok((results, deferral))
+    }
+
+    /// The commands of a packed `EXEC`.
+    pub(super) fn unpack(&mut self, packed: Args<'_>) -> Option<Box<MultiQueue>> {
+        let mut queued = self.worker.clients_mut().spare_queue.take().unwrap_or_default();
+        queued.exec_name = packed.get(0).try_into().ok()?;
+        packed_exec::unpack(packed, |spec, args| {
+            let range = queued.args.push(args.iter());
+            queued.add(spec, range);
+            classify(&mut queued, spec.decode(args).as_ref().ok());
+        })?;
+        Some(queued).filter(|it| !it.needs_own_node)
+    }
+
+    /// Ends a client's watch in stores that have been acquired. Returns whether no key has changed.
+    #[inline]
+    fn end_watch_at_once(&mut self, watched: &[(u16, u16)], client: u64) -> bool {
+        let mut is_clean = true;
+        for (shard, _) in watched {
+            let watch = &mut self.loans.store(&mut self.store, *shard).consumers_mut().watch;
+            is_clean &= watch.clean(client, self.env.ctx.now_ms);
+            watch.forget(client);
+        }
+        is_clean
+    }
+
+    /// The reply if a watched key has changed. Monitors see the `EXEC`.
+    #[cold]
+    fn abort_exec(&mut self, queued: &MultiQueue, origin: &Origin<'_>) -> Reply {
+        let exec = Some((queued.exec_name, origin.caller.db));
+        self.commit_side_effects(&mut SideEffects::default(), origin.client, exec);
+        Reply::of(origin.caller.proto, |out| out.null_array())
     }
 
     #[inline]
@@ -311,33 +328,24 @@ impl Shard {
 #[inline(always)]
 fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>) {
     match command.map(|command| (command, command.route())) {
-        Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
+        None => queued.needs_coordinator = true,
+        Some((Command::Eval { keys, .. }, _)) => {
+            keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+            queued.needs_coordinator = true;
+        }
         Some((_, Route::Key(key))) => queued.touch(slot(key)),
         Some((command, Route::Keys(keys))) => {
             keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
             queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
-            queued.needs_coordinator |=
-                keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
+            queued.needs_coordinator |= exceeds_step(command, keys);
         }
-        Some(_) => queued.needs_coordinator = true,
+        Some((command, _)) => {
+            queued.needs_coordinator = true;
+            queued.needs_own_node |= !runs_on_any_node(command);
+        }
     }
     queued.may_be_long |= command.is_some_and(data::may_be_long);
     queued.may_amplify |= command.is_some_and(data::may_amplify);
-}
-
-/// The commands of a packed `EXEC`. `visit` sees each as it is added.
-pub(super) fn unpack(
-    packed: Args<'_>,
-    mut visit: impl FnMut(&mut MultiQueue, &'static Spec, Args<'_>),
-) -> Option<Box<MultiQueue>> {
-    let mut queued = Box::<MultiQueue>::default();
-    queued.exec_name = packed.get(0).try_into().ok()?;
-    packed_exec::unpack(packed, |spec, args| {
-        let range = queued.args.push(args.iter());
-        queued.add(spec, range);
-        visit(&mut queued, spec, args);
-    })?;
-    Some(queued)
 }
 
 /// The commands of a transaction that needs no coordinator.

@@ -14,6 +14,7 @@ use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode};
 
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
+use crate::mail::batch::Caller;
 use crate::planted::Bug;
 use crate::request::step::Stores;
 use crate::session::Session;
@@ -56,7 +57,7 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
     ) -> Plan {
         let Call { spec, ref command, args, .. } = *call;
-        if call.is_script() || self.may_unblock(session, call) {
+        if call.is_script() || self.may_unblock(session.proto(), call) {
             return Plan::Transaction;
         }
         if command.block_ms().is_some() {
@@ -130,7 +131,7 @@ impl Shard {
     /// Plans a command on several keys.
     fn plan_keys(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> Plan {
         let Call { spec, ref command, .. } = *call;
-        if keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command) {
+        if exceeds_step(command, keys) {
             return Plan::Transaction;
         }
         let spans_groups =
@@ -142,32 +143,43 @@ impl Shard {
         if only.is_some_and(|shard| self.decompresses_much(session.db(), command, shard)) {
             return Plan::Transaction;
         }
-        match (self.acquire_for_step(session, call, keys, only), only) {
+        let acquired = match self.is_in_order(session) {
+            true => self.acquire_for_step(&session.caller(), call, keys, only),
+            false => Err(Obstacle::Other),
+        };
+        match (acquired, only) {
             (Ok(stores), _) => Plan::Step(stores),
             (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
             _ if spans_groups => Plan::Transaction,
             (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
                 Plan::Forward { shard, slot: slot(keys.key(0)) }
             }
-            _ => self.plan_split_read(session, call).unwrap_or(Plan::Transaction),
+            _ => Plan::Transaction,
         }
     }
 
-    /// Sends a read of several shards whole to the sole primary, if that is another node.
-    fn plan_split_read(&self, session: &Session, call: &Call<'_>) -> Option<Plan> {
-        let keys = self.split_read(&session.caller(), (call.spec, &call.command))?;
-        let (routes, first) = (&self.env.routes, slot(keys.key(0)));
-        let home = routes.shard_of(first);
-        let shard = self.link_end_at(home)?;
-        let is_with_home = |(key, _)| routes.on_same_node(home, routes.shard_of(slot(key)));
-        keys.iter().all(is_with_home).then_some(Plan::Forward { shard, slot: first })
+    /// Acquires the stores for another node's command, if it would be a step for a client of this shard.
+    pub(super) fn acquire_for_barrier(
+        &mut self,
+        caller: &Caller,
+        call: &Call<'_>,
+        keys: Keys<'_>,
+    ) -> Result<Stores, Obstacle> {
+        let slots = keys_of(&call.command).map(slot);
+        if exceeds_step(&call.command, keys)
+            || self.may_unblock(caller.proto, call)
+            || call.spec.flags.contains(flags::WRITE) && self.spans_logs(slots)
+        {
+            return Err(Obstacle::Other);
+        }
+        self.acquire_for_step(caller, call, keys, self.only_shard_of(keys))
     }
 
     /// Acquires the stores of a command that is short and has nothing to undo. `only` is the shard
     /// that has all its keys, if there is one.
     fn acquire_for_step(
         &mut self,
-        session: &Session,
+        caller: &Caller,
         call: &Call<'_>,
         keys: Keys<'_>,
         only: Option<u16>,
@@ -177,7 +189,6 @@ impl Shard {
         let written_bytes = if writes { args.lens().sum() } else { 0 };
         if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
             || only.is_none() && !data::is_bulk(command) && !fails_only_at_first_write(command)
-            || !self.is_in_order(session)
         {
             return Err(Obstacle::Other);
         }
@@ -190,28 +201,23 @@ impl Shard {
             }
             _ => Stores::new(only, self.acquire_slots(keys, mode)?),
         };
-        let (all, db) = (stores.all, Some(session.db()));
+        let (all, db) = (stores.all, Some(caller.db));
         if writes && { all }.any(|it| self.acquired_store(it).is_tight(db, written_bytes as u64))
-            || !is_own && self.reads_much(command, session.db())
-            || only.is_some_and(|shard| self.is_long_in(shard, command, session.db()))
+            || !is_own && self.reads_much(command, caller.db)
+            || only.is_some_and(|shard| self.is_long_in(shard, command, caller.db))
         {
             return Err(Obstacle::Other);
         }
         if self.store.is_replicated() {
-            let caller = session.caller();
             for (key, _) in keys.iter() {
-                self.depend_on(&mut stores.dependency, &caller, slot(key), mode)?;
+                self.depend_on(&mut stores.dependency, caller, slot(key), mode)?;
             }
         }
         Ok(stores)
     }
 
     /// Acquires the stores of keys whose slots are unlocked, and stamps those.
-    pub(super) fn acquire_slots(
-        &mut self,
-        keys: Keys<'_>,
-        mode: Mode,
-    ) -> Result<ShardSet, Obstacle> {
+    fn acquire_slots(&mut self, keys: Keys<'_>, mode: Mode) -> Result<ShardSet, Obstacle> {
         let (mut slots, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
         for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
             *entry = slot(key);
@@ -239,12 +245,15 @@ impl Shard {
     /// non-blocking form, whereas a transaction would copy pages for its undo log.
     pub(super) fn plan_pop(&mut self, session: &Session, call: &Call<'_>) -> Plan {
         let keys = data::blocking_keys(&call.command).filter(|keys| {
-            keys.len() <= KEYS_PER_OP_MAX && !self.spans_logs(keys.iter().map(|it| slot(it.0)))
+            self.is_in_order(session)
+                && keys.len() <= KEYS_PER_OP_MAX
+                && !self.spans_logs(keys.iter().map(|it| slot(it.0)))
         });
+        let caller = &session.caller();
         // Each loan may advance the clock, so all come before the keys are read.
-        let acquire = |keys| self.acquire_for_step(session, call, keys, self.only_shard_of(keys));
+        let acquire = |keys| self.acquire_for_step(caller, call, keys, self.only_shard_of(keys));
         let Some(Ok(stores)) = keys.map(acquire) else { return Plan::Transaction };
-        let ctx = self.env.context_of(&session.caller());
+        let ctx = self.env.context_of(caller);
         // Only the command knows what to make of an empty stream, or of a key of another type.
         let mut blocks =
             !(stores.dependency.is_doubtful() || matches!(call.command, Command::ReadStreams(_)));
@@ -296,15 +305,15 @@ impl Shard {
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.
-    fn may_unblock(&self, session: &Session, call: &Call<'_>) -> bool {
+    fn may_unblock(&self, proto: Proto, call: &Call<'_>) -> bool {
         self.has_awaited_slots
             && call.spec.flags.contains(flags::WRITE)
-            && !matches!(session.proto(), Proto::Memcached(_))
+            && !matches!(proto, Proto::Memcached(_))
             && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.
-    pub(super) fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
+    fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
         let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
         let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
         data::has_long_values(stores)
@@ -326,6 +335,12 @@ impl Shard {
         decompressed > VALUE_BYTES_PER_OP_MAX
             && self.env.ctx.result_limit.budget().check(all).is_ok()
     }
+}
+
+/// Whether a command has too many keys for one step, or uses further ones.
+#[inline]
+pub(super) fn exceeds_step(command: &Command<'_>, keys: Keys<'_>) -> bool {
+    keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command)
 }
 
 /// Whether a command never has anything to undo, although it may write to several stores.

@@ -1,26 +1,29 @@
 //! What statistics, command logs and monitors learn of a call, whichever route it has taken.
 //!
-//! The client's shard counts a request once it has run or was forwarded. Its reply and its time are
-//! recorded where it runs, and logged by the shard that knows its client. The calls of `EXEC` and of
-//! scripts wait in their transaction's [`SideEffects`] until it commits.
+//! All of it is recorded once, on the client's node. The client's shard counts a request once it has
+//! run or was forwarded. The shard that runs it adds the rest, or returns it to another node
+//! (`mail/records.rs`). The calls of `EXEC` and of scripts wait in their transaction's [`SideEffects`]
+//! until it commits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use velodrome_control::features::Features;
+use velodrome_access::permission::Denial;
 use velodrome_data::ZeroCopyValue;
 use velodrome_metrics::Metrics;
+use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
-use velodrome_metrics::slow_log::{Excerpt, LoggedCommand, Measured, SlowCommand};
-use velodrome_net::ConnId;
+use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
 use velodrome_protocol::command::{Command, CommandLog, Route, Spec, find_full, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
 use velodrome_transactions::{Reply, Source};
 
-use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
-use crate::mail::client::{Client, Report};
+use crate::mail::batch::{Message, NO_SLOT, Request};
+use crate::mail::client::{Client, Identity};
+use crate::mail::packed_exec;
+use crate::mail::records::{Counted, Name, OldReport, Record, Records, Tally, Timing};
 use crate::mail::step::Op;
 use crate::pubsub::MessageOrigin;
 use crate::pubsub::events::{Side, put_sources_first};
@@ -29,7 +32,8 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::store::maintenance::value_len_of;
-use crate::transaction::side_effects::{Announcement, Counted, Notable, RareEffects, SideEffects};
+use crate::shard::worker::monitors::MonitorBuffer;
+use crate::transaction::side_effects::{Announcement, Notable, RareEffects, SideEffects};
 
 /// About what a request takes beside its command: its bytes come and go.
 pub(super) const REQUEST_NS: u64 = 1000;
@@ -77,7 +81,7 @@ impl Shard {
                 command => matches!(command, Ok(Command::Eval { .. })),
             }
         }
-        self.worker.is_monitored() && !is_transaction(session, spec, args)
+        self.env.thresholds.is_monitored && !is_transaction(session, spec, args)
     }
 
     /// Records a client's request that has run, was forwarded, or has begun as a transaction.
@@ -103,16 +107,46 @@ impl Shard {
         self.env.metrics.calls.count(spec);
     }
 
-    /// Like [`reply`], for one that has been assembled.
+    /// Like [`reply`], for one that has been assembled for a client of shard `to`.
     #[inline]
-    pub(crate) fn record_reply(&mut self, spec: &Spec, assembled: &Reply) {
-        reply(&mut self.env.metrics, &mut self.env.budget, spec, (&assembled.bytes, None));
+    pub(crate) fn record_reply(&mut self, to: u16, spec: &'static Spec, assembled: &Reply) {
+        if let [b'-', error @ ..] = &assembled.bytes[..] {
+            self.record_error(to, Counted::Failed(Name(Some(spec))), error);
+        }
         self.env.metrics.reply_bytes = assembled.len_bytes();
+        self.env.budget.add_output(assembled.bytes.len());
     }
 
-    /// Records the error of a command that has run.
-    pub(super) fn record_failure(&mut self, spec: &Spec, error: &str) {
-        self.env.metrics.calls.failed(spec, error.as_bytes());
+    /// The same for one that begins at `start` of the batch for that shard.
+    #[inline(always)]
+    pub(super) fn record_batched_reply(
+        &mut self,
+        to: u16,
+        spec: &'static Spec,
+        start: usize,
+        tail: Option<&ZeroCopyValue>,
+    ) {
+        let bytes = &self.env.mail.outbox[to].reply_bytes[start..];
+        self.env.metrics.reply_bytes = bytes.len() + tail.map_or(0, |tail| tail.value.len());
+        self.env.budget.add_output(bytes.len());
+        if let [b'-', error @ ..] = bytes {
+            self.record_error(to, Counted::Failed(Name(Some(spec))), &error_prefix(error));
+        }
+    }
+
+    #[cold]
+    pub(super) fn record_error(&mut self, to: u16, counted: Counted, error: &[u8]) {
+        self.record(to, Record::Errors { counted, code: error_prefix(error), count: 1 });
+    }
+
+    /// Counts a request if it would not get by with one of several primaries.
+    #[inline]
+    pub(super) fn count_if_cross_slot(&mut self, mut slots: impl Iterator<Item = u16>) {
+        if self.env.routes.are_together()
+            && let Some(first) = slots.next()
+        {
+            self.env.metrics.cross_slot_commands += u64::from(slots.any(|slot| slot != first));
+        }
     }
 
     /// Records the error of a request that has not run. There is no `spec` if the command is unknown
@@ -130,12 +164,16 @@ impl Shard {
         client: Option<&Arc<Client>>,
         exec: Option<([u8; 4], u8)>,
     ) {
-        let metrics = &mut self.env.metrics;
-        side_effects.calls.iter().for_each(|(spec, count)| metrics.calls.count_many(spec, *count));
-        for &(spec, took_ns, weight) in &side_effects.timings {
-            metrics.command_times.add(spec, 0, took_ns, weight);
+        let to = client.map_or(self.env.id, |it| it.shard);
+        let (calls, metrics) = (side_effects.calls.iter(), &mut self.env.metrics);
+        match self.env.mail.records.unsent(to) {
+            Some(records) => calls.for_each(|(spec, count)| records.tally(spec).calls += count),
+            None => calls.for_each(|(spec, count)| metrics.calls.count_many(spec, *count)),
         }
-        if side_effects.rare.is_some() || self.worker.is_monitored() {
+        for &(spec, took_ns, weight) in &side_effects.timings {
+            self.record_timing(to, spec, Timing { queued_ns: 0, took_ns, weight });
+        }
+        if side_effects.rare.is_some() || self.env.thresholds_of(to).is_monitored {
             self.commit_rare_effects(*side_effects.rare.take().unwrap_or_default(), client, exec);
         }
     }
@@ -147,14 +185,6 @@ impl Shard {
         client: Option<&Arc<Client>>,
         exec: Option<([u8; 4], u8)>,
     ) {
-        let calls = &mut self.env.metrics.calls;
-        for (counted, code, count) in &rare.errors {
-            (0..*count).for_each(|_| match *counted {
-                Counted::Failed(spec) => calls.failed(spec, code),
-                Counted::Rejected(spec) => calls.rejected(spec, &String::from_utf8_lossy(code)),
-                Counted::Twice => calls.uncount_error(code),
-            });
-        }
         // Notifications of earlier commands come first.
         self.store.publish_events(&mut self.env);
         put_sources_first(&mut rare.messages, |message| match message {
@@ -170,23 +200,26 @@ impl Shard {
             }
         }
         let Some(client) = client else { return };
+        let to = client.shard;
+        for (counted, code, count) in rare.errors {
+            self.record(to, Record::Errors { counted, code, count });
+        }
         rare.restores.iter().for_each(|(spec, source)| self.audit(client, spec, *source));
         for Notable { spec, measured, args, client: changed } in &rare.notable {
-            self.log_for(changed.as_ref().unwrap_or(client), spec, *measured, args.all());
+            let client = &changed.as_ref().unwrap_or(client).identity;
+            self.record_if_notable((to, client), spec, *measured, args.all());
         }
-        if self.worker.is_monitored() {
-            self.worker.show_transaction(
-                &self.env,
-                &rare.monitored,
-                rare.unmonitored,
-                &client.peer,
-                exec,
+        if self.env.thresholds_of(to).is_monitored {
+            let (shown, peer) = (&rare.monitored, &client.identity.peer);
+            self.record(
+                to,
+                MonitorBuffer::record_of(&self.env, shown, rare.unmonitored, peer, exec),
             );
         }
-        // Only the client's shard can describe its connection.
-        for denial in rare.denials {
-            let (client, denial) = (client.clone(), Box::new(denial));
-            self.env.send(client.shard, Message::Denied { client, denial });
+        for Denial { reason, context, object, user, command } in rare.denials {
+            let (client, user) = (client.identity.clone(), user.to_string());
+            let command = Name(find_full(command.as_bytes()));
+            self.record(to, Record::Denied { client, command, user, reason, context, object });
         }
     }
 
@@ -196,74 +229,66 @@ impl Shard {
         (weight > 0).then(|| TimingSample { began_ns: wire.now_ns(), weight })
     }
 
-    /// Whether the command that has just run was timed, or has a reply for the command log.
-    #[inline]
-    pub(crate) fn is_measured(&self, timed: Option<TimingSample>) -> bool {
-        timed.is_some() || self.env.metrics.reply_bytes > self.env.thresholds.reply_bytes
-    }
-
     /// Ends the timing of a command of this shard's client.
     #[inline(never)]
     pub(crate) fn end_timing(
         &mut self,
         timed: Option<TimingSample>,
         (spec, args): (&'static Spec, Args<'_>),
-        client: (&str, &str),
+        session: &mut Session,
         wire: &impl Wire,
     ) {
-        if let Some(measured) = self.measure(timed, spec, args, wire)
+        let id = self.env.id;
+        if let Some(measured) = self.measure(id, timed, (spec, args), wire)
             && self.env.thresholds.are_reached(measured, args)
-            && let Some(command) = self.note(spec, measured, args)
         {
-            self.write_logs(&command, client);
+            self.record_if_notable((id, &session.client(id).identity), spec, measured, args);
         }
     }
 
-    /// Measures a command that has just run, unless it goes on elsewhere and is measured there.
-    #[inline]
+    /// Measures a command that has just run for a client of shard `to`, unless it goes on elsewhere
+    /// and is measured there.
     fn measure(
         &mut self,
+        to: u16,
         timed: Option<TimingSample>,
-        spec: &'static Spec,
-        args: Args<'_>,
+        (spec, args): (&'static Spec, Args<'_>),
         wire: &impl Wire,
     ) -> Option<Measured> {
-        let took_ns = timed.map_or(Some(0), |timed| self.record_time(timed, spec, args, wire))?;
-        Some(Measured { took_ns, reply_bytes: self.env.metrics.reply_bytes })
-    }
-
-    /// Records how long a command has taken, unless it goes on elsewhere and is timed there.
-    fn record_time(
-        &mut self,
-        timed: TimingSample,
-        spec: &'static Spec,
-        args: Args<'_>,
-        wire: &impl Wire,
-    ) -> Option<u64> {
+        let reply_bytes = self.env.metrics.reply_bytes;
+        let Some(TimingSample { began_ns, weight }) = timed else {
+            return Some(Measured { took_ns: 0, reply_bytes });
+        };
         let now_ns = wire.now_ns();
         // Fast commands finish their batch, which would otherwise be parsed and prefetched again.
-        if timed.weight == 1 {
+        if weight == 1 {
             self.env.budget.check_time(now_ns);
         }
         if self.env.metrics.runs_elsewhere {
             return None;
         }
-        let took_ns = now_ns.saturating_sub(timed.began_ns);
-        let times = &mut self.env.metrics.command_times;
-        let queued_ns = timed.began_ns.saturating_sub(times.since_ns);
-        times.add(spec, queued_ns, took_ns, timed.weight);
+        let (took_ns, times) = (now_ns.saturating_sub(began_ns), &self.env.metrics.command_times);
+        let queued_ns = began_ns.saturating_sub(times.since_ns);
         if let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost") {
             self.env.metrics.costs.add(client, queued_ns, took_ns);
         }
+        self.record_timing(to, spec, Timing { queued_ns, took_ns, weight });
         if self.store.is_replicated()
             && let Some((key, _)) = spec.keys_in(args).next()
         {
-            self.add_group_time(
-                velodrome_ring::slot(key),
-                (took_ns + REQUEST_NS) * u64::from(timed.weight),
-            );
+            let ns = (took_ns + REQUEST_NS) * u64::from(weight);
+            self.add_group_time(velodrome_ring::slot(key), ns);
         }
-        Some(took_ns)
+        Some(Measured { took_ns, reply_bytes })
+    }
+
+    #[inline]
+    pub(crate) fn record_timing(&mut self, to: u16, spec: &'static Spec, timing: Timing) {
+        let Timing { queued_ns, took_ns, weight } = timing;
+        match self.env.mail.records.unsent(to) {
+            Some(records) => records.tally(spec).timings.push(timing),
+            None => self.env.metrics.command_times.add(spec, queued_ns, took_ns, weight),
+        }
     }
 
     pub(super) fn add_group_time(&self, slot: u16, ns: u64) {
@@ -292,128 +317,138 @@ impl Shard {
         took_ns
     }
 
-    /// The command logs whose thresholds a command reaches, each with the amount to log.
-    fn logs_for(
-        &self,
-        measured: Measured,
-        args: Args<'_>,
-    ) -> impl Iterator<Item = (CommandLog, u64)> + use<> {
-        let limits = self.env.config.command_log_limits();
-        let amounts = [
-            (CommandLog::Slow, measured.took_ns / 1000),
-            (CommandLog::LargeRequest, request_bytes(args)),
-            (CommandLog::LargeReply, measured.reply_bytes as u64),
-        ];
-        amounts.into_iter().filter(move |(log, amount)| {
-            let threshold = u64::try_from(limits[*log as usize].0);
-            threshold.is_ok_and(|it| *amount > it || *amount == it && *log == CommandLog::Slow)
-        })
-    }
-
-    /// Has a notable forwarded request logged by the shard that knows its client.
-    pub(crate) fn report_if_notable(
+    /// Counts a command among the hot keys, and records it if it may be slow or large.
+    pub(crate) fn record_if_notable(
         &mut self,
-        from: u16,
-        request: &Request,
-        measured: Measured,
-        args: Args<'_>,
-    ) {
-        let spec = Spec::of(args).ok().filter(|_| self.env.thresholds.are_reached(measured, args));
-        let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
-        match request.ticket {
-            Ticket::Reply { conn, .. } => {
-                self.report_command((from, conn, request.caller.client), command)
-            }
-            _ => self.write_logs(&command, ("", "")),
-        }
-    }
-
-    /// Records a command of a transaction wherever it is notable.
-    pub(crate) fn log_for(
-        &mut self,
-        client: &Client,
+        (to, client): (u16, &Identity),
         spec: &'static Spec,
         measured: Measured,
         args: Args<'_>,
     ) {
-        match self.note(spec, measured, args) {
-            None => {}
-            Some(command) if client.peer.is_empty() => {
-                self.report_command((client.shard, client.conn, client.id), command)
-            }
-            Some(command) => self.write_logs(&command, (&client.peer, &client.name)),
-        }
-    }
-
-    /// Has an administrative command audited by the node that knows its client.
-    pub(crate) fn audit(&mut self, client: &Client, spec: &Spec, source: Source) {
-        let Client { shard, conn, id, .. } = *client;
-        if self.env.routes.is_local(shard) || !self.env.supports(shard, Features::CLIENT_REPORTS) {
-            return client.audit(spec, source);
-        }
-        let report = Report::Audit { command: spec.full_name.to_owned() };
-        self.env.send(shard, Message::Report { conn, client: id, report });
-    }
-
-    fn report_command(
-        &mut self,
-        (shard, conn, client): (u16, ConnId, u64),
-        command: LoggedCommand,
-    ) {
-        if self.env.supports(shard, Features::CLIENT_REPORTS) {
-            self.env
-                .send(shard, Message::Report { conn, client, report: Report::Command(command) });
-        } else {
-            self.write_logs(&command, ("", ""));
-        }
-    }
-
-    /// Logs what another shard reports of a client of this one.
-    pub(crate) fn take_report(&mut self, conn: ConnId, id: u64, report: &Report) {
-        let session = self.worker.session(conn).filter(|session| session.id() == id);
-        let gone = || Arc::new(Client::anonymous(self.env.id, conn, id));
-        let client = session.map_or_else(gone, |session| session.client(self.env.id).clone());
-        match report {
-            Report::Command(command) => self.write_logs(command, (&client.peer, &client.name)),
-            Report::Audit { command } => {
-                find_full(command.as_bytes()).inspect(|spec| client.audit(spec, Source::Script));
-            }
-        }
-    }
-
-    fn write_logs(&mut self, command: &LoggedCommand, client: (&str, &str)) {
-        for &(log, amount) in &command.amounts {
-            let (id, at_s) = (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
-            let (_, entries_max) = self.env.config.command_log_limits()[log as usize];
-            let (excerpt, client) = (command.excerpt.clone(), [client.0.into(), client.1.into()]);
-            let entry = SlowCommand { id, at_s, amount, excerpt, client };
-            self.env.metrics.command_logs[log as usize].record(entry, entries_max);
-        }
-    }
-
-    /// Counts a command among the hot keys and the latency spikes. Returns it if it also belongs in a log.
-    fn note(
-        &mut self,
-        spec: &'static Spec,
-        measured: Measured,
-        args: Args<'_>,
-    ) -> Option<LoggedCommand> {
+        let (took_ns, reply_bytes) = (measured.took_ns, measured.reply_bytes as u64);
         if let Some(tracker) = self.env.metrics.hot_keys.as_mut().filter(|it| it.is_active()) {
             let keys: Vec<_> =
                 spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::slot(key))).collect();
-            tracker.record(
-                &keys,
-                [measured.took_ns, request_bytes(args) + measured.reply_bytes as u64],
-            );
+            tracker.record(&keys, [took_ns, request_bytes(args) + reply_bytes]);
         }
-        self.took(Spike::Command, measured.took_ns / 1_000_000);
-        let amounts: Vec<_> = self.logs_for(measured, args).collect();
-        if amounts.is_empty() || spec.flags.contains(flags::SKIP_SLOWLOG) {
-            return None;
+        if self.env.thresholds_of(to).may_log(measured, args) {
+            let excerpt = (!spec.flags.contains(flags::SKIP_SLOWLOG)).then(|| {
+                let named = self.with_first_line(spec, args);
+                Excerpt::of(spec, named.as_ref().map_or(args, ArgumentBuffer::all))
+            });
+            let amounts = [took_ns / 1000, request_bytes(args), reply_bytes];
+            self.record(to, Record::Notable { client: client.clone(), amounts, excerpt });
         }
-        let named = self.with_first_line(spec, args);
-        let excerpt = Excerpt::of(spec, named.as_ref().map_or(args, ArgumentBuffer::all));
-        Some(LoggedCommand { amounts, excerpt })
+    }
+
+    pub(crate) fn audit(&mut self, client: &Client, spec: &'static Spec, source: Source) {
+        if let Some(audit) = client.audit(spec, source) {
+            self.record(client.shard, Record::Audit(Name(Some(spec)), audit));
+        }
+    }
+
+    /// Records something of a client of shard `to`, on that shard's node.
+    fn record(&mut self, to: u16, record: Record) {
+        let needs_session = matches!(record, Record::Denied { .. })
+            || matches!(&record, Record::Notable { client, .. } if client.peer.is_empty());
+        if let Some(records) = self.env.mail.records.unsent(to) {
+            records.others.push(record);
+        } else if needs_session && self.env.routes.is_local(to) {
+            let records = Records { tallies: Vec::new(), others: vec![record] };
+            self.env.send(to, Message::Records(records));
+        } else {
+            self.take_record(record);
+        }
+    }
+
+    /// Sends the records that no reply has taken along. Those for a lost node are kept on this one.
+    pub(crate) fn flush_records(&mut self) {
+        for to in 0..self.env.routes.end() {
+            match self.env.mail.records.take_if(to, |_| true) {
+                Some(it) if self.env.has_link(to) => {
+                    self.env.mail.outbox[to].prepend_message(Message::Records(it))
+                }
+                Some(it) => self.take_records(it),
+                None => {}
+            }
+        }
+    }
+
+    pub(crate) fn take_records(&mut self, records: Records) {
+        for Tally { command, calls, timings } in records.tallies {
+            let Name(Some(spec)) = command else { continue };
+            self.env.metrics.calls.count_many(spec, calls);
+            timings.into_iter().for_each(|timing| self.record_timing(self.env.id, spec, timing));
+        }
+        records.others.into_iter().for_each(|record| self.take_record(record));
+    }
+
+    fn take_record(&mut self, record: Record) {
+        let calls = &mut self.env.metrics.calls;
+        match record {
+            Record::Errors { counted, code, count } => (0..count).for_each(|_| match counted {
+                Counted::Failed(Name(Some(spec))) => calls.failed(spec, &code),
+                Counted::Revoked(Name(Some(spec))) => calls.revoke(spec, &code),
+                Counted::Failed(Name(None)) | Counted::Revoked(Name(None)) => calls.error(&code),
+                Counted::Rejected(it) => calls.rejected(it.0, &String::from_utf8_lossy(&code)),
+                Counted::Twice => calls.uncount_error(&code),
+            }),
+            Record::Notable { client, amounts, excerpt } => {
+                self.took(Spike::Command, amounts[CommandLog::Slow as usize] / 1000);
+                let logs = [CommandLog::Slow, CommandLog::LargeRequest, CommandLog::LargeReply];
+                excerpt.inspect(|it| self.write_logs(client, it, logs.into_iter().zip(amounts)));
+            }
+            Record::Denied { client, command, user, reason, context, object } => {
+                let command = command.0.map_or("unknown", |it| it.full_name);
+                let denial = Denial { reason, context, object, user: user.into(), command };
+                self.worker.deny_in_transaction(&self.env, &client, &denial);
+            }
+            Record::Audit(Name(spec), audit) => spec.into_iter().for_each(|it| audit.write(it)),
+            Record::Monitored { lines, dropped } => {
+                self.worker.clients_mut().monitor_buffer.append(&lines, dropped)
+            }
+        }
+    }
+
+    pub(crate) fn take_old_report(&mut self, client: Identity, report: OldReport) {
+        match report {
+            OldReport::Command { amounts, excerpt } => self.write_logs(client, &excerpt, amounts),
+            OldReport::Audit { command } => {
+                let client = self.client_of(client);
+                command.0.inspect(|spec| self.audit(&client, spec, Source::Script));
+            }
+        }
+    }
+
+    /// Completes an anonymous client of this shard, unless it has disconnected.
+    fn client_of(&mut self, client: Identity) -> Arc<Client> {
+        match self.worker.session(client.conn) {
+            Some(it) if it.id() == client.id && client.peer.is_empty() => {
+                it.client(self.env.id).clone()
+            }
+            _ => Arc::new(Client::new(client, self.env.id, None, false)),
+        }
+    }
+
+    /// Adds a command to the logs whose thresholds its amounts reach.
+    fn write_logs(
+        &mut self,
+        client: Identity,
+        excerpt: &Excerpt,
+        amounts: impl IntoIterator<Item = (CommandLog, u64)>,
+    ) {
+        let Identity { peer, name, .. } = &self.client_of(client).identity;
+        for (log, amount) in amounts {
+            let (threshold, entries_max) = self.env.config.command_log_limits()[log as usize];
+            let is_reached = |it| amount > it || amount == it && log == CommandLog::Slow;
+            if u64::try_from(threshold).is_ok_and(is_reached) {
+                let (id, at_s) =
+                    (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
+                let (excerpt, client) = (excerpt.clone(), [peer.clone(), name.clone()]);
+                let entry = SlowCommand { id, at_s, amount, excerpt, client };
+                self.env.metrics.command_logs[log as usize].record(entry, entries_max);
+            }
+        }
     }
 
     /// EVALSHA with the beginning of its script behind the name, which says little to people.
@@ -434,7 +469,7 @@ impl Shard {
         &mut self,
         from: u16,
         request: &Request,
-        spec: &Spec,
+        spec: &'static Spec,
         args: Args<'_>,
         wire: &mut W,
         run: impl FnOnce(&mut Self, &mut W),
@@ -443,11 +478,13 @@ impl Shard {
         let timed = self.begin_timing(weight, wire);
         self.env.metrics.begin_command();
         run(self, wire);
-        if self.is_measured(timed)
-            && let Ok(spec) = Spec::of(args)
-            && let Some(measured) = self.measure(timed, spec, args, wire)
+        if (timed.is_some()
+            || self.env.metrics.reply_bytes > self.env.thresholds_of(from).reply_bytes)
+            && let args = packed_exec::command_of(spec, args)
+            && let Some(measured) = self.measure(from, timed, (spec, args), wire)
         {
-            self.report_if_notable(from, request, measured, args);
+            let client = Identity::anonymous(request.reply_place().0, request.caller.client);
+            self.record_if_notable((from, &client), spec, measured, args);
         }
     }
 

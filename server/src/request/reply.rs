@@ -1,7 +1,7 @@
 //! Replies that no command writes itself: errors, and those that are deferred.
 
 use velodrome_protocol::command::{CommandError, Spec};
-use velodrome_protocol::resp::{ArgumentRange, ProtocolError};
+use velodrome_protocol::resp::{ArgumentRange, Proto, ProtocolError};
 use velodrome_transactions::Reply;
 
 use crate::admin;
@@ -13,6 +13,7 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, reply, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::worker::lost_replies::LOST_RESULT;
 
 pub(crate) const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
@@ -62,6 +63,18 @@ impl Shard {
         store.defer(&mut self.env, &acks, &request.caller, deferred);
     }
 
+    /// Copies the large values into a reply for another shard, unless they exceed the result limit.
+    #[inline]
+    pub(crate) fn flatten_reply(&self, reply: &mut Reply, proto: Proto, only_reads: bool) {
+        if reply.values.len() > 1
+            && let Err(over) = self.env.ctx.result_limit.budget().check(reply.len_bytes())
+        {
+            let text = if only_reads { &over.to_string() } else { LOST_RESULT };
+            *reply = Reply::of(proto, |out| out.error(text));
+        }
+        reply.flatten();
+    }
+
     /// Keeps the memory of a short reply that has been copied.
     #[inline]
     pub(crate) fn keep_reply(&mut self, reply: Reply) {
@@ -105,10 +118,8 @@ impl Shard {
         if *refused == CommandError::CrossProtocol {
             return hang_up(session, wire);
         }
-        let mut text = refused.to_string();
+        let text = rejection_of(spec, refused);
         if spec.is_some_and(|spec| spec.name == "exec") {
-            let why = text.strip_prefix("ERR ").unwrap_or(&text);
-            text = format!("EXECABORT Transaction discarded because of: {why}");
             *session.queued_mut() = None;
             self.unwatch(session);
         } else if let Some(queued) = session.queued_mut() {
@@ -126,7 +137,7 @@ impl Shard {
     pub(super) fn reject_arguments(
         &mut self,
         session: &mut Session,
-        spec: &Spec,
+        spec: &'static Spec,
         refused: &CommandError,
         wire: &mut impl Wire,
     ) {
@@ -140,12 +151,12 @@ impl Shard {
     pub(super) fn fail(
         &mut self,
         session: &mut Session,
-        spec: &Spec,
+        spec: &'static Spec,
         text: &str,
         wire: &mut impl Wire,
     ) {
         let failure = Reply::of(session.proto(), |out| out.error(text));
-        self.record_reply(spec, &failure);
+        self.record_reply(self.env.id, spec, &failure);
         reply_with(session, wire, failure);
     }
 
@@ -168,6 +179,16 @@ impl Shard {
         session.close();
         flush_replies(session, wire);
     }
+}
+
+/// The error of a request that does not run.
+pub(super) fn rejection_of(spec: Option<&Spec>, refused: &CommandError) -> String {
+    let text = refused.to_string();
+    if spec.is_none_or(|spec| spec.name != "exec") {
+        return text;
+    }
+    let why = text.strip_prefix("ERR ").unwrap_or(&text);
+    format!("EXECABORT Transaction discarded because of: {why}")
 }
 
 /// Leaves a browser without a reply. The rest of what it sent may be commands of another website.

@@ -6,27 +6,29 @@ use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Keys, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
-use velodrome_transactions::{Call, Mode, Position, Reply};
+use velodrome_transactions::{Call, Position, Reply};
 
 use crate::cluster::replication::{Groups, Unavailable};
-use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket};
-use crate::mail::client::Client;
+use crate::limits::{CHUNK_BYTES, LOCK_PATIENCE_MS};
+use crate::mail::batch::{Message, MessageBatch, NO_SLOT, Request, makes_calls};
+use crate::mail::client::{Client, Identity};
+use crate::mail::records::{Counted, Name};
+use crate::mail::{Delivery, packed_exec};
 use crate::request::confirm::Deferral;
-use crate::request::multi::unpack;
-use crate::request::record;
 use crate::request::reply::LINK_FLOODED;
-use crate::request::step::{Step, Stores, UNKNOWN};
+use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::store::replies::Acknowledgements;
-use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
+use crate::transaction::job::{Job, Work, is_usually_short, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
+
+/// A large request can arrive after another client has got the index of its connection.
+const DISCONNECTED: &str = "ERR the client has disconnected";
 
 impl Shard {
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
@@ -46,9 +48,7 @@ impl Shard {
         let locks = &mut self.store.participants().locks;
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
-        } else if matches!(command, Command::Eval { .. } | Command::Exec)
-            || self.split_read(&request.caller, (spec, command)).is_some()
-        {
+        } else if self.is_barrier(spec, command) {
             let call = Call::of_client(spec, command, args);
             return self.serve_transaction((from, clients), request, &call, wire);
         } else if !self.lock_request(from, request, (spec, command), args, wire) {
@@ -60,7 +60,7 @@ impl Shard {
         }
     }
 
-    /// Runs a script, a packed `EXEC`, or a read of several shards.
+    /// Runs a script of this node, or a barrier (`barrier.rs`).
     #[inline(never)]
     fn serve_transaction(
         &mut self,
@@ -69,40 +69,44 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) {
-        let is_barrier = self.takes_barriers_of(from);
-        // Loans move the position of a barrier.
-        let start = if is_barrier { Start::Now } else { Start::At(self.env.mail.order.current()) };
+        // Another node's request has no position before it runs, so loans may move that.
+        let may_borrow = !self.env.routes.is_local(from);
+        let start = if may_borrow { Start::Now } else { Start::At(self.env.mail.order.current()) };
         let anonymous;
-        let client =
-            match (clients.iter().rfind(|it| it.id == request.caller.client), request.ticket) {
-                (None, Ticket::Reply { conn, .. }) => {
-                    anonymous = Arc::new(Client::anonymous(from, conn, request.caller.client));
-                    Some(&anonymous)
-                }
-                (client, _) => client,
-            };
-        let origin =
-            Origin { caller: request.caller, client, client_shard: from, may_borrow: is_barrier };
-        if self.worker.forwarding().must_queue(from, request) {
-            return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
-        }
+        let client = match client_of(request, clients) {
+            client if client.is_some() || !makes_calls(call.spec) => client,
+            _ if self.env.mail.records.thresholds_of(from).is_some() => {
+                return self.answer_rejection(from, request, Some(call.spec), DISCONNECTED);
+            }
+            // Release 0.2.0 forwards only for users with all permissions.
+            _ => {
+                let identity = Identity::anonymous(request.reply_place().0, request.caller.client);
+                anonymous = Arc::new(Client::new(identity, from, None, false));
+                Some(&anonymous)
+            }
+        };
+        let origin = Origin { caller: request.caller, client, client_shard: from, may_borrow };
+        let only_reads = call.spec.flags.contains(flags::READONLY);
         match self.try_at_once(call, &origin, wire) {
             Ok((mut reply, Some(deferral))) => {
                 // Only a client of this node can share the values of a deferred reply.
-                reply.flatten();
+                self.flatten_reply(&mut reply, request.caller.proto, only_reads);
                 self.defer_reply(from, request, reply, deferral);
             }
-            Ok((reply, None)) => {
-                self.return_reply(from, request, reply, call.spec.flags.contains(flags::READONLY));
-            }
+            Ok((reply, None)) => self.return_reply(from, request, reply, only_reads),
             Err(Interrupted { obstacle, script }) => {
-                let may_repeat = is_barrier && script.as_ref().is_none_or(|it| it.may_repeat());
-                if may_repeat && self.postpone_barrier((from, request), call, obstacle, wire) {
+                let may_repeat = may_borrow && script.as_ref().is_none_or(|it| it.may_repeat());
+                let home = self.env.routes.shard_of(request.slot);
+                let has_other_home = request.slot != NO_SLOT
+                    && home != self.env.id
+                    && self.env.routes.is_local(home);
+                if may_repeat && let Some(shard) = self.await_store(obstacle, wire) {
                     script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
-                } else if !(is_barrier
-                    && script.is_none()
-                    && self.pass_barrier((from, request), call))
-                {
+                    let batch = self.repack((from, clients), request, call.spec, call.args);
+                    self.env.mail.postponed.push((shard, Delivery { from, position: None, batch }));
+                } else if may_borrow && script.is_none() && has_other_home {
+                    self.pass_on(home, (from, clients), request, call.spec, call.args);
+                } else {
                     let sender = (from, client.cloned());
                     self.coordinate_request(sender, request, call, (start, script), wire);
                 }
@@ -122,48 +126,88 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<(Reply, Option<Deferral>), Interrupted> {
         let ran = match call.command.route() {
-            _ if call.is_script() => return self.run_direct(call, origin, wire),
-            // Its sender has found that it needs a coordinator.
-            _ if !origin.may_borrow => Err(Obstacle::Other),
-            Route::Keys(keys) => self.read_in_loans((call, keys), &origin.caller),
-            _ => self.exec_packed(call, origin, wire),
+            _ if call.is_script() || !origin.may_borrow => Err(Obstacle::Other),
+            Route::Keys(keys) => self.step_for(call, keys, origin),
+            Route::Transaction => self.exec_packed(call, origin, wire),
+            _ => Err(Obstacle::Other),
         };
-        ran.map_err(|obstacle| Interrupted { obstacle, script: None })
+        match ran {
+            Err(Obstacle::Other) if is_usually_short(&call.command) => {
+                self.run_direct(call, origin, wire)
+            }
+            ran => ran.map_err(|obstacle| Interrupted { obstacle, script: None }),
+        }
     }
 
-    /// Passes a barrier on to the shard that coordinates it. Returns false if that is this one.
-    fn pass_barrier(&mut self, (from, request): (u16, &Request), call: &Call<'_>) -> bool {
-        let slot = Some(request.slot).filter(|slot| *slot != NO_SLOT);
-        let home = slot.map(|slot| self.env.routes.shard_of(slot));
-        let Some(home) = home.filter(|it| *it != self.env.id && self.env.routes.is_local(*it))
-        else {
-            return false;
-        };
-        let batch = Box::new(self.repack(request, call));
-        self.env.send(home, Message::Remote { from, batch });
-        true
-    }
-
-    /// Runs a [split read](Shard::split_read) as one step. Returns its reply, and what that must wait for.
-    fn read_in_loans(
+    /// The same for a command that is one step in several stores.
+    fn step_for(
         &mut self,
-        (call, keys): (&Call<'_>, Keys<'_>),
-        caller: &Caller,
+        call: &Call<'_>,
+        keys: Keys<'_>,
+        Origin { caller, client_shard, .. }: &Origin<'_>,
     ) -> Result<(Reply, Option<Deferral>), Obstacle> {
         let Call { spec, ref command, .. } = *call;
-        let mut stores = Stores::new(None, self.acquire_slots(keys, Mode::Shared)?);
-        if self.reads_much(command, caller.db) {
-            return Err(Obstacle::Other);
-        }
-        for (key, _) in keys.iter() {
-            self.depend_on(&mut stores.dependency, caller, slot(key), Mode::Shared)?;
-        }
+        let stores = self.acquire_for_barrier(caller, call, keys)?;
         let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
         let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
         let tail = self.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
         reply.extend(b"", tail);
-        self.record_reply(spec, &reply);
-        Ok((reply, self.end_direct(ShardSet::default(), stores.dependency, caller)))
+        self.record_reply(*client_shard, spec, &reply);
+        let written =
+            if spec.flags.contains(flags::WRITE) { stores.all } else { ShardSet::default() };
+        Ok((reply, self.end_direct(written, stores.dependency, caller)))
+    }
+
+    /// Has this shard nudged when a busy store may be free, and returns its owner. `None` if that would
+    /// not help, or if the current request has waited enough.
+    fn await_store(&mut self, obstacle: Obstacle, wire: &impl Wire) -> Option<u16> {
+        let Obstacle::Busy(shard) = obstacle else { return None };
+        let until_ns = self.env.metrics.command_times.since_ns + LOCK_PATIENCE_MS * 1_000_000;
+        if !self.loans.may_borrow() || wire.now_ns() >= until_ns {
+            return None;
+        }
+        self.loans.await_store(&self.env, shard);
+        Some(shard)
+    }
+
+    /// Passes another node's request on to a shard of this one.
+    #[inline(never)]
+    pub(crate) fn pass_on(
+        &mut self,
+        to: u16,
+        (from, clients): (u16, &[Arc<Client>]),
+        request: &Request,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
+        let thresholds = self.env.mail.records.thresholds_of(from).copied();
+        if let Some(Message::Remote { from: sender, batch }) =
+            self.env.mail.outbox[to].last_message_mut()
+            && (*sender, batch.thresholds) == (from, thresholds)
+        {
+            self.env.metrics.runs_elsewhere = true;
+            client_of(request, clients).into_iter().for_each(|it| batch.add_client(it.clone()));
+            return batch.push_again(request, spec, args, 0);
+        }
+        let batch = Box::new(self.repack((from, clients), request, spec, args));
+        self.env.send(to, Message::Remote { from, batch });
+    }
+
+    /// The current request as a batch of its own, which is timed when it runs.
+    pub(super) fn repack(
+        &mut self,
+        (from, clients): (u16, &[Arc<Client>]),
+        request: &Request,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> MessageBatch {
+        let mut batch = MessageBatch::default();
+        batch.push_again(request, spec, args, 0);
+        batch.clients.extend(client_of(request, clients).cloned());
+        batch.thresholds = self.env.mail.records.thresholds_of(from).copied();
+        batch.queued_ns = self.env.metrics.command_times.since_ns;
+        self.env.metrics.runs_elsewhere = true;
+        batch
     }
 
     /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
@@ -221,7 +265,12 @@ impl Shard {
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.store.owns(&self.env, request.slot)
                 && self.store.may_run(&mut self.env, request, (spec, command)).is_ok();
-        if needs_transaction {
+        if needs_transaction
+            && (self.worker.forwarding().must_queue(from, request)
+                || !self.store.owns(&self.env, request.slot))
+        {
+            self.worker.queue_retry(&mut self.env, from, request, spec, args);
+        } else if needs_transaction {
             let call = Call::of_client(spec, command, args);
             self.coordinate_request(
                 (from, None),
@@ -243,18 +292,12 @@ impl Shard {
         (start, script): (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
-        let is_exec = call.command == Command::Exec;
-        let has_moved = (is_exec || keys_of(&call.command).next().is_some())
-            && !self.store.owns(&self.env, request.slot)
-            // Other nodes send a script to any shard of a sole primary.
-            && !(call.is_script() && self.env.routes.is_sole_primary());
-        if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
-            return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
-        }
-        let exec = |queued| Work::Exec { queued, watched: Vec::new() };
-        let work = match is_exec {
-            true => unpack(call.args, |_, _, _| {}).map(exec),
-            false => Some(self.work_of(call.spec, call.args)),
+        let work = match call.command {
+            Command::Exec => self.unpack(call.args).map(|queued| Work::Exec {
+                queued,
+                watched: packed_exec::watched(call.args).collect(),
+            }),
+            _ => Some(self.work_of(call.spec, call.args)),
         };
         let Some(work) = work else { return self.answer_unknown(from, request) };
         if self.store.is_replicated() {
@@ -266,16 +309,36 @@ impl Shard {
     }
 
     /// Answers another shard's request with an error.
-    pub(crate) fn answer_error(&mut self, from: u16, request: &Request, spec: &Spec, text: &str) {
-        self.record_failure(spec, text);
+    pub(crate) fn answer_error(
+        &mut self,
+        from: u16,
+        request: &Request,
+        spec: &'static Spec,
+        text: &str,
+    ) {
+        self.record_error(from, Counted::Failed(Name(Some(spec))), text.as_bytes());
         self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
     }
 
     /// Answers a request of a later release, whose command or options this one lacks.
     #[cold]
     pub(crate) fn answer_unknown(&mut self, from: u16, request: &Request) {
-        self.record_rejection(None, UNKNOWN);
-        self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(UNKNOWN));
+        self.answer_rejection(from, request, None, UNKNOWN);
+    }
+
+    /// Answers another shard's request that does not run.
+    #[cold]
+    pub(super) fn answer_rejection(
+        &mut self,
+        from: u16,
+        request: &Request,
+        spec: Option<&'static Spec>,
+        text: &str,
+    ) {
+        // Only its own node can take back the count of its call.
+        let spec = spec.filter(|_| self.env.mail.records.thresholds_of(from).is_some());
+        self.record_error(from, Counted::Revoked(Name(spec)), text.as_bytes());
+        self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
     }
 
     /// Runs a request whose slots are free; `key` is its key if it was prefetched.
@@ -290,7 +353,19 @@ impl Shard {
         if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, spec, args);
         }
-        match self.store.may_run(&mut self.env, request, (spec, command)) {
+        let is_final = key.is_some()
+            && self.store.owns(&self.env, request.slot)
+            && !self.store.needs_acknowledgement(
+                &self.env,
+                request.caller.consistency,
+                spec,
+                request.slot,
+            );
+        match if is_final {
+            Ok(())
+        } else {
+            self.store.may_run(&mut self.env, request, (spec, command))
+        } {
             Ok(()) => {}
             Err(Unavailable::Retry) => {
                 return self.worker.queue_retry(&mut self.env, from, request, spec, args);
@@ -310,21 +385,18 @@ impl Shard {
         let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
         let (start, tail) =
             (out.written_len(), step.run(&mut env.budget, store.engine_mut(), &mut out));
-        record::reply(
-            &mut env.metrics,
-            &mut env.budget,
-            spec,
-            (out.written_from(start), tail.as_ref()),
-        );
+        let len = out.written_len() - start;
         if is_observed {
             store.consumers_mut().readers.set_writer(None);
         }
-        if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
-            && !self.env.routes.is_local(from)
-        {
-            return self.finish_long_remote(from, request, (spec, command), start, tail);
+        self.record_batched_reply(from, spec, start, tail.as_ref());
+        if (tail.is_some() || len >= CHUNK_BYTES) && !self.env.routes.is_local(from) {
+            self.finish_long_remote(from, request, (spec, command), start, tail);
+        } else if is_final {
+            self.env.mail.outbox[from].push_reply(request.ticket, tail);
+        } else {
+            self.store.finish(&mut self.env, from, request, command, start, tail);
         }
-        self.store.finish(&mut self.env, from, request, command, start, tail);
     }
 
     /// SCAN with a slot, the only forwarded request that needs the shard's routes.
@@ -368,4 +440,12 @@ impl Shard {
         }
         self.store.finish(&mut self.env, from, request, command, start, tail);
     }
+}
+
+/// The client of a request, as it was when it sent its last script or `EXEC` of the batch.
+pub(super) fn client_of<'a>(
+    request: &Request,
+    clients: &'a [Arc<Client>],
+) -> Option<&'a Arc<Client>> {
+    clients.iter().rfind(|it| it.identity.id == request.caller.client)
 }

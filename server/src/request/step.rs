@@ -12,6 +12,7 @@ use velodrome_sync::ShardSet;
 
 use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
+use crate::mail::remote::address_of_client;
 use crate::mail::step::Op;
 use crate::request::confirm::Dependency;
 use crate::request::record;
@@ -194,7 +195,8 @@ impl Shard {
         }
     }
 
-    /// Runs a step of this shard's client, without an undo log, and publishes its notifications.
+    /// Runs a step of a client of this shard or of another node, without an undo log, and publishes its
+    /// notifications.
     #[inline(always)]
     pub(crate) fn run_step(
         &mut self,
@@ -245,7 +247,8 @@ impl Shard {
             store.publish_events(env);
             let is_here = |key: &&[u8]| has_one || env.routes.shard_of(slot(key)) == shard;
             let keys = keys_of(step.command).filter(is_here);
-            store.observe(env, env.id, caller, step.spec, Some(step.command), keys);
+            let client_shard = address_of_client(caller.client).unwrap_or(env.id);
+            store.observe(env, client_shard, caller, step.spec, Some(step.command), keys);
         }
     }
 

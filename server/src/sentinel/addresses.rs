@@ -16,6 +16,7 @@ pub(crate) struct Addresses {
     data: DataPort,
     /// From a node's port for data to its port for Sentinel.
     sentinel_offset: u16,
+    is_encrypted: bool,
 }
 
 #[derive(Debug)]
@@ -55,7 +56,11 @@ impl Addresses {
             (true, false) => config.sentinel_port,
             (false, _) => own_port,
         };
-        Self { data, sentinel_offset: sentinel_port.wrapping_sub(own_port) }
+        Self {
+            data,
+            sentinel_offset: sentinel_port.wrapping_sub(own_port),
+            is_encrypted: client.is_encrypted,
+        }
     }
 
     /// The host and port of a node as a master or replica.
@@ -67,6 +72,14 @@ impl Addresses {
             DataPort::Tls { offset } => node.cluster_tls_port.saturating_sub(*offset),
         };
         (&node.client_host, port)
+    }
+
+    /// The same for a cluster client.
+    pub(crate) fn cluster<'a>(&self, node: &'a NodeInfo) -> (&'a str, u16) {
+        (
+            &node.client_host,
+            if self.is_encrypted { node.cluster_tls_port } else { node.cluster_port },
+        )
     }
 
     /// The host and port of a node as a Sentinel.

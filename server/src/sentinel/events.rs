@@ -9,6 +9,26 @@ use crate::cluster::long_id;
 use crate::sentinel::addresses::{Addresses, are_same, joined};
 use crate::sentinel::topology::{Health, Instance, Topology};
 
+/// The channels on which clients trust a Sentinel about addresses and failures.
+const CHANNELS: [&str; 9] = [
+    "+switch-master",
+    "+slave",
+    "+sentinel",
+    "+sdown",
+    "-sdown",
+    "+odown",
+    "-odown",
+    "+reboot",
+    "+slave-reconf-done",
+];
+
+/// Whether only the node itself may publish on a channel. Sentinel clients subscribe on connections
+/// that look like any other.
+#[inline]
+pub(crate) fn is_reserved(channel: &[u8]) -> bool {
+    CHANNELS.iter().any(|it| it.as_bytes() == channel)
+}
+
 #[derive(Debug)]
 pub(crate) struct Event<'a> {
     channel: &'static str,
@@ -143,14 +163,14 @@ mod tests {
             for (node, host) in [(1, "a"), (2, "b"), (3, "c")] {
                 cluster.apply(join(member(node, node), host));
             }
-            let topology = Topology::of(&cluster, &BTreeSet::new()).unwrap();
+            let topology = Topology::of(&cluster, &BTreeSet::new(), None).unwrap();
             Self { cluster, topology }
         }
 
         fn sees(&mut self, change: Option<Change>, unreachable: &[u64]) -> Vec<String> {
             change.into_iter().for_each(|change| _ = self.cluster.apply(change));
             let unreachable = unreachable.iter().map(|node| NodeId(*node)).collect();
-            let after = Topology::of(&self.cluster, &unreachable).unwrap();
+            let after = Topology::of(&self.cluster, &unreachable, None).unwrap();
             let before = std::mem::replace(&mut self.topology, after);
             let config = Config { peers: parse_peers("a:1,b:1").unwrap(), ..Config::default() };
             let addresses = Addresses::of(&config, &Profile::default());

@@ -1,4 +1,5 @@
-//! Which node is the master, and which nodes are down.
+//! Which node is the master, which nodes follow it, and which are down. Every reply about roles is
+//! derived from this: `SENTINEL`, `ROLE`, `INFO`, `HELLO` and `CLUSTER`.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +7,13 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
 
-/// One state of the cluster, in Sentinel's terms.
+/// One state of the cluster, in Redis's terms.
 #[derive(Debug)]
 pub(crate) struct Topology {
     /// The master, and then its replicas.
     instances: Vec<Instance>,
     epoch: u64,
+    replicas_min: usize,
     has_quorum: bool,
     is_together: bool,
 }
@@ -23,6 +25,8 @@ pub(crate) struct Instance {
     pub(crate) health: Health,
     /// It has handed over its primaries, or is leaving the cluster.
     pub(crate) is_retiring: bool,
+    /// It is a replica to cluster clients too, because it has all keys and is the primary of none.
+    is_follower: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +41,18 @@ pub(crate) enum Health {
 impl Topology {
     /// The topology of a committed state; `None` if that has no nodes. `unreachable` has no say in the
     /// choice of the master, or a node that is cut off would choose itself.
-    pub(crate) fn of(cluster: &Cluster, unreachable: &BTreeSet<NodeId>) -> Option<Self> {
+    pub(crate) fn of(
+        cluster: &Cluster,
+        unreachable: &BTreeSet<NodeId>,
+        before: Option<&Self>,
+    ) -> Option<Self> {
         let master = choose_master(cluster)?;
+        let is_follower = |state: &NodeState| match state.info.member {
+            member if !cluster.is_together() || member == master.info.member => false,
+            // A failed node keeps its role. Redisson fails over only from a master that has failed.
+            member if state.is_down => before.is_some_and(|it| it.is_follower(member.node)),
+            member => cluster.groups.iter().all(|it| it.configuration.primary != Some(member)),
+        };
         let instance = |state: &NodeState| Instance {
             info: state.info.clone(),
             health: match state.is_down {
@@ -47,9 +61,15 @@ impl Topology {
                 false => Health::Up,
             },
             is_retiring: state.is_yielding || state.is_leaving,
+            is_follower: is_follower(state),
         };
         let replicas = cluster.peers(master.info.member.node);
+        let is_up =
+            |it: &Member| !cluster.nodes[&it.node].is_down && !unreachable.contains(&it.node);
+        let live =
+            (0..cluster.groups.len() as u16).map(|it| cluster.holders(it).filter(is_up).count());
         Some(Self {
+            replicas_min: live.min()?.saturating_sub(1),
             instances: [master].into_iter().chain(replicas).map(instance).collect(),
             epoch: cluster.revision,
             has_quorum: unreachable.is_empty(),
@@ -58,8 +78,9 @@ impl Topology {
     }
 
     pub(crate) fn standalone(info: NodeInfo) -> Self {
-        let instances = vec![Instance { info, health: Health::Up, is_retiring: false }];
-        Self { instances, epoch: 0, has_quorum: true, is_together: false }
+        let instances =
+            vec![Instance { info, health: Health::Up, is_retiring: false, is_follower: false }];
+        Self { instances, epoch: 0, replicas_min: 0, has_quorum: true, is_together: false }
     }
 
     pub(crate) fn master(&self) -> &Instance {
@@ -72,6 +93,11 @@ impl Topology {
 
     pub(crate) fn instances(&self) -> &[Instance] {
         &self.instances
+    }
+
+    /// Whether cluster clients see a node as a replica of the master.
+    pub(crate) fn is_follower(&self, node: NodeId) -> bool {
+        self.instances.iter().any(|it| it.node() == node && it.is_follower)
     }
 
     /// The Sentinels other than node `me`.
@@ -87,6 +113,11 @@ impl Topology {
     /// A number that grows with every failover, and is the same on all nodes.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// How many live replicas every key has beside its primary. Redisson passes this to `WAIT`.
+    pub(crate) fn replicas_min(&self) -> usize {
+        self.replicas_min
     }
 
     pub(crate) fn quorum(&self) -> usize {

@@ -33,7 +33,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 
 use crate::mail::batch::{Caller, Scope};
-use crate::mail::client::Client;
+use crate::mail::client::{Client, Identity};
 use crate::pubsub::Topics;
 use crate::session::input::Inbound;
 use crate::session::parser::Parser;
@@ -77,6 +77,8 @@ pub(crate) struct MultiQueue {
     slots: Vec<u16>,
     /// Some command is a script, names no key, or is too long for one step.
     pub(crate) needs_coordinator: bool,
+    /// Some command is about the connection or its node.
+    pub(crate) needs_own_node: bool,
     /// Some command has several keys, and runs without a coordinator only if they share a shard.
     pub(crate) has_multi_key: bool,
     /// Some command needs a coordinator if its collections are large.
@@ -216,7 +218,7 @@ pub(crate) struct Options {
     pub(crate) no_touch: bool,
     /// CLIENT CONSISTENCY.
     pub(crate) consistency: Option<Consistency>,
-    /// READONLY: a replica may serve reads if the primary is down.
+    /// READONLY: a replica may serve reads.
     pub(crate) reads_replicas: bool,
     /// CLIENT COST.
     pub(crate) reports_cost: bool,
@@ -230,6 +232,8 @@ pub(crate) struct Options {
 pub(crate) struct Pipeline {
     pub(crate) write_order: WriteOrder,
     pub(crate) sent_reads: SentReads,
+    /// What it has sent to other nodes since it last had all its replies.
+    pub(crate) forwarded_bytes: usize,
     /// The batches that carry its latest request to a shard of this node; see `OrderCursor`.
     pub(crate) last_send: u64,
     /// The last command was a transaction that had to wait, so the next one probably is too.
@@ -333,12 +337,11 @@ impl Session {
     #[inline]
     pub(crate) fn client(&mut self, shard: u16) -> &Arc<Client> {
         let Profile { client, peer, name, is_http, .. } = &mut *self.profile;
-        client.take_if(|it| it.name != *name);
+        client.take_if(|it| it.identity.name != *name);
         let describe = || {
-            let (peer, name, user) = (peer.clone(), name.clone(), self.user.clone());
-            let is_restricted = user.as_ref().is_some_and(|it| !it.is_unrestricted());
-            let anonymous = Client::anonymous(shard, self.conn, self.id);
-            Arc::new(Client { peer, name, user, is_restricted, is_http: *is_http, ..anonymous })
+            let identity =
+                Identity { id: self.id, conn: self.conn, peer: peer.clone(), name: name.clone() };
+            Arc::new(Client::new(identity, shard, self.user.clone(), *is_http))
         };
         client.get_or_insert_with(describe)
     }

@@ -1,34 +1,26 @@
 //! Processes batches from other shards: requests to run, replies to this shard's requests, and
 //! messages.
 
-use std::sync::Arc;
-
 use velodrome_data::Output;
-use velodrome_engine::Key;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Command, Route, Spec};
-use velodrome_protocol::resp::Args;
 use velodrome_scripts::sha1_of;
-use velodrome_transactions::{Mode, Position, Reply};
+use velodrome_transactions::{Position, Reply};
 
-use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
+use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::Delivery;
-use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
-use crate::mail::client::Client;
+use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
+use crate::mail::client::Identity;
 use crate::mail::mailbox::Endpoint;
-use crate::mail::packed_exec;
 use crate::mail::step::OpResult;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::parsed::recycle_vec;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
-use crate::transaction::job::mode_of;
 
 impl Shard {
     /// Whether a turn without requests must draw a horizon: a borrower has moved the store past
@@ -173,9 +165,6 @@ impl Shard {
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
     ) -> bool {
-        if matches!(batch.entries.front(), Some(BatchEntry::Requests(_))) {
-            return batch.next_large().is_none() && self.run_requests((from, None), batch, wire);
-        }
         // Only its owner can report a store's lack of memory.
         let is_next = |it: &mut _| may_need_only_store(it) && !self.store.is_short_replica();
         let Some(BatchEntry::Message(message)) = batch.entries.pop_front_if(is_next) else {
@@ -186,144 +175,6 @@ impl Shard {
         }
         self.take_message(from, None, *message, wire);
         true
-    }
-
-    /// Whether a request of another node ends at once, so that a borrower can run it.
-    #[inline(never)]
-    fn runs_in_loan(&mut self, spec: Option<&Spec>, request: &Request, args: Args<'_>) -> bool {
-        self.loans.contention.count_foreign_keys(1);
-        spec.is_some_and(|spec| {
-            let mode = mode_of(spec);
-            let is_step = |command: Command<'_>| {
-                !self.is_long(&command, request.caller.db)
-                    && (matches!(command.route(), Route::Key(_))
-                        || self.split_read(&request.caller, (spec, &command)).is_none()
-                            && !self.store.needs_admission(request.caller.db, spec, args))
-            };
-            spec.routes_by_key
-                && spec.decode(args).is_ok_and(is_step)
-                && self.store.participants().is_idle()
-                && (mode == Mode::Shared || self.store.consumers().waiters.is_empty())
-                && !self.worker.forwarding().has_queues()
-                && self.store.may_use(&mut self.env, &request.caller, request.slot, mode)
-        })
-    }
-
-    /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
-    /// for a later turn, or for the owner of a borrowed store.
-    fn run_requests(
-        &mut self,
-        (from, base): (u16, Option<Position>),
-        batch: &mut MessageBatch,
-        wire: &mut impl Wire,
-    ) -> bool {
-        let is_lagging = self.env.mail.lagging.is_some_and(|(shard, _)| shard == from);
-        if is_lagging
-            || self.env.budget.is_exhausted()
-            || batch.next_large().is_some_and(|args| !self.store.has_room_for(&mut self.env, args))
-        {
-            return false;
-        }
-        let mut runs = std::mem::take(&mut self.batch_buffers.runs);
-        runs.clear();
-        batch.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
-        let goes_on = self.run_taken((from, base), batch, &runs, wire);
-        self.batch_buffers.runs = runs;
-        while let Some(large_request) = batch.take_attached() {
-            self.env.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
-            self.store.engine_mut().release_large(large_request);
-        }
-        goes_on
-    }
-
-    /// Runs requests taken from a message batch, and puts back those that exceed the turn's reply
-    /// budget. Returns false if it has met one that a borrower cannot run.
-    fn run_taken(
-        &mut self,
-        (from, base): (u16, Option<Position>),
-        batch: &mut MessageBatch,
-        runs: &[TakenRun],
-        wire: &mut impl Wire,
-    ) -> bool {
-        let mut keys: Vec<Option<Key<'_>>> =
-            recycle_vec(std::mem::take(&mut self.batch_buffers.keys));
-        for (run, range) in runs {
-            keys.extend(range.clone().map(|at| {
-                let forwarded = &batch.requests[at];
-                let bytes = forwarded.spec?.only_key(batch.args_of(at))?;
-                Some(self.store.engine().hasher().key(run.caller.db, forwarded.slot, bytes))
-            }));
-        }
-        self.store.engine().prefetch(keys.iter().flatten());
-        let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
-        let (is_borrowed, mut goes_on) = (self.store.id() != self.env.id, true);
-        'runs: for (run, range) in runs {
-            self.env.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
-            // One value for all requests: building one per request would stall on the stores.
-            let mut request = Request::for_run(run);
-            for (at, key) in range.clone().zip(&mut remaining_keys) {
-                let forwarded = &batch.requests[at];
-                request.reuse_for(run.conn, forwarded);
-                if is_borrowed && !self.runs_in_loan(forwarded.spec, &request, batch.args_of(at)) {
-                    (first_unexecuted, goes_on) = (Some(at), false);
-                    break 'runs;
-                }
-                match base {
-                    Some(base) => self.env.mail.order.move_to(base.plus(forwarded.offset)),
-                    None => _ = self.env.mail.order.advance(),
-                }
-                let large_request = batch.attached(at);
-                if let Some(large_request) = large_request {
-                    self.store.engine_mut().offer(large_request);
-                }
-                let args = batch.args_of(at);
-                self.run_forwarded(
-                    (from, &batch.clients),
-                    forwarded.spec,
-                    &request,
-                    args,
-                    key.as_ref(),
-                    wire,
-                );
-                if large_request.is_some() {
-                    self.store.engine_mut().end_offer();
-                }
-                if self.env.budget.output_exhausted() {
-                    first_unexecuted = Some(at + 1);
-                    break 'runs;
-                }
-            }
-        }
-        if keys.len() == COMMANDS_PER_BATCH_MAX {
-            self.env.budget.check_time(wire.now_ns());
-        }
-        self.batch_buffers.keys = recycle_vec(keys);
-        if let Some(first) = first_unexecuted {
-            batch.put_back(runs, first);
-        }
-        goes_on
-    }
-
-    /// Runs one request of another shard's client.
-    #[inline]
-    fn run_forwarded(
-        &mut self,
-        (from, clients): (u16, &[Arc<Client>]),
-        spec: Option<&'static Spec>,
-        request: &Request,
-        args: Args<'_>,
-        key: Option<&Key<'_>>,
-        wire: &mut impl Wire,
-    ) {
-        let Some(spec) = spec else { return self.answer_unknown(from, request) };
-        // Matched by reference, as in `Shard::run_admitted`.
-        let command = &spec.decode(packed_exec::command_of(spec, args));
-        self.run_timed(from, request, spec, args, wire, |shard, wire| match command {
-            Ok(command) => {
-                shard.serve_request((from, clients), request, (spec, command), args, key, wire);
-            }
-            Err(error) => shard.answer_error(from, request, spec, &error.to_string()),
-        });
     }
 
     /// Processes the next replies in the batch, all for one connection. The replies that become
@@ -542,18 +393,21 @@ impl Shard {
                 self.env.metrics.cross_shard_commands += u64::from(from != self.env.id);
                 self.take_long_reply(conn, reply_index, reply, wire);
             }
-            Message::Report { conn, client, report } => self.take_report(conn, client, &report),
+            Message::Report { conn, client, report } => {
+                self.take_old_report(Identity::anonymous(conn, client), report)
+            }
+            Message::Records(records) => self.take_records(records),
             Message::Script { source } => {
                 self.env.node_state.scripts.add_evaluated(&sha1_of(&source), &source);
             }
             Message::Referral { host } => {
                 self.env.node_state.referrals.lock().add(host, self.env.ctx.now_ms)
             }
-            Message::Denied { client, denial } => {
-                self.worker.deny_in_transaction(&self.env, &client, &denial)
-            }
             // Already handled by the link.
-            Message::Clock { .. } => {}
+            Message::Clock { .. }
+            | Message::Client(_)
+            | Message::Cores(_)
+            | Message::Thresholds(_) => {}
             Message::LeaseRequest { requested_ms } => {
                 self.store.grant_lease(&mut self.env, from, requested_ms)
             }
@@ -595,13 +449,13 @@ impl Shard {
     }
 }
 
-/// Whether an entry has requests, or changes and acknowledgements.
+/// Whether an entry has only changes and acknowledgements.
 fn may_need_only_store(entry: &BatchEntry) -> bool {
     match entry {
         BatchEntry::Message(message) if let Message::Replication(all) = &**message => {
             all.iter().all(|(_, it)| !it.resynchronises())
         }
-        _ => matches!(entry, BatchEntry::Requests(_)),
+        _ => false,
     }
 }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
-use velodrome_config::{Config, Consistency, FORBID_ROUTES_VAR, ReadPreference};
+use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_metrics::Metrics;
-use velodrome_metrics::command_times::{HEAVY_VALUE_BYTES, TIME_ALL_BELOW_US};
+use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
 use velodrome_metrics::hot_keys::Moment;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_process::usage::Process;
@@ -29,10 +29,10 @@ use crate::log::handle::LogHandle;
 use crate::log::large_writes::LargeWrites;
 use crate::log::state::Log;
 use crate::mail::Mail;
-use crate::mail::batch::{Caller, Message, MessageBatch, Ticket};
+use crate::mail::batch::{Caller, Message, MessageBatch, Scope, Ticket};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::mailbox::Mailboxes;
-use crate::mail::routes::Routes;
+use crate::mail::routes::{Peer, Routes};
 use crate::pubsub::deferred::{Audience, DeferredMessages};
 use crate::pubsub::{MessageOrigin, Publication};
 use crate::shard::budget::TurnBudget;
@@ -200,9 +200,13 @@ impl Env {
         ExecContext { no_touch: caller.no_touch, ..self.ctx }
     }
 
-    /// Whether this node's replicas answer reads that may be old.
-    pub(crate) fn reads_nearest(&self) -> bool {
+    /// Whether this node's replicas answer a caller's reads that may be old. A cluster client has
+    /// chosen this node for them.
+    pub(crate) fn reads_nearest(&self, caller: &Caller) -> bool {
         self.config.read_preference == ReadPreference::Nearest
+            || caller.scope != Scope::Cluster
+                && caller.consistency.is_some()
+                && self.routes.are_together()
     }
 
     /// Decides which commands are timed and logged, after a change of the settings or of hot key tracking.
@@ -210,20 +214,25 @@ impl Env {
         let Config { slowlog_slower_than_us, large_request_bytes, large_reply_bytes, .. } =
             self.config;
         let logs_script_calls = (0..TIME_ALL_BELOW_US).contains(&slowlog_slower_than_us);
-        let time_all = logs_script_calls
-            || (0..HEAVY_VALUE_BYTES as i64).contains(&large_request_bytes)
-            || self.metrics.is_tracking_keys();
-        self.metrics.command_times.set_time_all(time_all);
         // A negative threshold, which disables its log, becomes a very high one.
         let slow_ns = slowlog_slower_than_us.cast_unsigned().saturating_mul(1000);
         let spike_ms = Some(self.config.latency_threshold_ms).filter(|ms| *ms > 0);
         let took_ns = spike_ms.map_or(slow_ns, |ms| slow_ns.min(ms.saturating_mul(1_000_000)));
         self.thresholds = Thresholds {
-            took_ns: if self.metrics.is_tracking_keys() { 0 } else { took_ns },
+            took_ns,
             request_bytes: large_request_bytes.cast_unsigned() as usize,
             reply_bytes: large_reply_bytes.cast_unsigned() as usize,
             logs_script_calls,
+            tracks_keys: self.metrics.is_tracking_keys(),
+            is_monitored: self.thresholds.is_monitored,
         };
+        self.metrics.command_times.set_time_all(self.thresholds.time_all());
+    }
+
+    /// The thresholds for the commands of a shard's clients.
+    #[inline]
+    pub(crate) fn thresholds_of(&self, client_shard: u16) -> &Thresholds {
+        self.mail.records.thresholds_of(client_shard).unwrap_or(&self.thresholds)
     }
 
     /// Reads the clocks for hot key tracking.
@@ -285,9 +294,17 @@ impl Env {
         self.routes.is_local(address) || self.any_link(address, |it| it.features.contains(feature))
     }
 
-    /// Whether a transaction is sent whole to the sole primary (`request/barrier.rs`).
-    pub(crate) fn sends_barriers(&self) -> bool {
-        self.routes.are_together() && self.config.consistency != Consistency::One
+    /// The shard at the other end of the link to an address, and that address's core. It takes the requests
+    /// for its whole node, so that a pipeline stays in one batch. `None` for release 0.2.0.
+    #[inline]
+    pub(crate) fn link_end(&self, address: u16) -> Option<(u16, u8)> {
+        let Peer { member, addresses, .. } = self.routes.peer(address)?;
+        // Batches leave over the newest link.
+        let link = self.links.all.iter().rfind(|link| link.peer == *member)?;
+        let end = addresses.start + link.number % addresses.len() as u16;
+        link.features
+            .contains(Features::CALLERS)
+            .then_some((end, (address - addresses.start) as u8))
     }
 
     /// Whether requests for this address can be sent at the moment.

@@ -77,6 +77,7 @@ impl Shard {
             published_to_nodes: metrics.published_to_nodes,
             transaction_restarts: metrics.transaction_restarts,
             atomic_commits: metrics.atomic_commits,
+            cross_slot_commands: metrics.cross_slot_commands,
             crossed: metrics.cross_shard_commands,
             queued_us: metrics.command_times.queued_ns / 1000,
             cpu_us: metrics.poll_times.cpu_ns / 1000,
@@ -89,5 +90,6 @@ impl Shard {
         gauges.publish(&snapshot, self.env.ctx.now_ms);
         gauges.publish_commands(&metrics.calls, &metrics.command_times);
         gauges.publish_turn_times(metrics.turn_times.histogram());
+        self.env.metrics.calls.mark_published();
     }
 }

@@ -312,7 +312,8 @@ impl Shard {
     fn prefetch_written_groups(&self, prepared: &mut [PreparedRequest<'_>]) {
         let accesses = prepared.iter_mut().filter_map(PreparedRequest::access);
         if self.store.shares_log() {
-            return accesses.for_each(|(key, _)| prefetch(self.env.log.last_entry(key.slot)));
+            let own = accesses.filter(|(key, _)| self.env.routes.is_local(key.core));
+            return own.for_each(|(key, _)| prefetch(self.env.log.last_entry(key.slot)));
         }
         let writes = accesses.filter(|it| it.1);
         prefetch_replicas(writes.filter_map(|(key, _)| {
@@ -421,10 +422,9 @@ impl Shard {
         } else if !self.run(session, prepared.spec, prepared.args, prepared.key.as_ref(), wire) {
             return false;
         }
-        if self.is_measured(timed) {
-            let client = (&*session.profile().peer, &*session.profile().name);
+        if timed.is_some() || self.env.metrics.reply_bytes > self.env.thresholds.reply_bytes {
             if let Some(spec) = prepared.spec {
-                self.end_timing(timed, (spec, prepared.args), client, wire);
+                self.end_timing(timed, (spec, prepared.args), session, wire);
             }
             if let Some(weight) = timed.and_then(|it| self.env.metrics.command_times.resample(it)) {
                 session.count_sample(prepared.args, weight);

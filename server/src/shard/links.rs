@@ -8,6 +8,7 @@ use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
+use crate::cluster::callers::Callers;
 use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
 use crate::cluster::slices::{SliceReceiver, SliceSender};
@@ -17,8 +18,9 @@ use crate::limits::{
 };
 use crate::log::state::Log;
 use crate::mail::Delivery;
-use crate::mail::batch::{BatchEntry, Message, MessageBatch};
+use crate::mail::batch::{Message, MessageBatch};
 use crate::mail::groups::SHARED_LOG;
+use crate::mail::records::Records;
 use crate::pubsub::interest::Interest;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -57,6 +59,7 @@ impl Shard {
             clock_offset_ms: None,
             busy_until_ms: 0,
             interest: Interest::default(),
+            callers: Callers::default(),
             is_full: false,
         });
         self.env.links.count_peers();
@@ -159,11 +162,15 @@ impl Shard {
         let from = route_peer.addresses.clone().nth(usize::from(from))?;
         let mut batch =
             MessageBatch::read(bytes, from, to).filter(|_| self.env.routes.is_local(to))?;
+        if !batch.take_cores(self.env.node_state.shard_count()) {
+            return None;
+        }
         batch.queued_ns = self.env.metrics.poll_times.latest.since_ns;
         if let Some(link) = self.env.links.get_mut(conn) {
             if is_chunked {
                 link.slice_receiver.receive(&mut batch, self.store.engine().collection_seed())?;
             }
+            link.callers.receive(&mut batch, from);
             if let Some(peer_ms) = batch.take_clock() {
                 link.update_clock_offset(self.env.ctx.now_ms, peer_ms);
             }
@@ -217,14 +224,22 @@ impl Shard {
             };
             let Some(out) = wire.output(link.conn) else { continue };
             let before = out.len();
-            if now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
-                && let Some(first) = self.env.mail.outbox.get_mut(peer.addresses.start)
-            {
-                link.clock_sent_ms = now_ms;
-                first.entries.push_front(BatchEntry::Message(Box::new(Message::Clock { now_ms })));
-            }
             for (core, address) in peer.addresses.clone().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
+                // Without the shared log, a deferred reply may leave from another shard.
+                let is_due = |it: &Records| {
+                    !batch.is_empty() || !self.store.shares_log() && !it.has_only_timings()
+                };
+                if let Some(records) = self.env.mail.records.take_if(address, is_due) {
+                    batch.prepend_message(Message::Records(records));
+                }
+                if core == 0 && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS {
+                    link.clock_sent_ms = now_ms;
+                    batch.prepend_message(Message::Clock { now_ms });
+                }
+                if !batch.requests.is_empty() && link.features.contains(Features::CALLERS) {
+                    link.callers.send(batch, self.env.thresholds);
+                }
                 if !batch.is_empty() {
                     let cores = (core as u16, self.env.id);
                     link.post(batch, cores, &mut self.env.links.sliced_count, out);

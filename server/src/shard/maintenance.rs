@@ -67,6 +67,7 @@ impl Shard {
             self.store.flush_if_due(&self.env);
         }
         self.check_links(wire);
+        self.flush_records();
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
         self.worker.resume_awaiting_stores(|_| true);

@@ -21,6 +21,7 @@ mod contention;
 pub(crate) mod deliver;
 pub(crate) mod env;
 pub(crate) mod exports;
+mod forwarded;
 pub(crate) mod functions;
 mod gauges;
 pub(crate) mod host;
@@ -45,13 +46,11 @@ use std::sync::Arc;
 
 use velodrome_config::Config;
 use velodrome_net::ConnId;
-use velodrome_protocol::resp::{Proto, SimpleReply};
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use crate::limits::LARGE_BATCH_BYTES_MIN;
 use crate::log::updates::Update;
-use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
 use crate::session::Session;
@@ -144,14 +143,6 @@ impl Shard {
         }
     }
 
-    /// Replies to a client whose operation another thread has completed.
-    pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<SimpleReply, String>) {
-        self.env.answer(self.env.id, ticket, Proto::Resp2, |out| match outcome {
-            Ok(done) => done.write(out),
-            Err(text) => out.error(&format!("ERR {text}")),
-        });
-    }
-
     /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
         self.env.mail.outbox.cover(routes.end() - 1);
@@ -169,6 +160,7 @@ impl Shard {
             // Requests in flight may be forwarded via the old shard, and later ones must not
             // overtake them.
             self.worker.drain_pipelines();
+            self.env.mail.delayed.mark_moved();
         }
         self.env.routes = routes;
         self.worker.repeat_prefixes(&mut self.env);

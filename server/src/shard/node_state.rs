@@ -446,7 +446,9 @@ impl ClusterView {
     fn refresh(&mut self) {
         let committed = self.committed.as_ref();
         self.reported = committed.map(|it| status::with_unreachable(it, &self.unreachable));
-        self.topology = committed.and_then(|it| Topology::of(it, &self.unreachable)).map(Arc::new);
+        let before = self.topology.as_deref();
+        self.topology =
+            committed.and_then(|it| Topology::of(it, &self.unreachable, before)).map(Arc::new);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The shard's own steps at the beginning and the end of a turn.
 
+use crate::durability::aof::Backpressure;
 use crate::limits::SELF_DELIVERY_ROUNDS_MAX;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -15,9 +16,13 @@ impl Shard {
             self.env.budget.mark_busy(now_ns);
         }
         self.worker.sync_users(&mut self.env, wire);
-        self.worker.clients_mut().monitor_buffer.is_enabled = self.env.node_state.is_monitored();
+        self.env.thresholds.is_monitored = self.env.node_state.is_monitored();
         if self.store.update_backpressure(&self.env, now_ns) {
             self.worker.resume_delayed_clients();
+        }
+        if !self.env.mail.delayed.is_empty() {
+            let is_behind = self.store.aof_backpressure() == Backpressure::Delay;
+            self.env.mail.resume_delayed(is_behind || self.worker.is_pausing(&self.env));
         }
         let nudges = self.env.mailboxes.take_nudges(self.env.id);
         if !nudges.is_empty() {

@@ -23,7 +23,7 @@ use crate::transaction::combine::{combine, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand, View};
 use crate::transaction::job::{
     cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
-    needs_all_primaries, scope_of,
+    needs_all_primaries, runs_on_any_node, scope_of,
 };
 use crate::transaction::plan::Isolation;
 use crate::transaction::sweep::CURSOR_MASK;
@@ -84,10 +84,7 @@ pub(super) async fn run(
             if !attempt.side_effects.publish(publication) {
                 return Err(PUBLISHED_TOO_MUCH.into());
             }
-            let mut shards = attempt.rounds.view().routes.local_shards().to_vec();
-            shards.retain(|shard| attempt.host.has_subscribers(*shard));
-            attempt.add_to_shards(&shards, attempt.origin.caller, call.args.iter());
-            let parts = attempt.collect_replies().await;
+            let parts = count_receivers(attempt, call).await;
             compose(attempt, call, parts, reply).await;
         }
         Command::Search(command) => Box::pin(search::run(attempt, call, *command, reply)).await?,
@@ -104,9 +101,9 @@ pub(super) async fn run(
         _ if is_local => {
             let (args, proto) = (ArgumentBuffer::of(call.args), attempt.proto());
             let now_ms = attempt.rounds.view().ctx.now_ms;
-            let command = match call.source {
-                Source::Script => LocalCommand::ForScript { args, proto, now_ms },
-                _ => LocalCommand::OnConnection(args),
+            let command = match call.source == Source::Script || runs_on_any_node(&call.command) {
+                true => LocalCommand::ForScript { args, proto, now_ms },
+                false => LocalCommand::OnConnection(args),
             };
             let start = reply.bytes.len();
             run_locally(attempt, command, reply).await;
@@ -118,6 +115,24 @@ pub(super) async fn run(
         _ => gather(attempt, call, reply).await?,
     }
     Ok(())
+}
+
+/// Asks the shards of the client's node how many receivers they have for a `PUBLISH`.
+async fn count_receivers(attempt: &mut Attempt, call: &Call<'_>) -> Vec<Vec<u8>> {
+    if call.source == Source::Script && attempt.ignores_reply {
+        return Vec::new();
+    }
+    let (routes, caller) = (attempt.rounds.view().routes.clone(), attempt.origin.caller);
+    if let Some(peer) = routes.peer(attempt.origin.client_shard) {
+        let shards: Vec<_> = peer.addresses.clone().collect();
+        attempt.add_to_shards(&shards, caller, call.args.iter().take(2).chain([&b""[..]]));
+        attempt.rounds.send_unlocked();
+    } else {
+        let mut shards = routes.local_shards().to_vec();
+        shards.retain(|shard| attempt.host.has_subscribers(*shard));
+        attempt.add_to_shards(&shards, caller, call.args.iter());
+    }
+    attempt.collect_replies().await
 }
 
 /// A CONFIG SET with cluster-wide settings: the control thread changes those, and then this node's

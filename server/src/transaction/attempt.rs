@@ -68,6 +68,8 @@ pub(super) struct Attempt {
     pub(super) serving: Serving,
     /// It has flushed or swapped a database, so its writes cannot be undone.
     has_flushed: bool,
+    /// The script discards the reply to its running command.
+    pub(super) ignores_reply: bool,
 }
 
 /// The blocked clients that an attempt serves.
@@ -112,6 +114,7 @@ impl Attempt {
             large_values: Vec::new(),
             serving: Serving::default(),
             has_flushed: false,
+            ignores_reply: false,
         }
     }
 
@@ -210,7 +213,7 @@ impl Attempt {
     }
 
     fn show(&mut self, call: &Call<'_>) {
-        if self.rounds.view().is_monitored {
+        if self.rounds.view().thresholds.is_monitored {
             self.side_effects.monitor(call, self.origin.caller.db);
         }
         if call.source == Source::Script
@@ -395,6 +398,10 @@ impl Transaction for Attempt {
 
     fn expect_last_round(&mut self) {
         self.rounds.expect_last_round();
+    }
+
+    fn ignore_reply(&mut self, is_ignored: bool) {
+        self.ignores_reply = is_ignored;
     }
 
     fn begin_call(&mut self, call: &Call<'_>) {

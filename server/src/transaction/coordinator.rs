@@ -244,6 +244,9 @@ impl Coordinator {
                 Abort::Vetoed => return error(&refusal(job, &self.exchange.get().veto)),
             };
             self.exchange.perform(next).await;
+            if self.exchange.get().is_abandoned {
+                return error(UNSERVED);
+            }
         }
     }
 

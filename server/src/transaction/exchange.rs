@@ -86,7 +86,7 @@ pub(crate) enum LocalCommand {
     OnConnection(ArgumentBuffer),
     /// Only reports the client's state, which another thread may have changed.
     ReadClient,
-    /// One that a script calls.
+    /// One that a script calls, or could call.
     ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
     /// The cluster-wide part of a CONFIG SET. The control thread answers; see `Operation::Configure`.
     ConfigureCluster { args: ArgumentBuffer, scope: Scope },
@@ -124,13 +124,13 @@ pub(crate) struct View {
     pub(crate) consistency: Consistency,
     /// Replies to writes wait for the append-only log.
     pub(crate) awaits_log: bool,
-    pub(crate) is_monitored: bool,
     /// The eviction policy or kept databases may leave a shard full.
     pub(crate) can_reject_writes: bool,
     /// The kept databases, if they have reached their limit.
     pub(crate) full_databases: DatabaseSet,
     /// The memory limit is so low that every write is refused.
     pub(crate) is_starved: bool,
+    /// Those of the client's node.
     pub(crate) thresholds: Thresholds,
     /// How long a transaction may wait for keys that no node serves.
     pub(crate) retry_timeout_ms: u64,
@@ -227,6 +227,10 @@ pub(crate) struct Exchange {
     pub(crate) connection: Option<(Caller, Arc<Client>)>,
     /// For `WAIT`: the groups that the connection may have written.
     pub(crate) written_groups: GroupSet,
+    /// Its client's node was lost, so it makes no further attempt.
+    pub(crate) is_abandoned: bool,
+    /// It has used keys of another node for a tracking client that this shard does not have.
+    pub(crate) has_untracked_keys: bool,
     /// When the current round ends without the results that are missing.
     pub(super) round_until_ms: Option<u64>,
     /// The atomic commit has lacked a vote, so only a quorum is known to have it.
@@ -269,6 +273,8 @@ impl Exchange {
             may_park: false,
             connection: None,
             written_groups: GroupSet::default(),
+            is_abandoned: false,
+            has_untracked_keys: false,
             round_until_ms: None,
             has_inquired: false,
             participants: SmallVec::new(),

@@ -31,7 +31,7 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The shard that has the client.
     pub(crate) client_shard: u16,
-    /// `None` if it is internal, or a forwarded command that is no script.
+    /// `None` if it is internal, or a forwarded command that makes no calls.
     pub(crate) client: Option<Arc<Client>>,
 }
 
@@ -247,6 +247,25 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
     }
 }
 
+/// Whether a command is short, or else finds out that it is not before it has done much.
+pub(crate) fn is_usually_short(command: &Command<'_>) -> bool {
+    match command {
+        Command::Eval { .. } | Command::Scan(_) | Command::DbSize => true,
+        Command::Watch { keys } => keys.len() <= KEYS_PER_OP_MAX,
+        Command::Merge(merge) if merge.stores => false,
+        Command::ListMove { .. }
+        | Command::SetMove { .. }
+        | Command::MultiPop { .. }
+        | Command::Rename { .. }
+        | Command::Copy { .. }
+        | Command::Sort { .. }
+        | Command::ReadStreams(_)
+        | Command::PackedKeys { .. }
+        | Command::Merge(_) => keys_of(command).nth(KEYS_PER_OP_MAX).is_none(),
+        _ => false,
+    }
+}
+
 /// The locks that it takes to serve a blocked client.
 pub(super) fn locks_of_blocked(client: &BlockedCommand) -> LockSet {
     let (spec, command) = client.decode();
@@ -285,6 +304,24 @@ pub(crate) fn slots_in(command: &Command<'_>, known: u16) -> SmallVec<[u16; 8]> 
 pub(crate) fn sorts_by_other_slots(command: &Command<'_>) -> bool {
     let Command::Sort { keys, sort } = command else { return false };
     data::sort_reads_other_slots(sort, slot(keys.key(keys.len() - 1)))
+}
+
+/// Whether a command needs neither its connection nor its client's node. A flush stays there, because
+/// that repeats it after a failover.
+pub(crate) fn runs_on_any_node(command: &Command<'_>) -> bool {
+    matches!(command.route(), Route::Key(_) | Route::Keys(_))
+        || matches!(
+            command,
+            Command::Eval { .. }
+                | Command::DbSize
+                | Command::Keys { .. }
+                | Command::RandomKey
+                | Command::Scan(_)
+                | Command::Publish { .. }
+                | Command::Ping { .. }
+                | Command::Echo { .. }
+                | Command::Time
+        )
 }
 
 /// Whether a command changes the data or the settings of all shards, which must happen at once.

@@ -4,7 +4,7 @@
 //! (`mail/distributed.rs`). A command that needs no isolation across shards sends `Run` instead.
 
 use smallvec::SmallVec;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{ArgumentRange, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
@@ -250,7 +250,14 @@ impl Rounds {
     }
 
     fn add(&mut self, (shard, slot): (u16, u16), origin: Origin, task: Task, args: ArgumentRange) {
-        let Origin { spec, caller, client_shard, is_timed } = origin;
+        let Origin { spec, mut caller, client_shard, is_timed } = origin;
+        // Another node would take the client for one of this shard.
+        if client_shard != self.view.shard && !self.view.routes.is_local(shard) {
+            let reads =
+                spec.is_some_and(|it| it.flags.contains(flags::READONLY) && !it.keys.is_empty());
+            self.exchange.get().has_untracked_keys |= caller.tracks && reads;
+            (caller.tracks, caller.no_loop) = (false, false);
+        }
         let ticket = Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
         let request = Request { ticket, caller, slot, args };
         let counts_lookups = match &task {
@@ -344,6 +351,19 @@ impl Rounds {
             && self.commits_with_step()
             && self.watcher.is_none()
             && steps.len() == self.declared().len()
+    }
+
+    /// Sends the next round to another node without adding participants. It must need no lock.
+    pub(super) fn send_unlocked(&mut self) {
+        for (shard, step) in std::mem::take(&mut self.steps) {
+            assert!(step.locks.is_empty() && !self.view.routes.is_local(shard));
+            if self.exchange.get().participants.iter().any(|it| it.shard == shard) {
+                // A `Run` would commit its part of the transaction.
+                self.steps.push((shard, step));
+            } else {
+                self.send(shard, step);
+            }
+        }
     }
 
     /// Takes a result of the last round.

@@ -15,6 +15,7 @@ use crate::limits::{
     AUDITED_RESTORES_MAX, DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX,
 };
 use crate::mail::client::Client;
+use crate::mail::records::{Counted, Name};
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
 
@@ -57,28 +58,6 @@ pub(crate) struct Notable {
     pub(crate) args: ArgumentBuffer,
     /// [`RareEffects::changed_client`] at the time.
     pub(crate) client: Option<Arc<Client>>,
-}
-
-/// How an error is counted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Counted {
-    Failed(&'static Spec),
-    Rejected(Option<&'static Spec>),
-    /// It is about to be counted again, as the reply of a script.
-    Twice,
-}
-
-impl PartialEq for Counted {
-    fn eq(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Failed(one), Self::Failed(other)) => one.id == other.id,
-            (Self::Rejected(one), Self::Rejected(other)) => {
-                one.map(|it| it.id) == other.map(|it| it.id)
-            }
-            (Self::Twice, Self::Twice) => true,
-            _ => false,
-        }
-    }
 }
 
 /// A message for subscribers.
@@ -192,17 +171,17 @@ impl SideEffects {
             None => self.calls.push((spec, 1)),
         }
         if reply.starts_with(b"-") {
-            self.count_error(Counted::Failed(spec), reply);
+            self.count_error(Counted::Failed(Name(Some(spec))), reply);
         }
     }
 
     pub(crate) fn record_error(&mut self, error: CallError, reply: &[u8]) {
         match error {
-            CallError::Rejected(spec) => self.count_error(Counted::Rejected(spec), reply),
+            CallError::Rejected(spec) => self.count_error(Counted::Rejected(Name(spec)), reply),
             CallError::Denied(spec, denial) => {
                 // Redis counts only the error for a queued command.
                 let rejected = Some(spec).filter(|_| denial.context == Context::Script);
-                self.count_error(Counted::Rejected(rejected), reply);
+                self.count_error(Counted::Rejected(Name(rejected)), reply);
                 self.record_denial(*denial);
             }
             CallError::Invalid(spec) => self.count(spec, reply),

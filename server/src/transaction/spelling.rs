@@ -2,6 +2,7 @@
 
 use velodrome_control::features::Features;
 use velodrome_data::{Output, WireOperation, WireReply};
+use velodrome_protocol::command::flags;
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::{BatchOp, OpKind, TransactionBatch};
@@ -27,6 +28,8 @@ impl Spelling {
         let mut batch_ops = Vec::with_capacity(ops.len());
         for Op { mut request, spec, counts_lookups, task, .. } in ops {
             let part = request.ticket.part().expect("operations are numbered");
+            // The reads that prepare a write are not the client's.
+            request.caller.tracks &= spec.is_some_and(|it| it.flags.contains(flags::READONLY));
             let kind = match task {
                 Task::Run => OpKind::Run,
                 Task::CheckPrimary(epochs) => {
@@ -40,7 +43,7 @@ impl Spelling {
                     self.decoders.push((exchange.get().index_of(part), decoder));
                     let named = || vec![key.clone(), name.into()];
                     let (kind, words) = match wire {
-                        WireOperation::Fetch => (OpKind::Fetch, vec![key.clone()]),
+                        WireOperation::Fetch => (OpKind::Fetch, named()),
                         WireOperation::Put(item) => (OpKind::Put(item), named()),
                         WireOperation::Remove => (OpKind::Remove, named()),
                         WireOperation::Command(words) => (OpKind::Run, words),

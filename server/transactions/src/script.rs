@@ -154,6 +154,7 @@ impl Interpreter {
                 {
                     Box::pin(transaction.abort_for_memory()).await;
                 }
+                transaction.ignore_reply(self.run.ignores_reply());
                 run_called(transaction, &call, &mut self.answer).await;
                 limit_copies(transaction, &mut self.answer);
                 if call.spec.flags.contains(flags::WRITE) {

@@ -51,6 +51,20 @@ pub(crate) enum Value<'a> {
     Coroutine,
 }
 
+/// The beginning of `lua_State` in `lstate.h` of Lua 5.1.
+#[repr(C)]
+struct StateHead {
+    _header_top_base_and_global: [usize; 5],
+    call: *const CallInfoHead,
+}
+
+/// The same for `CallInfo`.
+#[repr(C)]
+struct CallInfoHead {
+    _base_function_top_and_pc: [usize; 4],
+    expected_results: i32,
+}
+
 /// The state of a table traversal.
 pub(crate) struct Cursor {
     table: i32,
@@ -97,6 +111,13 @@ impl<'a> Stack<'a> {
     }
 
     // Stack manipulation.
+
+    /// Whether the running native function was called as a statement. The C API does not tell.
+    pub(crate) fn discards_results(&self) -> bool {
+        // SAFETY: the state is alive and always has a current call. Lua 5.1 no longer changes, and a
+        // test checks both layouts.
+        unsafe { (*(*self.state.cast::<StateHead>()).call).expected_results == 0 }
+    }
 
     pub(crate) fn top(&self) -> i32 {
         unsafe { ffi::lua_gettop(self.state) }

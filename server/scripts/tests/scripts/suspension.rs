@@ -185,3 +185,22 @@ fn a_table_may_change_while_its_encoder_is_suspended() {
     let replies = String::from_utf8_lossy(&replies);
     assert!(replies.starts_with("$-1\r\n-ERR invalid key to 'next'"), "{replies}");
 }
+
+#[test]
+fn only_a_call_that_is_a_statement_ignores_its_reply() {
+    for (text, is_ignored) in [
+        ("redis.call('one')", true),
+        ("local function f() redis.pcall('one') end return f()", true),
+        ("return redis.call('one')", false),
+        ("local n = redis.call('one')", false),
+        ("local all = {redis.call('one')}", false),
+        ("return select(2, pcall(redis.call, 'one'))", false),
+    ] {
+        let mut vm = vm();
+        let script = vm.load(text.as_bytes()).unwrap();
+        let mut run = vm.start(&script, std::iter::empty(), std::iter::empty()).unwrap();
+        let event = run.resume(None, &mut Encoder::new(&mut Vec::new(), Proto::Resp2));
+        assert!(matches!(event, Event::Call), "{text}");
+        assert_eq!(run.ignores_reply(), is_ignored, "{text}");
+    }
+}

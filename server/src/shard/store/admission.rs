@@ -12,7 +12,6 @@ use velodrome_transactions::Mode;
 use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::{Caller, Request, Ticket};
-use crate::session::Session;
 use crate::shard::env::Env;
 use crate::shard::kept;
 use crate::shard::store::Store;
@@ -57,13 +56,13 @@ impl Store {
     pub(crate) fn needs_acknowledgement(
         &self,
         env: &Env,
-        session: &Session,
+        consistency: Option<Consistency>,
         spec: &Spec,
         slot: u16,
     ) -> bool {
         self.records_changes
             && (spec.flags.contains(flags::WRITE)
-                || session.options().consistency.is_some()
+                || consistency.is_some()
                 || !self.is_settled(env, slot))
     }
 
@@ -90,7 +89,7 @@ impl Store {
                 |slot| !is_whole || consistency.is_some() || self.is_leased(env, group_of(slot));
             let serves = |slot| {
                 self.serves(env, slot) && is_sure(slot)
-                    || may_be_old && self.serves_from_replica(env, slot)
+                    || may_be_old && self.serves_from_replica(env, &request.caller, slot)
             };
             let served = match command.route() {
                 Route::Key(_) => serves(request.slot),
@@ -179,8 +178,8 @@ impl Store {
 
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
-    pub(crate) fn serves_from_replica(&self, env: &Env, slot: u16) -> bool {
-        let may_stand_in = env.reads_nearest() || !env.reaches(env.routes.shard_of(slot));
+    pub(crate) fn serves_from_replica(&self, env: &Env, caller: &Caller, slot: u16) -> bool {
+        let may_stand_in = env.reads_nearest(caller) || !env.reaches(env.routes.shard_of(slot));
         may_stand_in && self.replica_of(env, slot) == Some(self.id)
     }
 

@@ -63,6 +63,17 @@ pub(crate) struct ClientPause {
     pub(crate) writes_only: bool,
 }
 
+impl Sessions {
+    /// Keeps the memory of a short transaction for the next.
+    #[inline]
+    pub(crate) fn keep_queue(&mut self, mut queued: Box<MultiQueue>) {
+        if queued.is_short() {
+            queued.clear();
+            self.spare_queue = Some(queued);
+        }
+    }
+}
+
 impl Worker {
     /// Creates the session for a new connection.
     pub(crate) fn open(&mut self, env: &Env, conn: ConnId, mut profile: Profile, scope: Scope) {

@@ -15,14 +15,13 @@ use std::ops::Range;
 use hashbrown::HashMap;
 use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
 use velodrome_transactions::Reply;
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
-use crate::mail::batch::{ForwardedRequest, Request, Ticket};
-use crate::mail::packed_exec;
+use crate::mail::batch::{Request, Ticket, makes_calls};
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -94,9 +93,7 @@ pub(crate) fn is_forwarded(conn: ConnId) -> bool {
 
 impl QueueKey {
     fn of(from: u16, request: &Request) -> Self {
-        let Ticket::Reply { conn, reply_index } = request.ticket else {
-            unreachable!("the coordinator retries the parts of a transaction")
-        };
+        let (conn, reply_index) = request.reply_place();
         // Such a request may be one that this shard has forwarded, and must not wait for itself.
         let is_shared = conn.index() == SHARED_CONN_INDEX as usize;
         let conn = if is_shared { ConnId::new(reply_index, SHARED_CONN_INDEX) } else { conn };
@@ -229,20 +226,15 @@ impl Worker {
         waiting: &WaitingRequest,
     ) {
         let WaitingRequest { request, spec, until_ms, .. } = *waiting;
-        let (writes, slot) = (packed_exec::may_write(spec), request.slot);
+        debug_assert!(!makes_calls(spec), "it would lose its client");
+        let writes = spec.flags.contains(flags::WRITE);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
         let sent = SentRequest { queue, request, to, writes, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
-        self.send_script_of(env, to, spec, waiting.args.all());
+        let request = Request { ticket: Ticket::Reply { conn, reply_index }, ..request };
         let offset = env.mail.order.next_offset();
-        let batch = &mut env.mail.outbox[to];
-        let args = batch.args.push_received(waiting.args.all());
-        // Never chunked: its client may not wait for the reply, so its next request would overtake
-        // it.
-        let forwarded =
-            ForwardedRequest { spec: Some(spec), reply_index, args, slot, offset, is_large: false };
-        batch.push_request(conn, request.caller, forwarded);
+        env.mail.outbox[to].push_again(&request, spec, waiting.args.all(), offset);
         env.mail.outstanding += usize::from(env.routes.is_local(to));
     }
 

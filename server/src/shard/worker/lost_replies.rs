@@ -11,7 +11,7 @@ use velodrome_protocol::resp::Proto;
 use velodrome_transactions::Reply;
 
 use crate::cluster::links::{LOST_READ, node_lost_reply};
-use crate::mail::batch::{Request, Ticket};
+use crate::mail::batch::{Request, Ticket, makes_calls};
 use crate::session::Session;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
@@ -87,12 +87,19 @@ impl Worker {
 
     fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: &Range<u16>) {
         let awaited = session.replies().awaited_from(lost).into_iter().map(|it| it.0).collect();
-        let mut repeated = Vec::new();
+        let (client, mut repeated) = (session.client(env.id).clone(), Vec::new());
         for (read, args) in session.pipeline().sent_reads.repeatable(&awaited) {
             let ticket = Ticket::Reply { conn: session.conn(), reply_index: read.reply_index };
             let request = Request { ticket, caller: read.caller, slot: read.slot, args: read.args };
             env.mail.outstanding += 1;
-            self.queue_retry(env, env.id, &request, read.spec, args);
+            if makes_calls(read.spec) || read.spec.keys.is_empty() {
+                // This shard coordinates it, and so waits for the next primary.
+                let offset = env.mail.order.next_offset();
+                env.mail.outbox[env.id].add_client(client.clone());
+                env.mail.outbox[env.id].push_again(&request, read.spec, args, offset);
+            } else {
+                self.queue_retry(env, env.id, &request, read.spec, args);
+            }
             repeated.push(read.reply_index);
         }
         for reply_index in repeated {

@@ -14,7 +14,7 @@ pub(crate) mod backlog;
 pub(crate) mod clients;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
-mod monitors;
+pub(crate) mod monitors;
 mod pubsub;
 mod scripts;
 mod sentinel;
@@ -77,11 +77,6 @@ impl Worker {
             &mut self.sessions;
         (*accepted, *rejected, *evicted, *input_bytes, *output_bytes) = (0, 0, 0, 0, 0);
         self.access.denials.counts = Default::default();
-    }
-
-    #[inline]
-    pub(crate) fn is_monitored(&self) -> bool {
-        self.sessions.monitor_buffer.is_enabled
     }
 
     #[inline]

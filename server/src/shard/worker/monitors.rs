@@ -12,6 +12,7 @@ use velodrome_protocol::resp::Args;
 
 use crate::limits::{MONITOR_ARG_BYTES_MAX, MONITOR_BYTES_MAX};
 use crate::mail::batch::Message;
+use crate::mail::records::Record;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
@@ -21,8 +22,6 @@ use crate::transaction::side_effects::Monitored;
 /// Commands recorded for monitors and not sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct MonitorBuffer {
-    /// The node has at least one monitor.
-    pub(crate) is_enabled: bool,
     lines: String,
     /// Commands that did not fit.
     dropped: usize,
@@ -32,32 +31,12 @@ impl MonitorBuffer {
     pub(crate) fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
-}
 
-impl Worker {
-    pub(crate) fn start_monitoring(&mut self, env: &Env, session: &mut Session) {
-        session.profile_mut().is_monitor = true;
-        self.sessions.monitor_buffer.is_enabled = true;
-        env.node_state.add_monitor(env.id);
-    }
-
-    /// Ends MONITOR, if the client runs it.
-    pub(crate) fn end_monitoring(&mut self, env: &Env, session: &mut Session) {
-        if std::mem::take(&mut session.profile_mut().is_monitor) {
-            env.node_state.remove_monitor(env.id);
-        }
-    }
-
-    /// Records a command that has run, unless it is an admin command.
-    pub(crate) fn show(&mut self, env: &Env, session: &Session, spec: &Spec, args: Args<'_>) {
-        self.show_as(env, &session.profile().peer, session.db(), spec, args);
-    }
-
-    fn show_as(&mut self, env: &Env, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
+    fn show(&mut self, env: &Env, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
         if spec.flags.contains(flags::ADMIN) {
             return;
         }
-        let MonitorBuffer { lines, dropped, .. } = &mut self.sessions.monitor_buffer;
+        let Self { lines, dropped } = self;
         let start = lines.len();
         begin_line(lines, env.ctx.wall_ms(), db, peer);
         let secret = first_secret_arg(spec, args);
@@ -74,31 +53,58 @@ impl Worker {
         lines.push_str("\r\n");
     }
 
-    /// Records the commands of a transaction, of which `dropped` did not fit. If it is an EXEC,
+    /// Formats the commands of a transaction, of which `dropped` did not fit. If it is an EXEC,
     /// `exec` is its spelling and the database in which it began.
-    pub(crate) fn show_transaction(
-        &mut self,
+    pub(crate) fn record_of(
         env: &Env,
         commands: &[Monitored],
         dropped: usize,
         peer: &str,
         exec: Option<([u8; 4], u8)>,
-    ) {
-        let mut selected = None;
+    ) -> Record {
+        let (mut buffer, mut selected) = (Self { lines: String::new(), dropped }, None);
         for Monitored { spec, args, db, is_from_script } in commands {
             let mut db = *db;
             if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
                 db = env.ctx.database(next).unwrap_or(db);
             }
             selected = if *is_from_script { selected } else { Some(db) };
-            self.show_as(env, if *is_from_script { "lua" } else { peer }, db, spec, args.all());
+            buffer.show(env, if *is_from_script { "lua" } else { peer }, db, spec, args.all());
         }
-        let buffer = &mut self.sessions.monitor_buffer;
-        buffer.dropped += dropped;
         if let Some((name, db)) = exec {
             begin_line(&mut buffer.lines, env.ctx.wall_ms(), selected.unwrap_or(db), peer);
             buffer.lines.extend([" \"", &*String::from_utf8_lossy(&name), "\"\r\n"]);
         }
+        Record::Monitored { lines: buffer.lines, dropped: buffer.dropped }
+    }
+
+    /// Adds the lines of a [`Record::Monitored`].
+    pub(crate) fn append(&mut self, lines: &str, dropped: usize) {
+        self.dropped = self.dropped.saturating_add(dropped);
+        match self.lines.len() > MONITOR_BYTES_MAX {
+            true => self.dropped += lines.matches('\n').count(),
+            false => self.lines.push_str(lines),
+        }
+    }
+}
+
+impl Worker {
+    pub(crate) fn start_monitoring(&mut self, env: &mut Env, session: &mut Session) {
+        session.profile_mut().is_monitor = true;
+        env.thresholds.is_monitored = true;
+        env.node_state.add_monitor(env.id);
+    }
+
+    /// Ends MONITOR, if the client runs it.
+    pub(crate) fn end_monitoring(&mut self, env: &Env, session: &mut Session) {
+        if std::mem::take(&mut session.profile_mut().is_monitor) {
+            env.node_state.remove_monitor(env.id);
+        }
+    }
+
+    /// Records a command that has run, unless it is an admin command.
+    pub(crate) fn show(&mut self, env: &Env, session: &Session, spec: &Spec, args: Args<'_>) {
+        self.sessions.monitor_buffer.show(env, &session.profile().peer, session.db(), spec, args);
     }
 
     /// Sends the recorded commands once no shard with monitors has too many in transit.

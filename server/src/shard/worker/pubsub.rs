@@ -9,6 +9,7 @@ use crate::limits::{PUBLISHED_BYTES_MAX, SENTINEL_SUBSCRIPTION_BYTES_MAX};
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::pubsub::deferred::Audience;
 use crate::pubsub::{MessageOrigin, Publication, Subscriptions};
+use crate::sentinel::events::is_reserved;
 use crate::session::Session;
 use crate::session::output::push;
 use crate::session::wire::Wire;
@@ -213,7 +214,11 @@ impl Worker {
 
     /// How many clients of this shard would receive a message.
     pub(crate) fn count_subscribers(&self, topic: Topic, channel: &[u8]) -> usize {
-        self.pubsub.subscriptions.receivers(topic, channel).count()
+        if is_reserved(channel) {
+            0
+        } else {
+            self.pubsub.subscriptions.receivers(topic, channel).count()
+        }
     }
 
     /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
@@ -226,6 +231,9 @@ impl Worker {
         publisher: Option<ConnId>,
         wire: &mut impl Wire,
     ) -> u32 {
+        if is_reserved(&publication.channel) {
+            return 0;
+        }
         let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
         let mut receivers = 0;
         for (conn, pattern) in

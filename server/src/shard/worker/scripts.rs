@@ -5,8 +5,7 @@
 //! to all other nodes, because the next connection to the same address may reach any of them.
 
 use velodrome_control::features::Features;
-use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::command::{Command, ScriptRef};
 
 use crate::mail::batch::Message;
 use crate::shard::env::Env;
@@ -14,11 +13,10 @@ use crate::shard::worker::Worker;
 
 impl Worker {
     /// Sends the script of a request ahead of it, unless the shard at `to` has it.
-    pub(crate) fn send_script_of(&self, env: &mut Env, to: u16, spec: &Spec, args: Args<'_>) {
-        if spec.name.starts_with("eval")
+    pub(crate) fn send_script_of(&self, env: &mut Env, to: u16, command: &Command<'_>) {
+        if matches!(command, Command::Eval { script: ScriptRef::Text(_) | ScriptRef::Sha1(_), .. })
             && takes_scripts(env, to)
-            && let Ok(command) = spec.decode(args)
-            && let Some(source) = self.host().take_unsent_source(&command, to)
+            && let Some(source) = self.host().take_unsent_source(command, to)
         {
             env.send(to, Message::Script { source: source.to_vec() });
         }

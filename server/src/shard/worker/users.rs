@@ -7,7 +7,7 @@ use velodrome_access::user::User;
 use velodrome_protocol::command::{CommandError, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::mail::client::Client;
+use crate::mail::client::Identity;
 use crate::session::description::write_line;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
@@ -60,8 +60,8 @@ impl Worker {
     }
 
     /// The same for a command of a transaction, whose client may have disconnected.
-    pub(crate) fn deny_in_transaction(&mut self, env: &Env, client: &Client, denial: &Denial) {
-        let Client { id, peer, name, .. } = client;
+    pub(crate) fn deny_in_transaction(&mut self, env: &Env, client: &Identity, denial: &Denial) {
+        let Identity { id, peer, name, .. } = client;
         let mut line = String::new();
         match self.session(client.conn).filter(|session| session.id() == *id) {
             Some(session) => write_line(&mut line, session, env.id, env.ctx.now_ms),

@@ -151,7 +151,15 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     batch.push_request(
         client.conn,
         caller,
-        ForwardedRequest { offset: 0, spec: None, reply_index: 9, args, slot: 0, is_large: false },
+        ForwardedRequest {
+            offset: 0,
+            core: None,
+            spec: None,
+            reply_index: 9,
+            args,
+            slot: 0,
+            is_large: false,
+        },
     );
     let end = &sim.links[0].ends[1];
     let (at, shard, conn) = (end.member.node.0 as usize - 1, end.shard, end.conn);

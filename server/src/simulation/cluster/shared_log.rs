@@ -35,7 +35,7 @@ pub(super) fn cluster_with(seed: u64, shards: usize, set_up: fn(&mut Sim)) -> (S
     (sim, primary)
 }
 
-fn atomic_commits(sim: &mut Sim, at: usize) -> u64 {
+pub(super) fn atomic_commits(sim: &mut Sim, at: usize) -> u64 {
     sim.shards_of(at).map(|shard| shard.env.metrics.atomic_commits).sum()
 }
 

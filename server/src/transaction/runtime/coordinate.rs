@@ -19,8 +19,10 @@ use crate::admin::{self, After};
 use crate::cluster::ledger;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Message, Request, SERVED_PART, Ticket, TransactionId};
+use crate::mail::client::Identity;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
+use crate::mail::records::Timing;
 use crate::mail::step::{Ending, OpResult, Order, StepResults, TransactionStep};
 use crate::request::record::{Outcome, is_about_node};
 use crate::request::reply::LINK_FLOODED;
@@ -35,6 +37,7 @@ use crate::shard::worker::lost_replies::{
     LOST_RESULT, close_for_lost_result, close_instead, is_lost,
 };
 use crate::shard::worker::slow_clients::enforce_output_limit;
+use crate::tracking::Invalidation;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalCommand, View};
@@ -136,7 +139,7 @@ impl Shard {
             };
             Box::new(self.hand_over(*script, id, position))
         });
-        let exchange = ExchangeHandle::new(Exchange::new(id, self.view()));
+        let exchange = ExchangeHandle::new(Exchange::new(id, self.view(job.client_shard)));
         let coordinator = Coordinator::new(exchange.clone(), self.worker.host().clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
@@ -160,7 +163,7 @@ impl Shard {
         position
     }
 
-    fn view(&self) -> View {
+    fn view(&self, client_shard: u16) -> View {
         let links = self.env.links.all.iter().filter(|link| !link.is_full);
         View {
             shard: self.env.id,
@@ -173,11 +176,10 @@ impl Shard {
             member: self.store.replication().me,
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
-            is_monitored: self.worker.is_monitored(),
             can_reject_writes: self.store.can_reject_writes(),
             full_databases: full_databases(self.store.engine()),
             is_starved: self.store.is_starved(&self.env),
-            thresholds: self.env.thresholds,
+            thresholds: *self.env.thresholds_of(client_shard),
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
     }
@@ -207,7 +209,9 @@ impl Shard {
     }
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
-        let (view, attempt) = (self.view(), self.worker.transactions_mut().next_attempt(id));
+        let client_shard = self.worker.transaction(id).job.client_shard;
+        let (view, attempt) =
+            (self.view(client_shard), self.worker.transactions_mut().next_attempt(id));
         let exchange = &self.worker.transaction(id).exchange;
         exchange.get().view = view;
         exchange.get().next_attempt = attempt;
@@ -492,6 +496,8 @@ impl Shard {
     /// Aborts the transactions that involve these shards.
     pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
         for id in self.worker.transactions().ids(|it| it.state() != State::Parked) {
+            let Transaction { job, exchange, .. } = self.worker.transaction(id);
+            exchange.get().is_abandoned |= shards.contains(&job.client_shard);
             self.worker.transactions_mut().update(id, |it| _ = it.lose(shards));
         }
     }
@@ -581,9 +587,6 @@ impl Shard {
         let mut is_answered = true;
         if let Some(args) = args {
             let command = Command::decode(args.all()).expect("the queued command was decoded");
-            let clock_ms = exchange.get().clock_ms.filter(|_| command == Command::Time);
-            let now_ms = self.env.ctx.now_ms;
-            self.env.ctx.now_ms = clock_ms.unwrap_or(now_ms);
             let out = &mut reply.encoder(session.proto());
             let after = self.run_on_connection(&mut session, &command, out, |_, _| {
                 is_answered = false;
@@ -592,7 +595,6 @@ impl Shard {
             if after == After::Close {
                 session.close();
             }
-            self.env.ctx.now_ms = now_ms;
         }
         self.renew_user(&mut session, wire);
         exchange.get().connection = Some((session.caller(), session.client(self.env.id).clone()));
@@ -658,7 +660,8 @@ impl Shard {
         let mut took_ns = 0;
         if !(has_waited || spec.name.starts_with("wait")) {
             took_ns = now_ns.saturating_sub(began_ns);
-            self.env.metrics.command_times.add(spec, began_ns.saturating_sub(since_ns), took_ns, 1);
+            let queued_ns = began_ns.saturating_sub(since_ns);
+            self.record_timing(job.client_shard, spec, Timing { queued_ns, took_ns, weight: 1 });
         }
         let mut exec = ArgumentBuffer::default();
         let args = match &job.work {
@@ -669,17 +672,14 @@ impl Shard {
             }
         };
         let measured = Measured { took_ns, reply_bytes };
-        match recipient {
-            Recipient::Shard { from, request } => {
-                self.report_if_notable(from, &request, measured, args)
-            }
-            _ if let Some(client) = &job.client
-                && self.env.thresholds.are_reached(measured, args) =>
-            {
-                self.log_for(client, spec, measured, args);
-            }
-            _ => {}
-        }
+        let conn = match recipient {
+            Recipient::Client { conn, .. } => conn,
+            Recipient::Shard { request, .. } => request.reply_place().0,
+            Recipient::Nobody => return,
+        };
+        let anonymous = Identity::anonymous(conn, job.caller.client);
+        let client = job.client.as_ref().map_or(&anonymous, |it| &it.identity);
+        self.record_if_notable((job.client_shard, client), spec, measured, args);
     }
 
     /// Whether a transaction is an `EXEC` that may have written, and its reply lacks a result.
@@ -697,7 +697,7 @@ impl Shard {
             self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }
         if let Some(spec) = transaction.job.spec() {
-            self.record_reply(spec, reply);
+            self.record_reply(transaction.job.client_shard, spec, reply);
             // One that ends at its first poll is counted like any other request.
             let has_waited =
                 matches!(transaction.recipient, Recipient::Client { reply_index: Some(_), .. });
@@ -743,6 +743,7 @@ impl Shard {
         let only_reads =
             matches!(job.work, Work::Command { spec, .. } if spec.flags.contains(flags::READONLY));
         let has_lost_result = self.has_lost_result(id);
+        let has_untracked_keys = self.worker.transaction(id).exchange.get().has_untracked_keys;
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
                 let Some(mut session) = self.worker.take_session(conn) else { return };
@@ -766,6 +767,9 @@ impl Shard {
                 let reply = if has_lost_result { lost() } else { reply };
                 self.worker.end_transaction_of(&mut self.env, from, &request, &reply.bytes);
                 self.return_reply(from, &request, reply, only_reads);
+                if has_untracked_keys {
+                    self.env.send_invalidation(from, Invalidation::All);
+                }
             }
             Recipient::Nobody => {}
         }
@@ -788,11 +792,12 @@ impl Shard {
         {
             return self.env.send(to, Message::LongReply { conn, reply_index, reply });
         }
+        self.flatten_reply(&mut reply, request.caller.proto, only_reads);
         let is_refused =
             is_long && !is_local && only_reads && self.env.is_flood(self.env.links.lanes_bytes);
         self.env.answer(to, request.ticket, request.caller.proto, |out| match is_refused {
             true => out.error(LINK_FLOODED),
-            false => out.encoded(reply.flatten()),
+            false => out.encoded(&reply.bytes),
         });
         self.keep_reply(reply);
     }

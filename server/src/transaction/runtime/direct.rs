@@ -19,7 +19,7 @@ use velodrome_data::{
 };
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_metrics::slow_log::Measured;
+use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
 use velodrome_ring::slot;
@@ -114,6 +114,7 @@ struct Direct<'s, W> {
     origin: &'s Origin<'s>,
     /// The origin's, with the database and the protocol that a script has selected.
     caller: Caller,
+    thresholds: Thresholds,
     now_ms: u64,
     /// `None` if it is certain to run to its end.
     parts: Option<Parts>,
@@ -157,7 +158,7 @@ impl Shard {
         let mut direct = Direct::new(self, (origin, dependency), Some(Parts::new()), wire);
         if poll_once(direct.run_command(call, &mut interpreter, &mut reply)) {
             let deferral = direct.commit(ShardSet::default(), None);
-            self.record_reply(call.spec, &reply);
+            self.record_reply(origin.client_shard, call.spec, &reply);
             return Ok((reply, deferral));
         }
         let interpreter = interpreter.filter(|_| !direct.is_within_write);
@@ -306,6 +307,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     ) -> Self {
         Self {
             now_ms: shard.env.ctx.now_ms,
+            thresholds: *shard.env.thresholds_of(origin.client_shard),
             shard,
             wire,
             origin,
@@ -572,10 +574,11 @@ impl<'s, W: Wire> Direct<'s, W> {
     /// The sampling weight of a call; 0 if it is not timed. A script's calls are part of its time.
     #[inline]
     fn weight_of(&mut self, call: &Call<'_>) -> u32 {
-        let env = &mut self.shard.env;
         match call.source {
-            Source::Multi => env.metrics.command_times.weight_of(call.spec, call.args, 0),
-            Source::Script => env.thresholds.logs_script_calls.into(),
+            Source::Multi => {
+                self.shard.env.metrics.command_times.weight_of(call.spec, call.args, 0)
+            }
+            Source::Script => self.thresholds.logs_script_calls.into(),
             Source::Client | Source::Blocked => 0,
         }
     }
@@ -583,10 +586,10 @@ impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
     fn record_call(&mut self, call: &Call<'_>, reply: &[u8], measured: Measured, weight: u32) {
         self.is_within_write = false;
-        if self.shard.worker.is_monitored() && !call.is_script() {
+        if self.thresholds.is_monitored && !call.is_script() {
             self.side_effects.monitor(call, self.caller.db);
         }
-        self.side_effects.end_call(call, reply, (measured, weight), &self.shard.env.thresholds);
+        self.side_effects.end_call(call, reply, (measured, weight), &self.thresholds);
     }
 }
 
@@ -708,16 +711,18 @@ impl<W: Wire> Transaction for Direct<'_, W> {
 
     fn expect_last_round(&mut self) {}
 
+    fn ignore_reply(&mut self, _: bool) {}
+
     /// Any call but a script may be continued from its beginning, so it is shown at its end.
     fn begin_call(&mut self, call: &Call<'_>) {
         if call.is_script() {
-            if self.shard.worker.is_monitored() {
+            if self.thresholds.is_monitored {
                 self.side_effects.monitor(call, self.caller.db);
             }
             return;
         }
         let is_from_script = call.source == Source::Script;
-        let is_timed = is_from_script && self.shard.env.thresholds.logs_script_calls;
+        let is_timed = is_from_script && self.thresholds.logs_script_calls;
         self.running = Some(RunningCall {
             spec: call.spec,
             began_ns: if is_timed { self.wire.now_ns() } else { 0 },

@@ -220,9 +220,9 @@ impl Shard {
     ) -> Option<Next> {
         let first = step.next_op;
         if first == 0
-            && let Some(text) = self.refusal_of_step(participant, step)
+            && let Some(abort) = self.refusal_of_step(participant, step)
         {
-            step.results.end = Some(Err(Abort::Refused(text)));
+            step.results.end = Some(Err(abort));
             return None;
         }
         let minds_time = step.step.ops.len() > SHORT_STEP_OPS_MAX;

@@ -11,11 +11,12 @@ use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::cluster::replication::Groups;
+use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
 use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Op, OpResult, Task, TransactionStep};
+use crate::mail::step::{Abort, Op, OpResult, Rollback, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
@@ -65,9 +66,30 @@ impl Shard {
         }
     }
 
+    /// Why a step may not begin. Only its client's own node has checked its disk for it.
+    pub(super) fn refusal_of_step(
+        &self,
+        participant: &Participant,
+        step: &PendingStep,
+    ) -> Option<Abort> {
+        let TransactionStep { transaction, ops, rollback, .. } = &step.step;
+        let is_unchecked = || {
+            !self.env.routes.is_local(transaction.shard)
+                && !participant.journal().has_written()
+                && ops.iter().any(writes)
+                && self.store.replication().primary_epochs().next().is_some()
+        };
+        let may_restart = participant.enlisted_ms.is_some() && *rollback != Rollback::Never;
+        match self.store.aof_backpressure() {
+            Backpressure::Reject if is_unchecked() => Some(Abort::Refused(AOF_WRITE_ERROR)),
+            Backpressure::Delay if may_restart && is_unchecked() => Some(Abort::Unserved),
+            _ => self.memory_error_of_step(participant, step).map(Abort::Refused),
+        }
+    }
+
     /// The error if a step must be refused as a whole, as the first to write on a full shard or to a
     /// full database.
-    pub(super) fn refusal_of_step(
+    fn memory_error_of_step(
         &self,
         participant: &Participant,
         step: &PendingStep,

@@ -51,6 +51,10 @@ impl Store {
                 return Err(Stop::Paused);
             }
         }
+        // As on a standalone node, tracking clients drop all keys.
+        if one != other {
+            self.consumers_mut().readers.all_changed();
+        }
         Ok(())
     }
 
