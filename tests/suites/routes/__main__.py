@@ -1,4 +1,4 @@
-"""Compares the effects of requests on every route through a node: tests/run BINARY routes."""
+"""Compares the effects of requests on every route through a node and a cluster: tests/run BINARY routes."""
 
 import argparse
 import collections
@@ -10,8 +10,8 @@ import sys
 import time
 
 from matrix.topologies import Programs
-from routes.sections import MATRIX, SECTIONS, Failure, run_cluster_commands, run_setup
-from routes.servers import SETUPS
+from routes.sections import MATRIX, SECTIONS, SESSIONS, Failure, Run, compare, run_cluster_commands
+from routes.servers import ENTRANCES, SETUPS
 
 # To save time, the matrix runs in the other setups only if --setup names them.
 MATRIX_SETUPS = ("all", "logs", "plain")
@@ -21,15 +21,32 @@ def parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="routes", description=__doc__)
     add = parser.add_argument
     add("--velodrome", required=True, help="path of the binary")
-    names = [*(it.name for it in (MATRIX, *SECTIONS)), "cluster"]
+    names = [*(it.name for it in (MATRIX, SESSIONS, *SECTIONS)), "cluster"]
     add("--only", action="append", choices=names, help="only this section; repeatable")
     add("--setup", action="append", choices=[it.name for it in SETUPS], help="only this setup; repeatable")
-    add("--sample", type=int, metavar="SEED", help="the matrix in only one setup, which this seed chooses")
+    entrances = ["standalone", *(it.name for it in ENTRANCES)]
+    add("--through", action="append", choices=entrances, help="only through this node; repeatable")
+    add("--sample", type=int, metavar="SEED", help="only the setups and nodes that this seed chooses")
+    add("--seed", type=int, help="of the random sessions; by default that of --sample, or 1")
     add("--case", default="", metavar="TEXT", help="only cases that contain this, such as LMOVE or lists.txt:12:")
     add("--jobs", type=int, default=os.cpu_count(), help="setups to run in parallel")
     options = parser.parse_args()
     options.only = options.only or names
     return options
+
+
+def plan(options: argparse.Namespace) -> list[Run]:
+    setups = [it for it in SETUPS if not options.setup or it.name in options.setup]
+    with_matrix = [it for it in setups if options.setup or it.name in MATRIX_SETUPS]
+    without_matrix = [it for it in options.only if it != MATRIX.name]
+    in_clusters = [Run(setup, entrance, options.only) for setup in with_matrix for entrance in ENTRANCES]
+    if options.sample is not None:
+        rng = random.Random(options.sample)
+        replica, of_four = (rng.choice([it for it in ENTRANCES[1:] if it.nodes == nodes]) for nodes in (3, 4))
+        in_clusters = [Run(setups[0], replica, without_matrix), Run(rng.choice(setups), of_four, without_matrix)]
+        with_matrix = [rng.choice(with_matrix)]
+    runs = [Run(it, None, options.only if it in with_matrix else without_matrix) for it in setups] + in_clusters
+    return [it for it in runs if not options.through or str(it).endswith(tuple(options.through))]
 
 
 def describe(failures: list[Failure]) -> list[str]:
@@ -52,11 +69,8 @@ def main() -> int:
     failures, trials, started = [], 0, time.monotonic()
     # Forked workers would all try the same ports.
     with concurrent.futures.ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
-        runs = {}
-        with_matrix = MATRIX_SETUPS if options.sample is None else [random.Random(options.sample).choice(MATRIX_SETUPS)]
-        for setup in (it for it in SETUPS if not options.setup or it.name in options.setup):
-            names = [it for it in options.only if it != MATRIX.name or options.setup or setup.name in with_matrix]
-            runs[pool.submit(run_setup, programs, setup, names, options.case)] = setup.name
+        seed = options.seed or options.sample or 1
+        runs = {pool.submit(compare, programs, it, options.case, seed): str(it) for it in plan(options)}
         if "cluster" in options.only:
             runs[pool.submit(run_cluster_commands, programs.velodrome, options.case)] = "cluster"
         for run in concurrent.futures.as_completed(runs):

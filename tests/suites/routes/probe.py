@@ -68,7 +68,9 @@ class Trial:
 class Probe:
     """Observes one server. The client is always on shard 0, so a case's keys decide what is remote."""
 
-    def __init__(self, node: Node, setup: Setup, sentinels: list[bytes], stack: contextlib.ExitStack) -> None:
+    def __init__(
+        self, node: Node, setup: Setup, sentinels: list[bytes], stack: contextlib.ExitStack, peers: Sequence[Node] = ()
+    ) -> None:
         self._node, self._setup = node, setup
         self._thresholds: Mapping[str, int] = {}
         self._deployment = Deployment([node])
@@ -76,6 +78,11 @@ class Probe:
         self._sentinels = sentinels
         self._shards = [stack.enter_context(self._connect(shard)) for shard in range(node.config.shards)]
         self._admin = self._shards[0]
+        # The other nodes of its cluster, and a connection to each shard that could send it a message.
+        self._peers = [stack.enter_context(Connection(peer.port)) for peer in peers]
+        self._publishers = self._shards + [
+            stack.enter_context(self._connect(shard, port=it.port)) for it in peers for shard in range(it.config.shards)
+        ]
         self._admin_address = _client_info(self._admin)["addr"]
         self._watcher = stack.enter_context(self._connect(protocol=3))
         self._subscriber = stack.enter_context(self._connect())
@@ -113,10 +120,10 @@ class Probe:
                 record["audit log"] = self._read_audit_log(address)
             return record
 
-    def _connect(self, shard: int = 0, protocol: int = 2) -> Connection:
+    def _connect(self, shard: int = 0, protocol: int = 2, port: int = 0) -> Connection:
         with contextlib.ExitStack() as others:
             for _ in range(CONNECTS_MAX):
-                connection = Connection(self._node.port, protocol)
+                connection = Connection(port or self._node.port, protocol)
                 if int(_client_info(connection).get("core", 0)) == shard:
                     return connection
                 others.enter_context(connection)
@@ -170,6 +177,8 @@ class Probe:
 
     def _reset_statistics(self) -> int:
         """Returns the count of changes, which cannot be reset."""
+        for peer in self._peers:
+            peer.require("CONFIG", "RESETSTAT")
         resets = [("ACL", "LOG", "RESET"), ("LATENCY", "RESET"), ("SLOWLOG", "RESET"), ("INFO", "persistence")]
         return int(_fields(self._admin.pipeline([*resets, ("CONFIG", "RESETSTAT")])[-2])["rdb_changes_since_last_save"])
 
@@ -197,7 +206,14 @@ class Probe:
         info = _fields(report)
         ignored = [f"cmdstat_{name}" for name in (*PROBE_COMMANDS, *polled_commands(trial.batch[0].case))]
         # A snapshot resets the count.
-        info["changes"] = str(max(0, int(info["rdb_changes_since_last_save"]) - changes_before))
+        changes = max(0, int(info["rdb_changes_since_last_save"]) - changes_before)
+        peers = [_fields(peer.require("INFO", *sections)) for peer in self._peers]
+        # Hits and misses count where the keys are, and changes on each replica.
+        lookups = [f"{name}={sum(int(it[name]) for it in (info, *peers))}" for name in ("keyspace_hits", "keyspace_misses")]
+        # A coordinator reads the keys of a command at once, and so also those after one of the wrong type.
+        if trial.section.name == "random" and "errorstat_WRONGTYPE" in info:
+            lookups = []
+        info |= {f"{name} on another node": value for it in peers for name, value in it.items() if name not in ignored}
         events = [as_bytes(as_list(it)[0]).decode() for it in as_list(latest)]
         return {
             "commandstats": sorted(
@@ -206,7 +222,8 @@ class Probe:
                 if name.startswith("cmdstat_") and name not in ignored
             ),
             "errorstats": sorted(f"{name} {value}" for name, value in info.items() if name.startswith("errorstat_")),
-            "keyspace": [f"{name}={info[name]}" for name in ("keyspace_hits", "keyspace_misses", "changes")],
+            "keyspace": lookups,
+            **({} if peers else {"changes": [str(changes)]}),
             # The other events are about a server's internals.
             "LATENCY": [it for it in events if it == "command" or not self._thresholds],
             "slow log": self._slow_log_lines(slow_log, trial, address),
@@ -254,8 +271,8 @@ class Probe:
 
     def _read_messages(self) -> list[str]:
         """Notifications and published messages, in order for each key. A shard's arrive in order too."""
-        awaited = {b"end:channel%d" % shard for shard in range(len(self._shards))}
-        for connection, channel in zip(self._shards, sorted(awaited), strict=True):
+        awaited = {b"end:channel%d" % shard for shard in range(len(self._publishers))}
+        for connection, channel in zip(self._publishers, sorted(awaited), strict=True):
             connection.require("PUBLISH", channel, "")
         if self._setup.has_events:
             self._admin.pipeline([*self._sentinel_writes(), ("DEL", *self._sentinels)])
@@ -294,13 +311,15 @@ class Probe:
 
     def _read_invalidations(self, client: Connection, trial: Trial) -> Record:
         """What the cases invalidated for another client, and which keys the server tracked for their own."""
-        watched = self._await_invalidations()
+        # Another node invalidates all keys when it learns of a prefix, because writes may have come first.
+        excused = [show(ALL_KEYS)] if self._peers and "BCAST" in str(trial) else []
+        watched = [it for it in self._await_invalidations() if it not in excused]
         if trial.batch[0].case.session:
             return {"invalidations": watched}
         self._admin.pipeline([("SELECT", 0), *(("SET", key, "changed") for key in trial.keys)])
         self._await_invalidations()
         client.call("PING")
-        return {"invalidations": watched, "tracked keys": _invalidated_keys(client)}
+        return {"invalidations": watched, "tracked keys": [it for it in _invalidated_keys(client) if it not in excused]}
 
     def _await_invalidations(self) -> list[str]:
         """Returns the watcher's invalidations once shard 0 has received all that any shard has sent."""

@@ -6,14 +6,16 @@ import dataclasses
 import json
 import pathlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from harness import equal
 from matrix.table import Case, Instance, Layout, Mode, instances, read_cases, slot_of
 from matrix.topologies import Deployment, Programs
 from node import Cluster, Node, NodeConfig
 from resp import Connection, Reply, as_list, elements_of, error_of, show
+from routes import sessions
 from routes.probe import Probe, Record, Section, Trial, polled_commands
-from routes.servers import ROUTES, SINGLE_SHARD, Setup, start_route
+from routes.servers import ROUTES, SINGLE_SHARD, Entrance, Setup, start_cluster, start_route
 
 CASES = pathlib.Path(__file__).parent / "cases"
 MODES = (Mode.BARE, Mode.MULTI, Mode.SCRIPT)
@@ -35,6 +37,7 @@ register('write_then', function(keys, args) redis.call('incr', keys[1]) redis.ca
 register('publish_then', function(keys, args) redis.call('publish', args[1], 'text') redis.call(unpack(args, 2)) end)
 """
 MATRIX = Section("matrix")
+SESSIONS = Section("random", library=sessions.LIBRARY)
 # Each has its cases in `cases/NAME.txt`, and its records must be those of Redis or Valkey.
 SECTIONS = (
     Section("audit"),
@@ -72,39 +75,64 @@ class Result:
     executed: int = 0
 
 
-def run_setup(programs: Programs, setup: Setup, names: list[str], selection: str) -> Result:
-    """Runs the named sections' cases that contain `selection`."""
+@dataclasses.dataclass(frozen=True)
+class Run:
+    setup: Setup
+    # Without one, the routes of a standalone node are compared.
+    entrance: Entrance | None
+    sections: list[str]
+
+    def __str__(self) -> str:
+        return f"{self.setup.name}, {self.entrance.name if self.entrance else 'standalone'}"
+
+
+def compare(programs: Programs, run: Run, selection: str, seed: int) -> Result:
+    """Runs the cases that contain `selection`."""
     with contextlib.ExitStack() as stack:
-        comparison = Comparison(programs, setup, stack)
-        failures = [it for s in SECTIONS if s.name in names for it in comparison.compare_section(s, selection)]
-        if MATRIX.name in names:
-            failures += comparison.compare_matrix(selection)
+        comparison = Comparison(programs, run, stack)
+        failures = [it for s in SECTIONS if s.name in run.sections for it in comparison.compare_section(s, selection)]
+        if SESSIONS.name in run.sections:
+            failures += comparison.compare_cases(SESSIONS, sessions.generate(seed), list(Mode), selection)
+        if MATRIX.name in run.sections:
+            failures += comparison.compare_cases(MATRIX, read_cases(), MODES, selection)
         return Result(failures, comparison.executed)
 
 
 class Comparison:
     """Runs sections on every route in one setup."""
 
-    def __init__(self, programs: Programs, setup: Setup, stack: contextlib.ExitStack) -> None:
+    def __init__(self, programs: Programs, run: Run, stack: contextlib.ExitStack) -> None:
         self.executed = 0
-        self._setup = setup
-        nodes = {route.name: stack.enter_context(start_route(programs.velodrome, route)) for route in ROUTES}
-        self._sharded = Deployment([nodes[ROUTES[-1].name]])
+        self._setup = setup = run.setup
+        routes = [SINGLE_SHARD] if run.entrance else ROUTES
+        nodes = {route.name: stack.enter_context(start_route(programs.velodrome, route)) for route in routes}
+        members = [nodes[routes[-1].name]]
+        if run.entrance:
+            cluster = stack.enter_context(start_cluster(programs.velodrome, run.entrance))
+            members, nodes[run.entrance.name] = cluster.nodes, cluster[run.entrance.index]
+            primary = cluster.status()["primary"]
+            stack.callback(lambda: equal(cluster.status()["primary"], primary, "the primary at the end"))
+        self._sharded = Deployment(members)
         sentinels = self._sharded.sentinels
-        self._probes = {name: Probe(node, setup, sentinels, stack) for name, node in nodes.items()}
+        self._probes = {
+            name: Probe(node, setup, sentinels, stack, [it for it in members if node in members and it is not node])
+            for name, node in nodes.items()
+        }
         self._references = {
             name: Probe(stack.enter_context(Node(NodeConfig(redis=getattr(programs, name)))), setup, sentinels, stack)
             for name in ("redis8", "valkey")
         }
 
-    def compare_matrix(self, selection: str) -> Iterator[Failure]:
-        """Compares the matrix's cases with the single-shard node."""
-        cases = [case for case in read_cases() if _is_selected(case, selection)]
+    def compare_cases(
+        self, section: Section, cases: list[Case], modes: Sequence[Mode], selection: str
+    ) -> Iterator[Failure]:
+        """Compares cases with the single-shard node."""
+        cases = [case for case in cases if _is_selected(case, selection)]
         placed = instances(cases, self._sharded.owner, self._sharded.owners)
-        for mode in MODES:
+        for mode in modes:
             for batch in _batches([it for it in placed if mode in it.case.modes]):
                 self.executed += len(batch)
-                yield from self._bisect(Trial(batch, mode, MATRIX))
+                yield from self._bisect(Trial(batch, mode, section))
 
     def _bisect(self, trial: Trial) -> list[Failure]:
         """Narrows a difference down to single cases, if they show it without the rest of their batch."""
@@ -115,7 +143,7 @@ class Comparison:
             return failures
         middle = len(trial.batch) // 2
         halves = (trial.batch[:middle], trial.batch[middle:])
-        return [it for half in halves for it in self._bisect(Trial(half, trial.mode, MATRIX))] or failures
+        return [it for half in halves for it in self._bisect(Trial(half, trial.mode, trial.section))] or failures
 
     def compare_section(self, section: Section, selection: str) -> Iterator[Failure]:
         references = [self._references[name] for name in section.references]

@@ -2,9 +2,10 @@
 
 import dataclasses
 
-from node import Node, NodeConfig
+from node import Cluster, Node, NodeConfig
 
 SHARDS = 3
+FLAGS = ("--eviction=noeviction", "--max-memory=1gb", "--log-format=json")
 # With a threshold that no command reaches, the latency monitor runs but its events do not depend on the machine.
 LATENCY_THRESHOLD_MS = 60_000
 
@@ -26,6 +27,21 @@ ROUTES = (
     # Nor does any transaction run its steps without locks.
     Route("no-direct", forbidden="borrow,direct"),
 )
+
+
+@dataclasses.dataclass(frozen=True)
+class Entrance:
+    """The node of a cluster to which the client connects. Of three, the first is the only primary."""
+
+    nodes: int
+    index: int
+
+    @property
+    def name(self) -> str:
+        return f"{self.index + 1}-of-{self.nodes}"
+
+
+ENTRANCES = tuple(Entrance(nodes, index) for nodes in (3, 4) for index in range(nodes))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,5 +78,9 @@ SETUPS = (
 
 def start_route(velodrome: str, route: Route) -> Node:
     env = {"VELODROME_FORBID_ROUTES": route.forbidden} if route.forbidden else {}
-    flags = ["--eviction=noeviction", "--max-memory=1gb", "--log-format=json"]
-    return Node(NodeConfig(velodrome=velodrome, shards=route.shards), flags, env=env)
+    return Node(NodeConfig(velodrome=velodrome, shards=route.shards), FLAGS, env=env)
+
+
+def start_cluster(velodrome: str, entrance: Entrance) -> Cluster:
+    # A cluster node rejects SAVE unless it has a snapshot schedule.
+    return Cluster(velodrome, entrance.nodes, flags=lambda _: [*FLAGS, "--save=86400 1"])
