@@ -263,10 +263,7 @@ class Node:
 
 
 class Cluster:
-    """`count` nodes named node-1, node-2 and so on. `flags` maps a node's index to its additional flags.
-
-    Primaries are spread by default, so that requests cross nodes. `primaries=None` leaves them to the binary.
-    """
+    """`count` nodes named node-1, node-2 and so on. `flags` maps a node's index to its additional flags."""
 
     def __init__(
         self,
@@ -276,7 +273,7 @@ class Cluster:
         shards: int = 2,
         flags: Callable[[int], Sequence[str]] = lambda _: (),
         http: bool = False,
-        primaries: str | None = "spread",
+        primaries: str | None = None,
         has_sentinel_port: bool = False,
         replicas: int = 3,
     ) -> None:
@@ -324,6 +321,8 @@ class Cluster:
 
     def close(self) -> None:
         for node in self.nodes:
+            # A graceful shutdown would spend seconds on handovers.
+            node.process.kill()
             node.close()
 
     def _is_healthy(self) -> bool:

@@ -22,6 +22,7 @@ from cluster import (
     kept_databases,
     one_primary,
     operating,
+    roles,
     scripts,
     semantic_caches,
     sentinel,
@@ -279,7 +280,7 @@ def port_per_core(velodrome):
     from redis.cluster import RedisCluster
 
     ports = lambda index: ["--port-per-core", f"--core-ports={CORE_PORT + index * 10}"]
-    with Cluster(velodrome, flags=ports) as cluster:
+    with Cluster(velodrome, flags=ports, primaries="spread") as cluster:
         client = RedisCluster(host="127.0.0.1", port=cluster[0].port, socket_timeout=5)
         expected = {CORE_PORT + index * 10 + core for index in range(3) for core in range(2)}
         equal({node.port for node in client.get_primaries()}, expected)
@@ -311,7 +312,7 @@ def with_one_primary(check):
     """Returns a check on a default cluster, whose primary is the node that `survives_failover` kills."""
 
     def run(velodrome):
-        with Cluster(velodrome, primaries=None) as cluster:
+        with Cluster(velodrome) as cluster:
             one_primary.move_to(cluster, "node-2")
             check(cluster)
 
@@ -322,17 +323,27 @@ def with_one_primary(check):
 ISOLATED_CHECKS = {
     "one primary: life cycle": one_primary.life_cycle,
     "one primary: follows its clients": one_primary.follows_its_clients,
+    "one primary: a busy script": one_primary.busy_script_rejects_only_redis_clients,
     "one primary: no older node": one_primary.older_node_is_refused,
     **{
         f"one primary: {name}": with_one_primary(CHECKS[name])
         for name in ("redis-cli", "redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster", "rolling restart")
     },
+    "one primary: roles compared with Valkey": roles.are_those_of_valkey,
+    "one primary: replica reads of redis-py": with_one_primary(
+        survives_failover(["env", "READS_REPLICAS=yes", sys.executable, str(CLIENTS / "redis_py.py")])
+    ),
+    "one primary: replica reads of ioredis": with_one_primary(
+        survives_failover(["env", "READS_REPLICAS=yes", "node", str(CLIENTS / "ioredis.mjs")])
+    ),
     "one primary: frameworks": with_one_primary(frameworks_work_as_on_one_node),
     "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
     "Sentinel: compared with Redis": sentinel_comparison.behaves_like_redis,
     "Sentinel: node-redis 5 and ioredis": with_one_primary(survives_failover(["node", str(CLIENTS / "sentinel.mjs")])),
     "Sentinel: a demoted node": sentinel.demoted_node_sends_its_clients_on,
     "Sentinel: TLS, passwords and quorum": sentinel.tls_passwords_and_quorum,
+    "Sentinel: forged events": roles.clients_cannot_announce_a_master,
+    "replicas of four nodes": roles.spread_primaries_count_their_replicas,
     "Sentinel: a standalone node": sentinel.standalone_node,
     "kept databases: jobs on one shard": kept_databases.on_one_node(1),
     "kept databases: jobs on eight shards": kept_databases.on_one_node(8),
@@ -370,6 +381,8 @@ ISOLATED_CHECKS = {
 ALTERNATIVES = [
     [f"jobs of {name} survive a failover" for name in FRAMEWORKS],
     ["redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster"],
+    ["one primary: redis-py's RedisCluster", "one primary: replica reads of redis-py"],
+    ["one primary: ioredis' Cluster", "one primary: replica reads of ioredis"],
     ["kept databases: jobs on one shard", "kept databases: jobs on eight shards"],
 ]
 
@@ -382,14 +395,14 @@ def left_out(seed):
 
 
 class SharedCluster:
-    """The cluster that the checks share. It starts on first use, and again after a failed check."""
+    """The cluster that the checks of spread primaries share. It starts on first use, and again after a failed check."""
 
     def __init__(self, velodrome):
         self.velodrome = velodrome
         self.cluster = None
 
     def run(self, check):
-        self.cluster = self.cluster or Cluster(self.velodrome)
+        self.cluster = self.cluster or Cluster(self.velodrome, primaries="spread")
         try:
             check(self.cluster)
         except Skipped:

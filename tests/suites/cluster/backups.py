@@ -288,7 +288,7 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
 
 
 def older_nodes_refuse_a_point_in_time(velodrome: str) -> None:
-    with Cluster(release_binary(OLDEST_PEER), shards=1, primaries=None) as cluster:
+    with Cluster(release_binary(OLDEST_PEER), shards=1) as cluster:
         cluster[0].replace(velodrome)
         cluster.wait_until_healthy()
         with RawClient(cluster[0]) as conn:
@@ -306,7 +306,7 @@ def runs_unattended_and_alerts(velodrome: str) -> None:
         active = json.loads(http_get(node, "/alerts?cluster=true")[1])["active"]
         return "".join(it["text"] for it in active if it["name"] == "backup")
 
-    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1, primaries=None, http=True) as cluster:
+    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1, http=True) as cluster:
         equal((infos("backup_last_status"), infos("backup_age_sec")), (["none"] * 3, [-1] * 3))
         cluster[0].client().set("day", "monday")
         for stray in "notes", "2020-01-01T00-00-00Z":

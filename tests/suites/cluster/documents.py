@@ -10,7 +10,7 @@ from raw_client import RawClient, parsed
 
 
 def documents_in_a_cluster(velodrome: str) -> None:
-    with Cluster(velodrome, http=True) as cluster:
+    with Cluster(velodrome, http=True, primaries="spread") as cluster:
         langchain_caches_answers(cluster)
         http_returns_the_document(cluster)
         mset_writes_all_or_nothing(cluster)

@@ -138,7 +138,7 @@ def main():
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     parser.add_argument("--rounds", type=int, default=20)
     options = parser.parse_args()
-    with Cluster(options.velodrome) as cluster:
+    with Cluster(options.velodrome, primaries="spread") as cluster:
         gaps, _ = run(cluster, options.rounds, lambda victim: cluster[victim].process.kill())
         check_gaps(gaps)
 

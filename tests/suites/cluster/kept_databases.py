@@ -63,7 +63,7 @@ def on_one_node(shards: int) -> Callable[[str], None]:
 
 
 def through_a_failover(velodrome: str) -> None:
-    with Cluster(velodrome, flags=lambda _: FLAGS, primaries=None) as cluster:
+    with Cluster(velodrome, flags=lambda _: FLAGS) as cluster:
 
         def fail_over() -> Node:
             # The primary follows its clients, so it is known only now.

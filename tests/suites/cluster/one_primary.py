@@ -1,10 +1,11 @@
 """`--primaries together`, the default: one node is the primary of all keys."""
 
+import urllib.request
 
 from cluster import failover
 from harness import equal, eventually
 from node import Cluster, Node, NodeConfig, free_port
-from raw_client import RawClient
+from raw_client import RawClient, encode
 from releases import LATEST, OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 30
@@ -65,7 +66,7 @@ def shares_log(cluster: Cluster) -> bool:
 
 def life_cycle(velodrome: str) -> None:
     names = ["node-1", "node-2", "node-3"]
-    with Cluster(velodrome, primaries=None) as cluster:
+    with Cluster(velodrome) as cluster:
         equal((cluster.status()["primaries"], cluster.status()["primary"]), ("together", "node-1"))
         values = {f"k{i}": str(i).encode() for i in range(300)}
         cluster[2].client().mset(values)
@@ -101,12 +102,12 @@ def failover_loses_no_writes(cluster: Cluster) -> None:
 
 
 def follows_its_clients(velodrome: str) -> None:
-    with Cluster(velodrome, shards=1, primaries=None) as cluster, cluster[2].client() as client:
+    with Cluster(velodrome, shards=1) as cluster, cluster[2].client() as client:
 
         def has_moved() -> bool:
             pipeline = client.pipeline(transaction=False)
             for key in range(200):
-                pipeline.get(key)
+                pipeline.eval("redis.call('incr', KEYS[1]) return redis.call('get', KEYS[1])", 1, key)
             pipeline.execute()
             return primaries(cluster) == ["node-3"]
 
@@ -114,9 +115,23 @@ def follows_its_clients(velodrome: str) -> None:
 
 
 def older_node_is_refused(velodrome: str) -> None:
-    with Cluster(velodrome, shards=1, primaries=None) as cluster:
+    with Cluster(velodrome, shards=1) as cluster:
         for release, feature in ((OLDEST_PEER, "--primaries"), (LATEST, "settings that follow flags")):
             with joining_node(cluster, release_binary(release)) as old:
                 refusal = f"does not support {feature}"
                 eventually(lambda node=old, text=refusal: text in node.process.log(), WAIT_MAX_S, "it is refused")
             equal(len(cluster.status()["nodes"]), 3)
+
+
+def busy_script_rejects_only_redis_clients(velodrome: str) -> None:
+    with Cluster(velodrome, http=True) as cluster, RawClient(cluster[0]) as looping:
+        call(cluster[0], "SET", "other", "value")
+        call(cluster[0], "CONFIG", "SET", "busy-reply-threshold", "100")
+        looping.send(encode("EVAL", "while true do end", 1, "key"))
+        is_busy = lambda: all(call(it, "GET", "other").startswith(b"-BUSY") for it in cluster.nodes)
+        eventually(is_busy, WAIT_MAX_S, "every node answers BUSY")
+        for node in cluster.nodes * 2:
+            with urllib.request.urlopen(f"{node.http_url}/cache/other", timeout=WAIT_MAX_S) as response:
+                assert b"value" in response.read()
+        equal(call(cluster[1], "SCRIPT", "KILL"), b"+OK\r\n")
+        assert b"killed" in looping.reply()

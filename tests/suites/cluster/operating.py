@@ -72,7 +72,7 @@ def queues_are_in_the_metrics(velodrome: str) -> None:
 
 
 def doctor_names_transactions_that_span_nodes(velodrome: str) -> None:
-    with Cluster(velodrome, shards=2) as cluster:
+    with Cluster(velodrome, shards=2, primaries="spread") as cluster:
         client = cluster[0].client()
         push = "redis.call('LPUSH', keys[1], 1) redis.call('INCR', keys[2])"
         client.function_load(f"#!lua name=jobs\nredis.register_function('push', function(keys) {push} end)")

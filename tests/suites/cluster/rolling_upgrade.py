@@ -26,6 +26,7 @@ from cluster.upgrade_workloads import (
     PoppedJobs,
     RelaxedBatches,
     Renames,
+    RestrictedScripts,
     Streams,
     Transfers,
     Unions,
@@ -61,7 +62,7 @@ class RetryingClient:
 
 def from_the_oldest_peer(velodrome):
     previous = release_binary(OLDEST_PEER)
-    with Cluster(previous, shards=SHARDS, primaries=None) as cluster:
+    with Cluster(previous, shards=SHARDS) as cluster:
         upgrade(cluster, previous, velodrome)
 
 
@@ -69,10 +70,10 @@ def from_the_latest_release(velodrome):
     """With one primary, and a kept database whose setting has no known origin afterwards."""
     previous = release_binary(LATEST)
     keys = [f"{{tag}}{number}" for number in range(SHARDS)]
-    workloads = [Transfers(keys), MovedJobs(keys), PoppedJobs(keys), Batches(), UntaggedKeys()]
+    workloads = [Transfers(keys), MovedJobs(keys), PoppedJobs(keys), Batches(), UntaggedKeys(), RestrictedScripts()]
     with (
         files('keep_databases = "1"') as [path],
-        Cluster(previous, flags=lambda _: [f"--config={path}"], primaries=None) as cluster,
+        Cluster(previous, flags=lambda _: [f"--config={path}"]) as cluster,
         retrying_writers(cluster),
         Load(cluster, workloads, tolerates_failover=True) as load,
     ):

@@ -17,7 +17,7 @@ NO_SCRIPT = b"-NOSCRIPT No matching script. Please use EVAL."
 def have_one_cache(velodrome: str) -> None:
     """On the default cluster, and on four nodes."""
     for count in (3, 4):
-        with Cluster(velodrome, count, primaries=None) as cluster:
+        with Cluster(velodrome, count) as cluster:
             primary = primary_of(cluster, "{jobs}")
             entry, other, *_ = (node for node in cluster.nodes if node is not primary)
             check_flush(cluster, entry, other)

@@ -33,7 +33,7 @@ def survive_a_restart(shards: int, velodrome: str) -> None:
 
 
 def survive_a_failover(velodrome: str) -> None:
-    with Cluster(velodrome) as cluster:
+    with Cluster(velodrome, primaries="spread") as cluster:
         cluster_port_covers_all_nodes(cluster)
         write(cluster[0])
         before = indexes(cluster[0])

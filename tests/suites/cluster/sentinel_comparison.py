@@ -233,7 +233,9 @@ def record_replies(deployment: Deployment, master: int) -> dict[str, Any]:
     record["counts"] = [described[name] for name in ("name", "num-slaves", "num-other-sentinels", "quorum")]
     for other in map(fields, ask(port, f"SENTINEL SENTINELS {NAME}")):
         equal(ask(int(other["port"]), "SENTINEL MYID"), other["runid"])
-    record["summary"] = info(port, "sentinel")["master0"].replace(str(data[master]), "MASTER")
+    if port not in data:
+        record["summary"] = info(port, "sentinel")["master0"].replace(str(data[master]), "MASTER")
+    record["INFO sentinel of a data server"] = ask(data[master], "INFO sentinel")
     role, _, replicas = ask(data[master], "ROLE")
     equal((role, {int(it[1]) for it in replicas}), ("master", set(data) - {data[master]}))
     equal(ask(replica, "ROLE")[:4], ["slave", HOST, data[master], "connected"])

@@ -244,7 +244,7 @@ def settings_follow_flags(velodrome: str) -> None:
     before, after = 'keep_databases = "1"\n', 'keep_databases = "2"\nkeep_memory_max = "30%"\n'
     with (
         files(before, before, before) as paths,
-        Cluster(velodrome, flags=lambda at: [f"--config={paths[at]}"], http=True, primaries=None) as cluster,
+        Cluster(velodrome, flags=lambda at: [f"--config={paths[at]}"], http=True) as cluster,
     ):
         restart(0, after)
         wait_for("1,2", "50%")
@@ -300,7 +300,7 @@ def writes_without_errors(cluster: Cluster) -> Iterator[None]:
 
 
 def replication_factor_changes(velodrome: str) -> None:
-    with Cluster(velodrome, shards=1, http=True, primaries=None) as cluster:
+    with Cluster(velodrome, shards=1, http=True) as cluster:
         pipeline(cluster[0], [["SET", key, key] for key in KEYS])
         assert "must be 1 to 7" in cli(cluster[0], "replicas", 8).stderr
         with writes_without_errors(cluster):

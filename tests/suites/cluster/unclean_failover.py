@@ -19,7 +19,7 @@ def key_of(node: Node, name: str) -> str:
 
 
 def single_replicas(velodrome: str, *flags: str) -> Cluster:
-    return Cluster(velodrome, shards=1, flags=lambda _: ["--replicas=1", *flags], http=True, primaries=None, replicas=1)
+    return Cluster(velodrome, shards=1, flags=lambda _: ["--replicas=1", *flags], http=True, replicas=1)
 
 
 def only_a_pure_cache_takes_over(velodrome: str) -> None:

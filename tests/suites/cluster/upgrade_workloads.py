@@ -103,6 +103,29 @@ class Transfers:
         return dict(zip(self._accounts, map(int, balances), strict=True))
 
 
+class RestrictedScripts:
+    """A user's permissions hold within its scripts, whichever releases they pass."""
+
+    SCRIPT = "redis.call('rpush', ARGV[1], ARGV[2]) return redis.pcall('set', 'forbidden', 1).err and 1 or 0"
+
+    def __init__(self) -> None:
+        self._entries = Writes()
+
+    def prepare(self, client: Client) -> None:
+        equal(client.call("ACL", "SETUSER", "worker", "on", "nopass", "~worker:*", "+@all", "-@dangerous"), b"+OK")
+
+    def step(self, client: Client) -> None:
+        if client.call("AUTH", "worker", "any") != b"+OK":
+            raise Rejected("this node does not know the user yet")
+        entry, declared = client.unique_value(), client.rng.choice([[], ["worker:log"]])
+        with self._entries.record(entry):
+            equal(client.call("EVAL", self.SCRIPT, len(declared), *declared, "worker:log", entry), 1, "it is denied")
+
+    def verify(self, client: Client) -> None:
+        self._entries.verify(client.call("LRANGE", "worker:log", 0, -1), "entries of worker:log")
+        equal(client.call("EXISTS", "forbidden"), 0)
+
+
 class MovedJobs:
     """A reliable queue: LMOVE and BLMOVE take jobs to a second list, so not even a lost reply may lose one."""
 

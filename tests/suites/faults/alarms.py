@@ -148,6 +148,25 @@ def writes_through(cluster: NamespacedCluster, node: int) -> Iterator[None]:
         writer.join()
 
 
+def forwarded_writes_are_rejected(cluster: NamespacedCluster) -> None:
+    """The disk of n1 is full. No write to its keys may run, whichever way n0 sends it."""
+    with Connection(cluster.address(0), RECOVERY_S_MAX) as client:
+        keys = [f"rejected:{number}" for number in range(100)]
+        primaries = {key: json.loads(client.call("CLUSTER", "LOCATE", key))["primary"]["node"] for key in keys}
+        [key, second, *_], [own, *_] = ([it for it in keys if primaries[it] == node] for node in ("n1", "n0"))
+        for requests in (
+            [("RPUSH", key, 1)],
+            [("MSET", key, 1, second, 1)],
+            [("MSET", own, 1, key, 1)],
+            [("EVAL", "redis.call('incr', KEYS[1])", 1, key)],
+            [("MULTI",), ("INCR", key), ("EXEC",)],
+        ):
+            client.send(*requests)
+            *_, reply = (client.read() for _ in requests)
+            assert isinstance(reply, ErrorReply) and "MISCONF" in str(reply), (requests, reply)
+        equal([client.call("EXISTS", it) for it in (key, second, own)], [0, 0, 0], "keys of rejected writes")
+
+
 def disk_and_network_faults(operator: Operator, cluster: NamespacedCluster) -> None:
     operator.injects("a full disk on n1, and no link between n0 and n2")
     cluster.block([(0, 2), (2, 0)])
@@ -159,6 +178,7 @@ def disk_and_network_faults(operator: Operator, cluster: NamespacedCluster) -> N
             operator.sees("link-down", "to n2", "velodrome_links_down"),
             operator.sees("requests-failing", "MISCONF", 'velodrome_errors_total{code="MISCONF"}', at=1),
         )
+        forwarded_writes_are_rejected(cluster)
     filler.unlink()
     cluster.heal()
 

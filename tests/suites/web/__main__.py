@@ -103,7 +103,7 @@ def the_dashboard_works_in_a_browser(velodrome):
 
 def the_dashboard_shows_a_cluster(velodrome):
     require_browser()
-    with Cluster(velodrome, http=True, primaries=None) as cluster:
+    with Cluster(velodrome, http=True) as cluster:
         run_browser_test("one-primary", cluster[1].http_url)
     with Cluster(velodrome, http=True, primaries="spread") as cluster:
         run_browser_test("cluster", cluster[0].http_url)
@@ -128,7 +128,7 @@ def every_page_renders_with_many_keys_and_a_failed_node(velodrome):
         topology = get_json(f"{url}/cluster/topology")
         return counts_all_keys_on(2) and not any(topology[name] for name in ("unserved", "moving", "copying"))
 
-    with Cluster(velodrome, flags=lambda _: ["--max-memory=256mb"], http=True) as cluster:
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=256mb"], http=True, primaries="spread") as cluster:
         url = cluster[0].http_url
         sample_data.fill(cluster[0])
         eventually(lambda: counts_all_keys_on(3), 60, "the totals count each key once")

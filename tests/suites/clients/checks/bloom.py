@@ -101,7 +101,7 @@ def filters_survive_the_replacement_of_nodes(node):
 @check
 def no_filter_is_created_while_a_member_is_too_old(node):
     only_velodrome(node)
-    with Cluster(release_binary(OLDEST_PEER), primaries=None) as cluster:
+    with Cluster(release_binary(OLDEST_PEER)) as cluster:
         for member in cluster.nodes:
             replies = [raw(cluster[0])(f"BF.ADD f{number} a") for number in range(30)]
             assert all(isinstance(reply, str) for reply in replies), replies

@@ -94,7 +94,7 @@ def an_empty_replica_gets_all_keys(node):
         raise Skipped("Redis has no dictionaries")
     values = sample_values.values("php")
     flags = [f"--max-memory={MEMORY}", "--compression=dictionary", "--eviction=noeviction"]
-    with Cluster(node.config.velodrome, shards=1, flags=lambda _: flags, primaries=None) as cluster:
+    with Cluster(node.config.velodrome, shards=1, flags=lambda _: flags) as cluster:
         with RawClient(cluster[0]) as conn:
             accepted = write(conn, values, 4 * MEMORY)
         assert sum(len(values[n % len(values)]) for n in accepted) > MEMORY * 5 // 4, len(accepted)

@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 
 const KEYS = 300;
+// A replica may be behind.
+const READS_MAX = process.env.READS_REPLICAS ? 20_000 : 1;
 
 export async function work(name, client) {
   for (let number = 0; ; ) {
@@ -11,7 +13,9 @@ export async function work(name, client) {
       let found;
       try {
         await client.set(`${name}:${i}`, String(number));
-        found = await client.get(`${name}:${i}`);
+        for (let reads = 0; reads < READS_MAX && found !== String(number); reads++) {
+          found = await client.get(`${name}:${i}`);
+        }
       } catch (error) {
         errors += 1;
         console.log(`${error.name}: ${error.message}`);
