@@ -2150,6 +2150,21 @@ export interface components {
             key: string;
             message: string;
         };
+        /** @description How far a replica is behind its primary. */
+        ReplicaLag: {
+            /**
+             * Format: int64
+             * @description The age of the oldest of them, in milliseconds.
+             */
+            ageMs: number;
+            /** @description It is not fully synchronised, so it may lack more than that. */
+            isSyncing: boolean;
+            /**
+             * Format: int64
+             * @description Writes that it has not acknowledged.
+             */
+            writes: number;
+        };
         Request: {
             /**
              * @description The command and its arguments.
@@ -2166,21 +2181,6 @@ export interface components {
             db?: number | null;
             /** @description With `EXEC`: the commands of the transaction. */
             queued?: string[][];
-        };
-        /** @description How far a replica is behind its primary. */
-        ReplicaLag: {
-            /**
-             * Format: int64
-             * @description The age of the oldest of them, in milliseconds.
-             */
-            ageMs: number;
-            /** @description It is not fully synchronised, so it may lack more than that. */
-            isSyncing: boolean;
-            /**
-             * Format: int64
-             * @description Writes that it has not acknowledged.
-             */
-            writes: number;
         };
         Ring: {
             /** @description The URLs of the nodes that are up. */
