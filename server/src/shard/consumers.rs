@@ -243,6 +243,18 @@ impl Consumers {
         true
     }
 
+    /// Invalidates what a transaction has written so far, and then all that is still tracked, as the
+    /// commit of a standalone `SWAPDB` does. Its locks keep clients from reading again too early.
+    pub(crate) fn invalidate_for_swap(&mut self, journal: &mut Journal) {
+        register_reads(journal, &mut self.readers);
+        for (entry, effect) in journal.effects() {
+            self.readers.set_writer(entry.writer);
+            self.readers.changed(&effect);
+        }
+        self.readers.set_writer(None);
+        self.readers.all_changed();
+    }
+
     /// Hands a transaction's effects to their consumers.
     pub(crate) fn commit(&mut self, journal: &mut Journal) {
         for (entry, effect) in journal.effects() {

@@ -36,6 +36,9 @@ impl Store {
         let [Some(one), Some(other)] = dbs.map(|db| ctx.database(db)) else {
             return Err(Stop::Failed(NO_DATABASE.into()));
         };
+        if one != other && progress.is_none() {
+            self.consumers_mut().invalidate_for_swap(participant.journal_mut());
+        }
         let mut swap = progress.take().unwrap_or_default();
         while one != other
             && let Some(key) = self.next_key(env, &mut swap, [one, other], ctx.now_ms)
@@ -50,10 +53,6 @@ impl Store {
                 *progress = Some(swap);
                 return Err(Stop::Paused);
             }
-        }
-        // As on a standalone node, tracking clients drop all keys.
-        if one != other {
-            self.consumers_mut().readers.all_changed();
         }
         Ok(())
     }
