@@ -9,7 +9,8 @@
 //! | a forwarded script that provably uses only its declared keys | when it is sent |
 //! | any other on keys | when it commits, before the append-only log has it |
 //!
-//! In a cluster a failover can still abort it then, so the connection waits for the reply.
+//! In a cluster a failover can still abort it then, so the connection waits for the reply. So it does
+//! while the node has a monitor, which would see later commands before those of the transaction.
 
 use velodrome_protocol::command::{Command, Keys, Spec};
 use velodrome_ring::slot;
@@ -68,7 +69,9 @@ impl Shard {
     }
 
     fn may_run_ahead(&self, session: &Session) -> bool {
-        !self.env.routes.is_clustered() && session.replies().len() < PIPELINED_REPLIES_MAX
+        !self.env.routes.is_clustered()
+            && !self.env.thresholds.is_monitored
+            && session.replies().len() < PIPELINED_REPLIES_MAX
     }
 }
 
