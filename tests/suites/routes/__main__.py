@@ -15,6 +15,7 @@ from routes.servers import ENTRANCES, SETUPS
 
 # To save time, the matrix runs in the other setups only if --setup names them.
 MATRIX_SETUPS = ("all", "logs", "plain")
+SAMPLED_SEEDS = 3
 
 
 def parse_args() -> argparse.Namespace:
@@ -27,7 +28,7 @@ def parse_args() -> argparse.Namespace:
     entrances = ["standalone", *(it.name for it in ENTRANCES)]
     add("--through", action="append", choices=entrances, help="only through this node; repeatable")
     add("--sample", type=int, metavar="SEED", help="only the setups and nodes that this seed chooses")
-    add("--seed", type=int, help="of the random sessions; by default that of --sample, or 1")
+    add("--seed", type=int, help="of the random sessions; by default 1, or one of a few that --sample chooses")
     add("--case", default="", metavar="TEXT", help="only cases that contain this, such as LMOVE or lists.txt:12:")
     add("--jobs", type=int, default=os.cpu_count(), help="setups to run in parallel")
     options = parser.parse_args()
@@ -69,7 +70,7 @@ def main() -> int:
     failures, trials, started = [], 0, time.monotonic()
     # Forked workers would all try the same ports.
     with concurrent.futures.ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
-        seed = options.seed or options.sample or 1
+        seed = options.seed or 1 + (options.sample or 0) % SAMPLED_SEEDS
         runs = {pool.submit(compare, programs, it, options.case, seed): str(it) for it in plan(options)}
         if "cluster" in options.only:
             runs[pool.submit(run_cluster_commands, programs.velodrome, options.case)] = "cluster"

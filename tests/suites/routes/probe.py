@@ -80,6 +80,7 @@ class Probe:
         self._admin = self._shards[0]
         # The other nodes of its cluster, and a connection to each shard that could send it a message.
         self._peers = [stack.enter_context(Connection(peer.port)) for peer in peers]
+        self._is_spread = len(peers) > 2
         self._publishers = self._shards + [
             stack.enter_context(self._connect(shard, port=it.port)) for it in peers for shard in range(it.config.shards)
         ]
@@ -111,7 +112,11 @@ class Probe:
             record |= self._read_statistics(trial, changes, address)
             if monitor:
                 record["MONITOR"] = self._read_monitor(monitor, trial, address)
-            record["messages"] = self._read_messages()
+            messages = sorted(self._read_messages().items())
+            record["messages"] = [f"{subject}: {show(sorted(events))}" for subject, events in messages]
+            # A transaction's coordinator and its keys' primaries may be different publishers.
+            if not (self._is_spread and trial.section.name == "random"):
+                record["order of messages"] = [f"{subject}: {show(events)}" for subject, events in messages]
             contents = read_contents(self._admin, list_keys(self._admin), trial.batch)
             record["data"] = sorted(f"{show([*at])}: {show(it)}" for at, it in contents.items())
             if self._setup.has_tracking or "TRACKING" in str(trial):
@@ -144,6 +149,9 @@ class Probe:
             self._configure({**self._setup.settings, **self._thresholds})
         self._admin.require("SELECT", 0)
         load_fixtures(self._admin, trial.batch)
+        if self._is_spread:
+            # A late replica of the fixtures' flush would invalidate all keys of its shard.
+            self._admin.require("WAIT", 2, 0)
         if trial.section.library:
             # A shard keeps the variables of a library whose source has not changed.
             self._admin.require("FUNCTION", "LOAD", "REPLACE", f"{trial.section.library}-- {time.monotonic_ns()}")
@@ -269,7 +277,7 @@ class Probe:
                 lines.append(f"[{database} {'lua' if peer == 'lua' else 'client'}] {words}")
         return lines
 
-    def _read_messages(self) -> list[str]:
+    def _read_messages(self) -> dict[str, list[bytes]]:
         """Notifications and published messages, in order for each key. A shard's arrive in order too."""
         awaited = {b"end:channel%d" % shard for shard in range(len(self._publishers))}
         for connection, channel in zip(self._publishers, sorted(awaited), strict=True):
@@ -288,7 +296,7 @@ class Probe:
                 messages[show([source, key]) if source.startswith(b"__key") else show(channel)].append(event)
             elif source.startswith(b"__keyevent") and event == b"del":
                 awaited.remove(key)
-        return sorted(f"{subject}: {show(events)}" for subject, events in messages.items())
+        return messages
 
     def _read_audit_log(self, address: str) -> list[str]:
         """The records since the last call. An audited command of the probe marks their end."""
