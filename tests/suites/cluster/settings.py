@@ -355,8 +355,10 @@ def secret_rotates(velodrome: str) -> None:
             install(new)
         cluster[2].replace()
         cluster.wait_until_healthy()
-        for name in ("node-1", "node-2"):
-            equal(cli(cluster[2], "failover", name).returncode, 0)
+        # The replica first: a node cannot hand over primaries that it is still waiting for.
+        for name in ("node-2", "node-1"):
+            handover = cli(cluster[2], "failover", name)
+            equal(handover.returncode, 0, handover.stderr)
         eventually(lambda: cluster.status()["nodes"][2]["primaries"] == 512, WAIT_MAX_S, "node-3 has all keys")
         equal(call(cluster[2], "HMGET", "{a}hash", *fields[::2]), [str(it).encode() for it in fields[1::2]])
         equal(call(cluster[2], "EXISTS", *(f"{{a}}{key}" for key in KEYS)), len(KEYS))
