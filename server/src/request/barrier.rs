@@ -43,11 +43,11 @@ impl Shard {
     pub(super) fn forward_whole(&mut self, session: &mut Session, call: &Call<'_>) -> bool {
         let Call { spec, ref command, args, .. } = *call;
         let slots = keys_of(command).map(slot);
-        let has_further_keys = call.is_script() || sorts_by_other_slots(command);
-        let Some((to, slot)) = self.other_primary(session, spec, slots, has_further_keys) else {
+        let Some((to, slot)) = self.other_primary(session, spec, slots, call.is_script()) else {
             return false;
         };
         let is_sent = self.is_barrier(spec, command)
+            && (self.env.routes.are_together() || !sorts_by_other_slots(command))
             && (call.is_script() || args.total_len_max() <= BARRIER_BYTES_MAX)
             && self.has_script_of(command);
         if is_sent && self.may_send_barrier(session, to) {
