@@ -38,6 +38,12 @@ impl KeyHasher {
         Key { bytes, fragment: self.fragment(bytes), slot, db, store: self.store(db) }
     }
 
+    /// Whether `key` is in database `db` now. A swap since its creation has moved it.
+    #[inline]
+    pub fn is_in(&self, key: &Key<'_>, db: u8) -> bool {
+        key.db == db && key.store == self.store(db)
+    }
+
     /// The seed for hashing members and fields of collections.
     pub(crate) fn secret(&self) -> u64 {
         self.seed

@@ -230,8 +230,8 @@ impl Shard {
         let store = loans.store(store, shard);
         let hashed;
         let key = match &located.local_key {
-            Some(key) if key.db == session.db() => key,
-            // Its store was busy, or a SELECT has run, since the batch was prepared.
+            Some(key) if store.engine().hasher().is_in(key, session.db()) => key,
+            // Its store was busy, or a SELECT or SWAPDB has run, since the batch was prepared.
             _ => {
                 hashed = store.engine().hasher().key(session.db(), slot, bytes);
                 &hashed

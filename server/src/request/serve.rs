@@ -44,7 +44,8 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let position = self.env.mail.order.current();
-        let key = key.filter(|_| spec.routes_by_key);
+        let hasher = self.store.engine().hasher();
+        let key = key.filter(|it| spec.routes_by_key && hasher.is_in(it, it.db));
         let locks = &mut self.store.participants().locks;
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);

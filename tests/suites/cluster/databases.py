@@ -5,7 +5,7 @@ import os
 import random
 from collections.abc import Iterator
 
-from harness import Skipped
+from harness import Skipped, seed
 from node import Cluster, Node, NodeConfig
 from redis_differential import CALL_SCRIPT, Comparison, format_history
 
@@ -16,6 +16,15 @@ HISTORIES_PER_NODE = 6
 STEPS = 40
 
 Request = tuple[object, ...]
+
+# The keys of a pipeline are hashed before any of its commands runs.
+SWAP_WITHIN_A_BATCH: list[Request] = [
+    ("SET", "key0", 0),
+    ("EVAL", CALL_SCRIPT, 0, "SWAPDB", 0, 1),
+    ("GET", "key0"),
+    ("EVAL", CALL_SCRIPT, 1, "key0", "SWAPDB", 0, 1),
+    ("INCR", "key0"),
+]
 
 
 def random_write(rng: random.Random) -> Request:
@@ -56,7 +65,7 @@ def random_requests(rng: random.Random) -> list[Request]:
 
 def random_history(rng: random.Random) -> list[tuple[int, Request]]:
     """Fills the databases, changes them over two connections, and reads them whole."""
-    history: list[tuple[int, Request]] = []
+    history: list[tuple[int, Request]] = [(0, request) for request in SWAP_WITHIN_A_BATCH]
     for db in DATABASES:
         history += [(0, ("SELECT", db)), *((0, random_write(rng)) for _ in range(rng.randrange(8)))]
     for at in rng.choices((0, 1), k=STEPS):
@@ -81,7 +90,7 @@ def deployed(velodrome: str, nodes: int, shards: int, primaries: str | None) -> 
 def behave_like_valkey(velodrome: str) -> None:
     if not os.access(os.environ["VALKEY"], os.X_OK):
         raise Skipped("Valkey is not installed")
-    first = int(os.environ.get("INTEROP_SEED", random.randrange(10**9)))
+    first = seed("databases", os.environ.get("CI_SEED"))
     print(f"  INTEROP_SEED={first}", flush=True)
     rng = random.Random(first)
     with Node(NodeConfig(redis=os.environ["VALKEY"])) as valkey:
