@@ -149,6 +149,22 @@ groups:
           summary: 'Some keys have fewer replicas than --replicas'
           description: 'With fewer nodes than --replicas, add a node with --join. Otherwise wait for the resynchronisation: velodrome cluster status shows its progress.'
 
+      - alert: NodeSick
+        expr: max by (job) (velodrome_alert_firing{alert="node-sick"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A node is up, but cannot write'
+          description: 'Repair its disk, or restart it if a shard has stalled. Restart no other node until velodrome cluster restart-check allows it.'
+
+      - alert: ReplicaOutOfSync
+        expr: max by (job) (velodrome_alert_firing{alert="replica-out-of-sync"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A replica lags or resynchronises'
+          description: 'Check the network, CPU, disk and memory limit of that node. Restart no other node until velodrome cluster restart-check allows it.'
+
       - alert: NodeFlapping
         expr: max by (job) (velodrome_alert_firing{alert="node-flapping"} == 1)
         labels:

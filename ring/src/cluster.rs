@@ -20,7 +20,7 @@ use crate::logs::{FIRST_GROUP, Logs};
 use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
-use crate::replication::{Configuration, Member, Proposal};
+use crate::replication::{Configuration, Member, Proposal, Version};
 use crate::settings::{Settings, SettingsEdit, UNCLEAN_FAILOVER};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 use crate::weights::Weights;
@@ -511,6 +511,25 @@ impl Cluster {
         self.nodes.get(&member.node).is_some_and(|it| it.info.member == member && !it.is_down)
     }
 
+    /// Whether a member is the primary of any group.
+    #[must_use]
+    pub fn is_primary(&self, member: Member) -> bool {
+        self.groups.iter().any(|group| group.configuration.primary == Some(member))
+    }
+
+    /// The live members that have a group's data. While it has no primary, these include the nodes
+    /// that have returned with their disks, unless they have reported to be empty.
+    pub fn members_with_data<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = Member> + 'a {
+        let configuration = &group.configuration;
+        configuration.copies.iter().filter_map(move |replica| {
+            let heir = self.heir(*replica).filter(|it| self.is_live(*it))?;
+            let has_returned = !configuration.primary.is_some_and(|it| self.is_live(it))
+                && !configuration.copies.contains(&heir)
+                && configuration.reported(heir) != Some(Version::default());
+            (heir == *replica || has_returned).then_some(heir)
+        })
+    }
+
     /// The number of a group's replicas that are live, including the primary.
     #[must_use]
     pub fn live_replicas(&self, group: &Group) -> usize {
@@ -518,12 +537,13 @@ impl Cluster {
     }
 
     /// The number of groups that lack a live primary or a live majority of their replicas, so that
-    /// requests for their keys fail.
+    /// requests for their keys fail. In a planned handover, they only wait.
     #[must_use]
     pub fn unserved_groups(&self) -> usize {
         let is_served = |group: &&Group| {
-            group.configuration.primary.is_some_and(|primary| self.is_live(primary))
-                && self.live_replicas(group) > group.configuration.copies.len() / 2
+            let it = &group.configuration;
+            it.primary.or(it.regrouping_primary()).or(it.wanted).is_some_and(|it| self.is_live(it))
+                && self.live_replicas(group) > it.copies.len() / 2
         };
         self.groups.len() - self.groups.iter().filter(is_served).count()
     }

@@ -22,6 +22,9 @@
 // Plans the Raft leader's next cluster changes.
 #[doc(hidden)]
 pub mod planner;
+// Which replicas are in sync.
+#[doc(hidden)]
+pub mod vitals;
 // Moves a sole primary to its clients.
 #[doc(hidden)]
 pub mod affinity;

@@ -5,7 +5,7 @@
 //!
 //! 1. A group without replicas gets its initial ones (`Appoint`).
 //! 2. An unreachable primary is deposed (`Seal`); the replicas report their positions and one is
-//!    promoted.
+//!    promoted. So is a sick one, if a quorum is in sync without it (`crate::vitals`).
 //! 3. Logs merge once all groups are in place, and split before any moves (`Regroup`).
 //! 4. The primary moves to the placement's target, or off a node that is handing over (`Move`).
 //! 5. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
@@ -20,11 +20,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::cluster::{Change, Cluster, GROUP_COUNT};
 use crate::logs::FIRST_GROUP;
 use crate::node::NodeId;
 use crate::replication::{Configuration, Learner, Member, Proposal, SEAL_MS_MAX, Version};
+use crate::vitals::{ClusterVitals, SyncState};
 
 /// Maximum concurrent group synchronisations to or from one node.
 pub const LEARNERS_MAX: usize = 32;
@@ -35,7 +37,7 @@ pub const MOVES_MAX: usize = 16;
 pub const SEALED_MS_MAX: u64 = 500;
 /// Initial replicas are appointed after this time even if an expected node has not joined.
 pub const JOIN_MS_MAX: u64 = 10_000;
-/// A node that handed over its primaries but is still running after this time gets them back.
+/// A node that handed over its primaries is a candidate again once it has run healthy for this long.
 pub const YIELD_MS_MAX: u64 = 60_000;
 /// How long a node may be down before its replicas are rebuilt on other nodes.
 pub const REPLACE_AFTER_MS: u64 = 30_000;
@@ -67,6 +69,7 @@ pub struct Planner {
     sealed_since_ms: BTreeMap<u16, (u64, u64)>,
     /// The attempts to merge logs so far, and the earliest time for the next.
     merges: (u32, u64),
+    vitals: Arc<ClusterVitals>,
 }
 
 /// The changes to propose, in order.
@@ -105,7 +108,13 @@ impl Planner {
             yields_since_ms: BTreeMap::new(),
             sealed_since_ms: BTreeMap::new(),
             merges: (0, 0),
+            vitals: Arc::default(),
         }
+    }
+
+    /// Takes the members' latest vitals.
+    pub fn observe(&mut self, vitals: Arc<ClusterVitals>) {
+        self.vitals = vitals;
     }
 
     /// The changes to propose now. Call again after each committed change, and about every 100 ms.
@@ -128,6 +137,7 @@ impl Planner {
         let is_complete =
             cluster.nodes.len() >= self.nodes_expected || now_ms >= started_ms + JOIN_MS_MAX;
         self.plan_nodes(now_ms, cluster, &mut plan.changes);
+        plan.changes.extend(self.keep_sole_primary(cluster));
         let mut proposals = Vec::new();
         let mut limiter = MigrationLimiter::new(cluster);
         let regroups = self.regroups(now_ms, cluster);
@@ -139,10 +149,14 @@ impl Planner {
                     view.initial_proposal().filter(|_| is_complete)
                 }
                 None => self.elect(now_ms, &view, &mut plan.lost),
-                Some(primary) if view.must_depose(primary) => Some(view.deposal(primary)),
+                Some(primary) if view.must_depose(primary, &self.vitals) => {
+                    Some(view.deposal(primary))
+                }
                 Some(_) if regroups => view.regrouping(),
                 Some(primary) => {
-                    view.next_proposal(primary, self.spreads(now_ms, &view), &mut limiter)
+                    let desired =
+                        view.desired_primary(primary, self.spreads(now_ms, &view), &self.vitals);
+                    view.next_proposal(primary, desired, &mut limiter)
                 }
             };
             proposals.extend(proposal.map(|proposal| (group, proposal)));
@@ -185,8 +199,8 @@ impl Planner {
         })
     }
 
-    /// Plans the per-node changes: replaces nodes that have been down too long, ends expired
-    /// handovers, and removes decommissioned nodes that have no replicas left.
+    /// Plans the per-node changes: replaces nodes that have been down too long, makes sick ones yield,
+    /// ends expired handovers, and removes decommissioned nodes that have no replicas left.
     fn plan_nodes(&mut self, now_ms: u64, cluster: &Cluster, changes: &mut Vec<Change>) {
         let states = || cluster.nodes.values();
         let down = states().filter(|state| state.is_down && !state.is_replaced);
@@ -197,8 +211,17 @@ impl Planner {
                 changes.push(Change::Replace(member));
             }
         }
+        let candidates = states().filter(|state| !state.is_yielding).map(|state| state.info.member);
+        for member in candidates.filter(|member| self.vitals.is_sick(*member)) {
+            let groups = cluster.groups.iter().map(|group| &group.configuration);
+            let mut led = groups.filter(|it| it.primary == Some(member)).peekable();
+            if led.peek().is_none() || led.any(|it| self.vitals.can_spare(cluster, it, member)) {
+                changes.push(Change::Yield { member, is_yielding: true });
+            }
+        }
         let yielding = states().filter(|state| state.is_yielding && !state.is_down);
-        let yielding = yielding.map(|state| state.info.member);
+        let yielding =
+            yielding.map(|state| state.info.member).filter(|it| !self.vitals.is_sick(*it));
         for (member, yielding_ms) in track_durations(&mut self.yields_since_ms, now_ms, yielding) {
             if yielding_ms >= YIELD_MS_MAX {
                 changes.push(Change::Yield { member, is_yielding: false });
@@ -214,6 +237,19 @@ impl Planner {
                 changes.push(Change::Forget(node));
             }
         }
+    }
+
+    /// Makes the actual sole primary the target, if the target lags. Clients are sent to the target.
+    fn keep_sole_primary(&self, cluster: &Cluster) -> Option<Change> {
+        let (target, actual) =
+            (cluster.sole_primary()?.member, cluster.first_configuration().primary?);
+        let stays = target != actual
+            && cluster.shares_log()
+            && cluster.is_live(actual)
+            && cluster.placement.members().contains(&actual.node)
+            && !cluster.nodes[&actual.node].is_yielding
+            && self.vitals.state_of(cluster, target.node) == SyncState::Lagging;
+        stays.then(|| Change::Lead((0..GROUP_COUNT as u16).map(|it| (it, actual.node)).collect()))
     }
 
     /// Unblocks the election of a group that has no primary, when its replicas' position reports
@@ -361,12 +397,15 @@ impl<'a> GroupView<'a> {
         (!replicas.is_empty()).then_some(Proposal::Appoint { revision, copies: replicas })
     }
 
-    /// Whether the primary is down, or so many replicas are permanently lost that it has no quorum. A
+    /// Whether the primary is down, is sick and can be spared, or has permanently lost its quorum. A
     /// primary whose replicas are only silent stays: it has every write, and learners restore its quorum.
-    fn must_depose(&self, primary: Member) -> bool {
+    fn must_depose(&self, primary: Member, vitals: &ClusterVitals) -> bool {
         let may_return = |it: &&Member| self.cluster.is_member(**it) && !self.is_given_up(it.node);
         let surviving = self.configuration.copies.iter().filter(may_return).count();
-        !self.is_up(primary) || surviving < self.configuration.reports_needed()
+        !self.is_up(primary)
+            || surviving < self.configuration.reports_needed()
+            || vitals.is_sick(primary)
+                && vitals.can_spare(self.cluster, self.configuration, primary)
     }
 
     /// Cancels a pending handover first. Otherwise replicas would mistake the seal for one that the
@@ -389,11 +428,10 @@ impl<'a> GroupView<'a> {
     fn next_proposal(
         &self,
         primary: Member,
-        spreads: bool,
+        desired_primary: Member,
         limiter: &mut MigrationLimiter,
     ) -> Option<Proposal> {
         let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
-        let desired_primary = self.desired_primary(primary, spreads);
         let yields = !self.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
         if desired_primary != primary
@@ -420,9 +458,12 @@ impl<'a> GroupView<'a> {
     }
 
     /// The replica that should be primary now. With `spreads`, the current one has no precedence.
-    fn desired_primary(&self, primary: Member, spreads: bool) -> Member {
+    fn desired_primary(&self, primary: Member, spreads: bool, vitals: &ClusterVitals) -> Member {
         let eligible = |&replica: &Member| {
-            self.configuration.copies.contains(&replica) && self.may_be_primary(replica)
+            self.configuration.copies.contains(&replica)
+                && self.may_be_primary(replica)
+                && (replica == primary
+                    || vitals.is_in_sync(self.cluster, self.configuration, replica))
         };
         let first = self.targets.first().copied().filter(eligible);
         let current = Some(primary).filter(|it| eligible(it) && !spreads);

@@ -74,7 +74,7 @@ function Placement({ topology }: { topology: Topology }) {
   const down = topology.nodes.filter(({ state }) => state === "down").map(({ name }) => name);
   const isHealthy =
     misplaced + moving + copying === 0 &&
-    down.length === 0 &&
+    topology.nodes.every(({ syncProblem }) => !syncProblem) &&
     topology.copies.fewest >= topology.copies.wanted;
   const isFailedOver = moving + copying === 0 && down.length > 0;
   return (
@@ -183,11 +183,15 @@ const ROLE_COLUMNS: Column<Row>[] = [
   },
 ];
 
-function lagText({ role, learning, lag }: Row): string {
+function stateText({ state, syncProblem }: Row): string {
+  return syncProblem && state !== "down" ? `${state}, ${syncProblem}` : state;
+}
+
+function lagText({ role, learning, lag, syncProblem }: Row): string {
   if (role !== "replica") return "–";
   if (learning > 0 || lag?.isSyncing) return "syncing";
   if (!lag) return "–";
-  if (lag.writes === 0) return "in sync";
+  if (lag.writes === 0) return syncProblem ? "–" : "in sync";
   const writes = `${count(lag.writes)} ${lag.writes === 1 ? "write" : "writes"}`;
   return lag.ageMs > 0 ? `${writes}, ${micros(lag.ageMs * 1000)}` : writes;
 }
@@ -255,7 +259,7 @@ function Nodes({ topology }: { topology: Topology }) {
           {
             name: "state",
             value: (n) => n.state,
-            show: (n) => <span className={n.state === "down" ? "bad" : ""}>{n.state}</span>,
+            show: (n) => <span className={n.syncProblem ? "bad" : ""}>{stateText(n)}</span>,
           },
           { name: "address", value: (n) => n.address, show: (n) => <code>{n.address}</code>, minor: true },
           { name: "zone", value: (n) => n.zone ?? "–", minor: true },

@@ -434,6 +434,11 @@ impl<E: Clone + Weight> Primary<E> {
         replicas.map(|peer| (peer.to, peer.acked.map(|acked| self.backlog.last() - acked)))
     }
 
+    /// Whether a peer has requested a full resynchronisation, and has not finished it.
+    pub(super) fn resynchronises(&self, member: Member) -> bool {
+        self.peers.iter().any(|peer| peer.to == member && peer.store != PeerStore::Intact)
+    }
+
     /// Completes confirmed and timed-out requests, and sends each peer its new effects.
     pub(super) fn end_turn(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
         self.complete_waiters(now_ms, actions);

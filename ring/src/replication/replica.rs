@@ -141,7 +141,13 @@ impl<E: Clone + Weight> Replica<E> {
         primary.into_iter().flat_map(|primary| primary.lags())
     }
 
-    /// The number of in-sync replicas: the other replicas that have every write so far.
+    /// Whether this is a primary from which another member is copying its data.
+    #[must_use]
+    pub fn resynchronises(&self, member: Member) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.resynchronises(member))
+    }
+
+    /// The number of other replicas that have every write so far.
     #[must_use]
     pub fn copies_in_step(&self) -> usize {
         self.copies_at(self.position())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status};
+use velodrome_control::status::{Location, MAJORITY_LOSS, NodeStatus, ReplicaLocation, Status};
 
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::create::Backup;
@@ -176,8 +176,14 @@ fn confirm_forget(name: &str, reason: &str) -> Result<(), Failure> {
 /// Returns why restarting a node now would risk a replica quorum or the Raft majority, if it would.
 fn restart_blocker(status: &Status) -> Option<String> {
     let keys = |groups| format!("{} of the keys", share(status, groups));
-    if let Some(node) = status.nodes.iter().find(|node| node.state != "up") {
-        return Some(format!("node {} is {}", node.name, node.state));
+    for node @ NodeStatus { name, state, .. } in &status.nodes {
+        match (state.as_str(), node.sync_problem()) {
+            ("up", None) => {}
+            ("up" | "sick", Some(problem)) => {
+                return Some(format!("node {name} is not in sync ({problem})"));
+            }
+            _ => return Some(format!("node {name} is {state}")),
+        }
     }
     let is_cluster = status.nodes.len() > 1;
     let replicas =
@@ -237,7 +243,15 @@ fn status(status: &Status) -> String {
     if let Some(name) = &status.primary {
         text.push_str(&format!("Primaries are together, on node {name}.\n"));
     }
+    for node in status.nodes.iter().filter(|node| node.state != "down") {
+        if let Some(problem) = node.sync_problem() {
+            text.push_str(&format!("Node {} is not in sync: {problem}.\n", node.name));
+        }
+    }
+    let sick = status.nodes.iter().filter(|node| node.state == "sick");
+    let unwritable: usize = sick.map(|node| node.primaries).sum();
     text.push_str(&match status.groups_unserved {
+0 if unwritable > 0 => format!("Writes fail for {} of the keys, whose primary is sick. It is replaced once a quorum is in sync without it.\n", percent(unwritable)),
         0 => "All keys are served.\n".to_owned(),
         groups => format!(
             "Requests fail for {} of the keys, which have no primary or no majority of replicas.\n",
@@ -251,7 +265,8 @@ fn status(status: &Status) -> String {
         );
     } else if status.groups_unserved > 0 && status.nodes.iter().any(|node| node.state == "down") {
         text.push_str(
-            "If this persists, start the nodes that are down, or run velodrome cluster forget for \
+            "Keep all data directories: restarted nodes wait 30 s for those that are down. If this \
+             persists, start the nodes that are down, or run velodrome cluster forget for \
              each one that is known to be stopped for good.\n",
         );
     }
@@ -323,6 +338,8 @@ mod tests {
         }
         larger.nodes.iter_mut().for_each(|node| node.is_voter = true);
         assert_eq!(restart_blocker(&larger), None);
+        (larger.nodes[2].sync, larger.nodes[2].lag_ms) = (Some("lagging".into()), 12_000);
+        assert_eq!(restart_blocker(&larger).unwrap(), "node n1 is not in sync (12.0 s behind)");
         decoded.groups_misplaced = 128;
         assert_eq!(
             restart_blocker(&decoded).unwrap(),

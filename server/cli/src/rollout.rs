@@ -94,11 +94,13 @@ impl PreStop {
     }
 }
 
-/// Whether the reporting node is part of a majority that has a node or a replica missing.
+/// Whether the reporting node is part of a majority that has a replica missing or out of sync.
 fn is_needed(status: &Status) -> bool {
     let up = || status.nodes.iter().filter(|node| node.state == "up");
     let has_majority = up().count() * 2 > status.nodes.len();
-    let is_degraded = up().count() < status.nodes.len() || status.groups_misplaced > 0;
+    let is_degraded = up().count() < status.nodes.len()
+        || status.groups_misplaced > 0
+        || up().any(|node| node.name != status.this_node && node.sync_problem().is_some());
     has_majority && is_degraded && up().any(|node| node.name == status.this_node)
 }
 

@@ -10,6 +10,7 @@ use velodrome_ring::affinity::Affinity;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::planner::Progress;
+use velodrome_ring::vitals::SyncState;
 use velodrome_ring::{NodeId, even_out_cores, spread_weighted};
 
 use super::local::{LocalNode, RaftContext};
@@ -71,8 +72,11 @@ pub(crate) async fn follow_clients(local: &LocalNode, context: &RaftContext) {
         let cluster = context.machine.cluster();
         let Some(primary) = cluster.sole_primary() else { continue };
         let is_placed = Progress::of(&cluster) == Progress::default();
-        let candidates =
-            cluster.nodes.iter().filter(|(_, it)| is_placed && !it.is_down && !it.is_yielding);
+        let is_in_sync = |node| local.vitals().state_of(&cluster, node) == SyncState::InSync;
+        let candidates = cluster
+            .nodes
+            .iter()
+            .filter(|(node, it)| is_placed && !it.is_yielding && is_in_sync(**node));
         let requests =
             candidates.filter_map(|(node, _)| Some((*node, local.shards.requests_of(*node)?)));
         if let Some(node) = affinity.sample(now_ms, primary.member.node, requests.collect()) {

@@ -11,6 +11,7 @@
 //!   voters need to persist them. openraft's election then gets its answers at once. As with a
 //!   pre-vote, a node that cannot win does not raise its term.
 //! - A leader that has a quorum votes for no other node, so one follower cannot depose it.
+//! - A sick leader falls silent and fails the probes, if the others can elect one (`vitals.rs`).
 //!
 //! Only liveness depends on this. openraft counts the votes.
 
@@ -68,7 +69,9 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext) {
             true => PATIENCE,
             false => local.extend(CANDIDATE_PATIENCE).min(PATIENCE),
         };
-        if view.is_leader {
+        if local.abdicates() {
+            deadline = Instant::now() + election_timeout();
+        } else if view.is_leader {
             let _ = context.raft.trigger().heartbeat().await;
         } else if is_only_voter || Instant::now() >= deadline {
             campaign(&local, &context, view).await;

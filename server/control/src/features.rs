@@ -60,8 +60,11 @@ impl Features {
     /// Requests bring their client and its node's thresholds, any transaction may be forwarded whole,
     /// and records return: the server's `cluster/callers.rs` and `mail/records.rs`.
     pub const CALLERS: Features = Features(1 << 36);
+    /// Nodes exchange their vitals (`vitals.rs`), and shards understand `Message::Accesses` and
+    /// `Message::Fsync`.
+    pub const VITALS: Features = Features(1 << 37);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 37) - 1);
+    pub const SUPPORTED: Features = Features((1 << 38) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

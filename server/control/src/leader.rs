@@ -183,14 +183,16 @@ struct Term {
 /// One round of the Raft leader's checks: marks nodes down or up, and commits the planner's
 /// failovers and migrations. Does nothing without a recent quorum acknowledgement.
 async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
-    if !local.has_leader(context, QUORUM_LOSS_MAX) {
+    if local.abdicates() || !local.has_leader(context, QUORUM_LOSS_MAX) {
         return;
     }
     let cluster = context.machine.cluster();
     let mut changes = health_changes(local, &cluster, term.since);
     // A new cluster becomes ready with its first replicas, and must survive a failure by then.
     let awaits_voters = cluster.is_new() && !voters::are_complete(context, &cluster);
-    if term.settled_revision != Some(cluster.revision) && !awaits_voters {
+    let vitals = local.vitals();
+    if (term.settled_revision != Some(cluster.revision) || vitals.has_sick()) && !awaits_voters {
+        term.planner.observe(vitals);
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
         let groups = lock(&local.unclean_failovers).record(&cluster, &plan.lost);
         if groups > 0 {

@@ -13,6 +13,7 @@
 //! | `balance` | moves primaries off overloaded nodes, or to their clients |
 //! | `weights` | places groups by the sizes of the nodes |
 //! | `metrics` | broadcasts this node's metrics |
+//! | `vitals` | exchanges sickness and lag, and takes a sick node out of the way |
 //! | `recovery` | recovers from the loss of a Raft quorum |
 //! | `contact`, `unclean` | stop a node before an unclean failover replaces it, and count those failovers |
 //! | `gossip` | detects unresponsive nodes |
@@ -69,6 +70,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 mod unclean;
+mod vitals;
 mod voters;
 mod weights;
 
@@ -88,9 +90,10 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::ClusterSecrets;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Layout, NodeInfo, Primaries};
+use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, Primaries};
 use velodrome_ring::flags::NodeFlags;
 use velodrome_ring::settings::Values;
+use velodrome_ring::vitals::{ClusterVitals, Vitals};
 use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
@@ -167,6 +170,13 @@ pub trait Shards: Send + Sync {
     /// Reports the nodes that are unreachable while there is no leader to mark them down.
     fn set_unreachable(&self, nodes: BTreeSet<NodeId>);
 
+    /// Examines this node, several times a second. `raft_write_time` is how long the current write to
+    /// the Raft log has taken.
+    fn sample_vitals(&self, raft_write_time: Duration) -> Vitals;
+
+    /// Stores the latest vitals of all nodes.
+    fn set_vitals(&self, vitals: Arc<ClusterVitals>);
+
     /// Each group's CPU time on this node since startup, in microseconds.
     fn costs_us(&self) -> Vec<u64>;
 
@@ -233,6 +243,8 @@ pub struct ControlHealth {
     pub unclean_failovers: u64,
     /// The number of groups that have had one in the last 10 minutes.
     pub recently_unclean_groups: usize,
+    /// The cluster state while groups lack a primary. Unlike the shards', it has the reported positions.
+    pub election: Option<Arc<Cluster>>,
 }
 
 impl ControlHandle {
@@ -243,6 +255,7 @@ impl ControlHandle {
         let paths = lock(&self.local.probes).qualities(Now::read());
         let unclean = lock(&self.local.unclean_failovers);
         ControlHealth {
+            election: Some(context.machine.cluster()).filter(|it| !it.is_served()),
             unclean_failovers: unclean.count(),
             recently_unclean_groups: unclean.recent_groups(),
             lacks_leader: !self.local.has_leader(&context, recovery::LEADER_TIMEOUT),
@@ -450,6 +463,7 @@ async fn serve(
     tasks.spawn(leader::serve(local.clone(), context.clone()));
     tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
     tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
+    tasks.spawn(vitals::report(local.clone(), context.clone()));
     tasks.spawn(settings::report_flags(local.clone(), context.clone()));
     tasks.spawn(contact::confirm(local.clone(), context.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
@@ -504,6 +518,7 @@ async fn serve(
 /// process.
 async fn hand_over(local: &Arc<LocalNode>) {
     let Some(context) = local.context().filter(|it| !it.is_rejoining) else { return };
+    lock(&local.vitals).end_recovery();
     let yields = Change::Yield { member: context.member, is_yielding: true };
     if let Err(error) = local.commit(vec![yields]).await {
         tracing::warn!(error, "could not hand over this node's primaries");

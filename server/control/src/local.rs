@@ -14,6 +14,7 @@ use velodrome_config::ClusterSecrets;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
+use velodrome_ring::vitals::ClusterVitals;
 
 use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
@@ -27,6 +28,7 @@ use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
 use crate::features::Features;
 use crate::status::Build;
+use crate::vitals::Reports;
 
 /// Why a request for the leader fails during an election, or without a quorum.
 pub(crate) const NO_LEADER: &str = "no leader at the moment";
@@ -77,9 +79,10 @@ pub(crate) struct LocalNode {
     pub(crate) script_load_lock: tokio::sync::RwLock<()>,
     /// Notified once the shards have loaded their data.
     pub(crate) is_loaded: Notify,
-    /// Wakes the leader when gossip reports a change.
+    /// Wakes the leader when gossip reports a change, or a node is sick.
     pub(crate) suspicion: Notify,
     pub(crate) probes: Mutex<Probes>,
+    pub(crate) vitals: Mutex<Reports>,
     pub(crate) unclean_failovers: Mutex<UncleanFailovers>,
 }
 
@@ -152,6 +155,7 @@ impl LocalNode {
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
             probes: Mutex::default(),
+            vitals: Mutex::default(),
             unclean_failovers: Mutex::default(),
         })
     }
@@ -391,7 +395,7 @@ impl LocalNode {
         let within = self.extend(within);
         let metrics = context.raft.metrics();
         let metrics = metrics.borrow();
-        if metrics.current_leader == Some(context.raft_id) {
+        if metrics.current_leader == Some(context.raft_id) && !self.abdicates() {
             return match metrics.millis_since_quorum_ack {
                 Some(since_quorum_ms) => u128::from(since_quorum_ms) < within.as_millis(),
                 // Either it has just been elected, or it led before its restart and Raft has resumed
@@ -400,6 +404,15 @@ impl LocalNode {
             };
         }
         lock(&self.leader_seen).is_some_and(|leader_seen| leader_seen.elapsed() < within)
+    }
+
+    pub(crate) fn vitals(&self) -> Arc<ClusterVitals> {
+        lock(&self.vitals).current()
+    }
+
+    /// Whether this node is sick, and leaves Raft's leadership to the others.
+    pub(crate) fn abdicates(&self) -> bool {
+        lock(&self.vitals).abdicates()
     }
 
     /// Records whether gossip considers a node down.

@@ -15,6 +15,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_ring::settings::Values;
+use velodrome_ring::vitals::Vitals;
 
 use super::handshake::Process;
 use super::state_machine::Types;
@@ -52,6 +53,10 @@ pub(crate) enum Request {
     SaveSettings,
     /// Empties the receiver's cache of the scripts that `EVAL` has sent.
     FlushScripts,
+    /// The sender's vitals.
+    Vitals(Member, Vitals),
+    /// Sent by a node whose Raft log hangs, to query a cluster state of a later revision.
+    Committed { after: u64 },
 }
 
 /// A message of the Raft protocol.
@@ -111,6 +116,10 @@ pub(crate) enum Response {
     },
     /// Response to `Request::Settings`.
     Settings(Values),
+    /// Response to `Request::Vitals`: the receiver's own, once it has joined.
+    Vitals(Option<(Member, Vitals)>),
+    /// Response to `Request::Committed`, in the encoding of a Raft snapshot.
+    Committed(Option<Vec<u8>>),
 }
 
 /// Sends a length-prefixed message. `id` correlates a response with its request.

@@ -1,5 +1,6 @@
 //! Executes administrative operations on the cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
-use super::{capacity, catch_up, recovery, settings};
+use super::{capacity, catch_up, recovery, settings, vitals};
 use crate::event::Operation;
 use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
@@ -37,6 +38,10 @@ pub(crate) async fn run(
     operation: Operation,
 ) -> Result<SimpleReply, String> {
     let context = wait_for_raft(local).await.ok_or(WAITING)?;
+    let unresponsive = match operation == Operation::Status && !context.is_rejoining {
+        true => vitals::refresh(local, &context).await,
+        false => BTreeSet::new(),
+    };
     let cluster = match context.is_rejoining {
         true => context.machine.latest(),
         false => context.machine.cluster(),
@@ -50,6 +55,8 @@ pub(crate) async fn run(
                 leader: leader.map(|(_, at)| at.node),
                 voters: context.machine.voters(),
                 builds: local.builds(),
+                vitals: local.vitals(),
+                unresponsive,
             };
             let shown = match context.is_rejoining {
                 true => as_seen_before_rejoining(local, &cluster).await,
@@ -155,7 +162,10 @@ async fn fail_over(
     let (member, name) = (node.info.member, &node.info.name);
     let is_replica = cluster.sole_primary().is_some_and(|it| it.member != member);
     if !is_replica && !can_hand_over(cluster, member) {
-        return Err(format!("no other node has live replicas of the groups that {name} serves"));
+        return Err(format!(
+            "no other node has live replicas of the groups that {name} serves, and can take them \
+             now; one that was sick or has handed over must wait for a minute"
+        ));
     }
     local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
     let then = match cluster.is_together() {

@@ -166,7 +166,10 @@ async fn run_connection(
         async move {
             while let Ok((id, response)) = message::receive::<Response>(&mut incoming).await {
                 // A failure may come from a namesake in another cluster, at the node's address.
-                if !matches!(response, Response::MetricsAck | Response::Failed(_)) {
+                if !matches!(
+                    response,
+                    Response::MetricsAck | Response::Vitals(_) | Response::Failed(_)
+                ) {
                     local.record_contact(node);
                 }
                 let requester = lock(&pending).remove(&id);

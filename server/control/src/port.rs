@@ -99,7 +99,7 @@ async fn serve_requests(
     let outgoing = Arc::new(Mutex::new(outgoing));
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Ok((id, request)) = message::receive::<Request>(&mut incoming).await {
-        if !matches!(request, Request::Metrics(_)) {
+        if !matches!(request, Request::Metrics(_) | Request::Vitals(..)) {
             local.record_contact(node);
         }
         let Ok(permit) = requests.clone().acquire_owned().await else { return };
@@ -145,6 +145,10 @@ async fn handle_request(
         Request::FlushScripts => {
             local.shards.flush_scripts();
             Response::Done
+        }
+        Request::Vitals(member, vitals) => crate::vitals::respond(local, member, vitals),
+        Request::Committed { after } => {
+            Response::Committed(local.context().and_then(|it| it.machine.encode_if_after(after)))
         }
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use velodrome_ring::cluster::{Change, Cluster};
 use velodrome_ring::replication::Proposal;
+use velodrome_ring::vitals::ClusterVitals;
 
 use super::local::LocalNode;
 
@@ -32,7 +33,9 @@ pub(crate) async fn commit(
             batch.extend(more);
         }
         if let Some(context) = local.context() {
-            retain_effective(&mut batch, &context.machine.cluster());
+            let cluster = context.machine.cluster();
+            retain_effective(&mut batch, &cluster);
+            withhold_sick_reports(&mut batch, &cluster, &local.vitals());
         }
         if batch.is_empty() {
             continue;
@@ -56,6 +59,19 @@ fn retain_effective(batch: &mut Vec<(u16, Proposal)>, cluster: &Cluster) {
         let before = next.clone();
         next.apply(proposal.clone());
         *next != before
+    });
+}
+
+/// Drops the reports of a sick replica in elections that can do without them.
+fn withhold_sick_reports(
+    batch: &mut Vec<(u16, Proposal)>,
+    cluster: &Cluster,
+    vitals: &ClusterVitals,
+) {
+    batch.retain(|(group, proposal)| {
+        let Proposal::Report { copy, .. } = *proposal else { return true };
+        let group = &cluster.groups[usize::from(*group)].configuration;
+        !(vitals.is_sick(copy) && group.wanted.is_none() && vitals.can_spare(cluster, group, copy))
     });
 }
 

@@ -20,6 +20,7 @@ use super::message::{Request, Response, Rpc};
 use super::raft_log::RaftLog;
 use super::recovery::LEADER_TIMEOUT;
 use super::state_machine::{RaftNode, StateMachine, Types};
+use super::vitals::is_raft_hung;
 
 /// How long a follower may take to persist an append. openraft calls this its heartbeat interval.
 const APPEND_MS_MAX: u64 = 4000;
@@ -77,8 +78,13 @@ pub(crate) async fn handle_rpc(
         local.leader_seen();
     }
     match rpc {
+        // They would pile up, and block the connection.
+        _ if is_raft_hung(local, context) => failed("the node's disk hangs"),
         // Raft's leader lease protects only the votes of followers.
-        Rpc::Vote(_) if leader.is_some_and(|(raft_id, _)| raft_id == context.raft_id) => {
+        Rpc::Vote(_)
+            if leader.is_some_and(|(raft_id, _)| raft_id == context.raft_id)
+                && !local.abdicates() =>
+        {
             Response::Vote(VoteResponse::new(vote, context.raft_log.last(), false))
         }
         Rpc::Append(it) => {

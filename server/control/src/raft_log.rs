@@ -7,6 +7,7 @@ use std::io::{self, Cursor};
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
@@ -95,6 +96,11 @@ impl RaftLog {
     /// The slowest write to the file since the last call, in microseconds.
     pub(crate) fn take_slowest_write_us(&self) -> u64 {
         lock(&self.0).journal.as_ref().map_or(0, |journal| journal.timer().take_slowest_us())
+    }
+
+    /// How long the write in progress has taken so far.
+    pub(crate) fn write_time(&self) -> Duration {
+        lock(&self.0).journal.as_ref().map_or(Duration::ZERO, |journal| journal.timer().elapsed())
     }
 
     /// The id of the last entry.

@@ -62,6 +62,8 @@ struct State {
     applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, RaftNode>,
     cluster: Arc<Cluster>,
+    /// A committed state from another node, which this node's Raft log may not have reached.
+    ahead: Option<Arc<Cluster>>,
     raft_ids: BTreeMap<NodeId, u64>,
     /// Decommissioned nodes. They cannot rejoin until `Change::Stay` readmits them.
     left: BTreeSet<NodeId>,
@@ -77,6 +79,7 @@ impl StateMachine {
             applied: None,
             membership: StoredMembership::default(),
             cluster: Arc::new(Cluster::new(layout)),
+            ahead: None,
             raft_ids: BTreeMap::new(),
             left: BTreeSet::new(),
             raft_log,
@@ -90,7 +93,24 @@ impl StateMachine {
 
     /// The current cluster state.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        lock(&self.state).cluster.clone()
+        lock(&self.state).newest()
+    }
+
+    /// The applied state as in a snapshot, if it is of a later revision.
+    pub(crate) fn encode_if_after(&self, revision: u64) -> Option<Vec<u8>> {
+        Some(lock(&self.state)).filter(|it| it.cluster.revision > revision)?.encode().ok()
+    }
+
+    /// Makes another node's applied state the current one, until this node's has caught up.
+    pub(crate) fn run_ahead(&self, snapshot: &[u8]) -> postcard::Result<()> {
+        let current = self.cluster();
+        let mut other = lock(&self.state).clone();
+        other.restore(&SnapshotMeta::default(), snapshot)?;
+        if other.cluster.id == current.id && other.cluster.revision > current.revision {
+            lock(&self.state).ahead = Some(other.cluster);
+            self.changes.send_modify(|count| *count += 1);
+        }
+        Ok(())
     }
 
     /// The cluster state with all entries of the Raft log, committed or not. It is all that a node
@@ -101,7 +121,7 @@ impl StateMachine {
         for entry in state.raft_log.entries_from(state.applied.next_index()) {
             state.apply(entry);
         }
-        state.cluster
+        state.newest()
     }
 
     /// The Raft ids of the members.
@@ -136,6 +156,28 @@ impl StateMachine {
 }
 
 impl State {
+    fn newest(&mut self) -> Arc<Cluster> {
+        self.ahead.take_if(|ahead| ahead.revision <= self.cluster.revision);
+        self.ahead.as_ref().unwrap_or(&self.cluster).clone()
+    }
+
+    /// The content of a Raft snapshot.
+    fn encode(&self) -> postcard::Result<Vec<u8>> {
+        let cluster = &*self.cluster;
+        postcard::to_stdvec(&(
+            cluster,
+            &self.raft_ids,
+            &self.left,
+            &cluster.programs,
+            &cluster.weights,
+            &cluster.primaries,
+            &cluster.settings,
+            &cluster.indexes,
+            &cluster.logs,
+            &cluster.flags,
+        ))
+    }
+
     /// Replaces the state by that in a Raft snapshot.
     fn restore(
         &mut self,
@@ -260,20 +302,7 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let state = lock(&self.state);
-        let cluster = &*state.cluster;
-        let bytes = postcard::to_stdvec(&(
-            cluster,
-            &state.raft_ids,
-            &state.left,
-            &cluster.programs,
-            &cluster.weights,
-            &cluster.primaries,
-            &cluster.settings,
-            &cluster.indexes,
-            &cluster.logs,
-            &cluster.flags,
-        ))
-        .map_err(|error| StorageIOError::read_state_machine(&error))?;
+        let bytes = state.encode().map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.membership.clone(),

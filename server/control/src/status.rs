@@ -6,9 +6,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use velodrome_config::version;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, NodeState, Primaries, group_of};
+use velodrome_ring::cluster::{
+    Change, Cluster, GROUP_COUNT, Group, NodeState, Primaries, group_of,
+};
 use velodrome_ring::planner::Progress;
 use velodrome_ring::replication::Configuration;
+use velodrome_ring::vitals::{ClusterVitals, SyncState, Vitals};
 
 /// The cluster as a node sees it.
 #[derive(Serialize, Deserialize)]
@@ -59,8 +62,13 @@ pub struct NodeStatus {
     pub cores: u16,
     /// Its availability zone, if configured.
     pub zone: Option<String>,
-    /// `up`, `down`, `leaving` or `handing over`.
+    /// `up`, `down`, `sick`, `recovering`, `leaving` or `handing over`.
     pub state: String,
+    /// `in sync`, or why its replicas are not. Releases up to 0.2.0 do not report it.
+    pub sync: Option<String>,
+    /// The age of the oldest write that it lacks.
+    #[serde(default)]
+    pub lag_ms: u64,
     /// Whether it is the Raft leader.
     pub is_leader: bool,
     /// Whether it is a Raft voter.
@@ -77,6 +85,18 @@ pub struct NodeStatus {
     pub version: Option<String>,
     /// The git commit of its binary, if `version` is known.
     pub commit: Option<String>,
+}
+
+impl NodeStatus {
+    /// Why the node's replicas could not complete a quorum now, if they could not.
+    #[must_use]
+    pub fn sync_problem(&self) -> Option<String> {
+        let sync = self.sync.as_deref().filter(|it| *it != SyncState::InSync.name())?;
+        Some(match sync == SyncState::Lagging.name() {
+            true => format!("{:.1} s behind", self.lag_ms as f64 / 1000.0),
+            false => sync.to_owned(),
+        })
+    }
 }
 
 /// What a node runs. The handshake carries this, so its fields never change.
@@ -148,6 +168,10 @@ pub struct RaftStatus {
     pub voters: Vec<NodeId>,
     /// What the other nodes run.
     pub builds: BTreeMap<NodeId, Build>,
+    /// What the nodes report.
+    pub vitals: Arc<ClusterVitals>,
+    /// The nodes that are not marked down, and have not responded just now.
+    pub unresponsive: BTreeSet<NodeId>,
 }
 
 /// The cluster state with the `unreachable` nodes shown as down and serving nothing. This is a
@@ -181,6 +205,15 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             false => raft.builds.get(&member.node).cloned(),
         };
         let (version, commit) = build.map(|build| (build.version, build.commit)).unzip();
+        let sync = match raft.vitals.state_of(cluster, member.node) {
+            SyncState::InSync if raft.unresponsive.contains(&member.node) => "unresponsive",
+            SyncState::Resynchronising if !cluster.is_served() => "waiting for a primary",
+            state => state.name(),
+        };
+        let has_data = |group: &&Group| {
+            group.configuration.copies.contains(&member)
+                || cluster.members_with_data(group).any(|it| it == member)
+        };
         NodeStatus {
             name: info.name.clone(),
             id: member.node.to_string(),
@@ -189,11 +222,13 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             client_address: client_address(state),
             cores: info.cores,
             zone: info.zone.clone(),
-            state: state_of(state).into(),
+            state: state_with_vitals(cluster, state, &raft.vitals).into(),
+            sync: Some(sync.into()),
+            lag_ms: raft.vitals.lag_of(cluster, member).age_ms,
             is_leader: raft.leader == Some(member.node),
             is_voter: raft.voters.contains(&member.node),
             primaries: count(&|group| group.primary == Some(member)),
-            replicas: count(&|group| group.copies.contains(&member)),
+            replicas: cluster.groups.iter().filter(has_data).count(),
             learning: count(&|group| group.new_member() == Some(member)),
             version,
             commit,
@@ -276,6 +311,18 @@ pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
 fn client_address(state: &NodeState) -> String {
     let (host, port) = (&state.info.client_host, state.info.resp_port);
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// A node that has been sick yields for another minute. That matters only if others yield too.
+fn state_with_vitals(cluster: &Cluster, state: &NodeState, vitals: &ClusterVitals) -> &'static str {
+    let member = state.info.member;
+    match vitals.of(member).filter(|_| !state.is_down && !state.is_leaving) {
+        Some(Vitals { sickness: Some(_), .. }) => "sick",
+        Some(Vitals { is_recovering: true, .. }) if state.is_yielding => {
+            if cluster.peers(member.node).any(|it| it.is_yielding) { "recovering" } else { "up" }
+        }
+        _ => state_of(state),
+    }
 }
 
 fn state_of(state: &NodeState) -> &'static str {

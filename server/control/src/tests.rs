@@ -24,6 +24,7 @@ use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
 use velodrome_ring::programs::{Before, Lesson};
 use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 use velodrome_ring::settings::{Settings, Values};
+use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
 
 use super::handshake::Purpose;
 use super::local::lock;
@@ -48,6 +49,7 @@ struct MockShards {
     handle: OnceLock<ControlHandle>,
     /// Groups that report load, and since when.
     busy: OnceLock<(Vec<u16>, Instant)>,
+    sickness: Mutex<Option<Sickness>>,
 }
 
 #[derive(Default)]
@@ -88,6 +90,12 @@ impl Shards for MockShards {
     }
 
     fn set_unreachable(&self, _: BTreeSet<NodeId>) {}
+
+    fn sample_vitals(&self, _: Duration) -> Vitals {
+        Vitals { sickness: *lock(&self.sickness), ..Vitals::default() }
+    }
+
+    fn set_vitals(&self, _: Arc<ClusterVitals>) {}
 
     fn metrics(&self) -> Vec<u8> {
         Vec::new()

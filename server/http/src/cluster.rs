@@ -410,8 +410,10 @@ async fn stats(app: AppState) -> Result<Json<ClusterTotals>, Problem> {
 struct NodeState {
     name: String,
     id: String,
-    /// `up`, `down`, `leaving` or `handing over`.
+    /// `up`, `down`, `sick`, `recovering`, `leaving` or `handing over`.
     state: String,
+    /// Why its replicas could not complete a quorum now; `null` if they are in sync.
+    sync_problem: Option<String>,
     /// The address for Redis clients.
     address: String,
     url: String,
@@ -434,6 +436,7 @@ impl NodeState {
     fn of(app: &AppState, node: NodeStatus, cluster: &Cluster) -> Self {
         Self {
             url: url_of_name(app, cluster, &node.name),
+            sync_problem: node.sync_problem(),
             name: node.name,
             id: node.id,
             state: node.state,

@@ -25,6 +25,7 @@ use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 use velodrome_ring::GROUP_COUNT;
+use velodrome_ring::vitals::SyncState;
 
 use crate::body::{JsonBody, QueryParams};
 use crate::gateway::{integer, text};
@@ -67,6 +68,8 @@ struct Health {
     total_nodes: usize,
     /// The number of nodes that are up.
     healthy_nodes: usize,
+    /// `in sync`, or why this node's replicas are not.
+    sync: &'static str,
 }
 
 /// Liveness probe: checks that every shard of this node responds. If other nodes are down, or this one
@@ -98,7 +101,8 @@ async fn ready(app: AppState) -> Result<Json<Health>, Problem> {
 }
 
 /// Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
-/// some keys therefore does not take all nodes out of rotation. Requires no authentication.
+/// some keys therefore does not take all nodes out of rotation. It also fails on a sick node that is no
+/// primary. Requires no authentication.
 #[utoipa::path(get, path = "/serving", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn serving(app: AppState) -> Result<Json<Health>, Problem> {
@@ -107,7 +111,13 @@ async fn serving(app: AppState) -> Result<Json<Health>, Problem> {
             "This node cannot serve most keys: too many nodes are down",
         ));
     }
-    Ok(Json(Health::now(&app, "serving")))
+    let (cluster, health) = (app.cluster(), Health::now(&app, "serving"));
+    let is_replaced =
+        cluster.nodes.get(&app.backend.id()).is_some_and(|it| !cluster.is_primary(it.info.member));
+    if matches!(sync_state(&app), Some(SyncState::Sick(_))) && is_replaced {
+        return Err(Problem::unavailable(format!("This node is sick: {}", health.sync)));
+    }
+    Ok(Json(health))
 }
 
 /// The number of groups that are served. Fails until the node has started completely.
@@ -122,12 +132,18 @@ fn served_groups(app: &AppState) -> Result<usize, Problem> {
     Ok(GROUP_COUNT - app.cluster().unserved_groups())
 }
 
+/// `None` while this node is no member.
+fn sync_state(app: &AppState) -> Option<SyncState> {
+    app.backend.health().observation.replicas.get(app.name()).map(|(state, _)| *state)
+}
+
 impl Health {
     fn now(app: &AppState, status: &'static str) -> Self {
         let cluster = app.cluster();
         Self {
             total_nodes: cluster.nodes.len(),
             healthy_nodes: cluster.nodes.values().filter(|node| !node.is_down).count(),
+            sync: sync_state(app).unwrap_or(SyncState::Down).name(),
             status,
             node_id: app.name().to_owned(),
             uptime: app.uptime_ms() / 1000,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use velodrome_ring::vitals::Lag;
 
 /// The statistics of every node in the cluster.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -75,6 +76,12 @@ pub struct ReplicaLag {
     pub age_ms: u64,
     /// It is not fully synchronised, so it may lack more than that.
     pub is_syncing: bool,
+}
+
+impl From<Lag> for ReplicaLag {
+    fn from(Lag { entries, age_ms, is_resynchronising }: Lag) -> Self {
+        Self { writes: entries, age_ms, is_syncing: is_resynchronising }
+    }
 }
 
 impl StatsCounters {

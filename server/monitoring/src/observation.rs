@@ -7,8 +7,12 @@ use utoipa::ToSchema;
 use velodrome_config::cluster_wide::OverriddenFlag;
 use velodrome_ring::cluster::{Cluster, SLOTS_PER_GROUP};
 use velodrome_ring::planner::Progress;
+use velodrome_ring::vitals::{Lag, SyncState};
 
 use crate::backup::BackupStatus;
+
+/// A disk with less free space is full.
+const FULL_BELOW_BYTES: u64 = 64 << 10;
 
 /// The input of the alerts. The default is a healthy standalone node.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +21,8 @@ pub struct Observation {
     pub wall_ms: u64,
     /// The state of the nodes and replicas.
     pub cluster: ClusterHealth,
+    /// Whether each node is in sync, by name.
+    pub replicas: BTreeMap<String, (SyncState, Lag)>,
     /// The node has loaded its data, and has not joined its cluster.
     pub awaits_cluster: bool,
     /// The node is a member, and has no contact with a Raft leader.
@@ -64,7 +70,7 @@ impl ClusterHealth {
         let down = cluster.nodes.values().filter(|node| node.is_down);
         let mut down: Vec<String> = down.map(|node| node.info.name.clone()).collect();
         down.sort();
-        let replicas = cluster.groups.iter().map(|group| cluster.live_replicas(group));
+        let replicas = cluster.groups.iter().map(|group| cluster.members_with_data(group).count());
         let replicas_min = replicas.clone().min().unwrap_or(0);
         let groups_with_min = replicas.filter(|count| *count == replicas_min).count();
         Self {
@@ -126,6 +132,13 @@ pub struct DiskSpace {
     pub size_bytes: u64,
     /// What an unprivileged user may still write.
     pub free_bytes: u64,
+}
+
+impl Persistence {
+    /// Whether the disk has next to no free space.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk.is_some_and(|it| it.free_bytes < FULL_BELOW_BYTES)
+    }
 }
 
 impl Observation {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use crate::clock::boot_ns;
 
@@ -30,6 +31,11 @@ impl WriteTimer {
     /// The slowest write since the last call, including the one in progress, in microseconds.
     pub fn take_slowest_us(&self) -> u64 {
         self.elapsed_ns().max(self.slowest_ns.swap(0, Relaxed)) / 1000
+    }
+
+    /// How long the write in progress has taken so far; zero if there is none.
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_nanos(self.elapsed_ns())
     }
 
     fn elapsed_ns(&self) -> u64 {

@@ -27,6 +27,7 @@ use crate::cluster::long_id;
 use crate::sentinel::topology::Topology;
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::node_state::NodeState;
 
 /// Redis's offset of the cluster bus port. Clients parse that port but never connect to it.
 const BUS_PORT_OFFSET: u16 = 10_000;
@@ -50,6 +51,7 @@ struct Entry {
 
 /// The cluster as one client sees it.
 pub(crate) struct ClientView<'a> {
+    node_state: &'a NodeState,
     cluster: Arc<Cluster>,
     /// `None` unless this node has joined a cluster.
     topology: Option<Arc<Topology>>,
@@ -73,7 +75,15 @@ impl<'a> ClientView<'a> {
         let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
         let (cluster, me) = cluster_and_self(shard);
         let topology = shard.env.node_state.cluster_topology();
-        Self { cluster, topology, me, reached, port, is_encrypted: session.profile().is_encrypted }
+        Self {
+            node_state: &shard.env.node_state,
+            cluster,
+            topology,
+            me,
+            reached,
+            port,
+            is_encrypted: session.profile().is_encrypted,
+        }
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
@@ -206,7 +216,9 @@ impl<'a> ClientView<'a> {
                 out.field("ip").bulk_str(host);
                 out.field("endpoint").bulk_str(host);
                 out.field("role").bulk_str(role);
-                out.field("replication-offset").integer(0);
+                let offset =
+                    self.info(endpoint.0).map_or(0, |it| self.node_state.offset_of(it.member));
+                out.field("replication-offset").integer(offset.cast_signed());
                 out.field("health").bulk_str(if is_down { "fail" } else { "online" });
             }
         }
@@ -549,7 +561,15 @@ mod tests {
     fn view(cluster: &Cluster) -> ClientView<'static> {
         let (cluster, me, reached) = (Arc::new(cluster.clone()), NodeId(1), Some("192.168.0.1"));
         let topology = Topology::of(&cluster, &[].into(), None).map(Arc::new);
-        ClientView { cluster, topology, me, reached, port: 6379, is_encrypted: false }
+        ClientView {
+            node_state: Box::leak(Box::default()),
+            cluster,
+            topology,
+            me,
+            reached,
+            port: 6379,
+            is_encrypted: false,
+        }
     }
 
     fn check_no_holes(ranges: &[(RangeInclusive<u16>, Endpoint)]) {

@@ -21,7 +21,7 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         let ids = names.iter().filter_map(|name| find(name.as_bytes())).map(|spec| spec.id);
         ids.map(|id| shard.env.metrics.calls.called[usize::from(id)]).sum()
     };
-    let lags = shard.store.replication().replica_lags.iter();
+    let lags = shard.store.replication().lag.by_replica().iter();
     let counters = StatsCounters {
         uptime_ms: shard.env.ctx.now_ms.saturating_sub(node_state.started_ms),
         items: published.keys.iter().sum(),
@@ -37,7 +37,7 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         connections: published.sessions,
         cpu_us: Some(published.cpu_us),
         cross_slot_commands: Some(published.cross_slot_commands),
-        replica_lags: lags.map(|(node, lag)| (node.to_string(), *lag)).collect(),
+        replica_lags: lags.map(|(member, lag)| (member.node.to_string(), (*lag).into())).collect(),
     };
     let (name, id) = (node_state.name.clone(), node_state.node.to_string());
     json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })

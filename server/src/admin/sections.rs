@@ -346,7 +346,11 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
         field(text, "primary_host", &primary.client_host);
         field(text, "primary_port", primary.resp_port);
     }
-    let replicas = if is_replica { 0 } else { env.node_state.topology(&env.config).replicas_min() };
+    // Redisson waits for this many, so a sick replica counts as little as a dead one.
+    let (topology, vitals) = (env.node_state.topology(&env.config), env.node_state.vitals());
+    let sick = topology.replicas().iter().filter(|it| it.is_up() && vitals.is_sick(it.info.member));
+    let replicas =
+        if is_replica { 0 } else { topology.replicas_min().saturating_sub(sick.count()) };
     field(text, "connected_slaves", replicas);
     for (name, value) in context.sentinel.into_iter().flat_map(SentinelView::replication_fields) {
         field(text, &name, value);
@@ -354,9 +358,8 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", &context.shard.env.node_state.run_id);
     field(text, "master_replid2", "0".repeat(40));
-    // Lettuce takes a replica at offset 0 for one that is loading, and does not read from it.
-    let offset_min = u64::from(cluster.nodes.len() > 1);
-    field(text, "master_repl_offset", context.sum.replicated_effects.max(offset_min));
+    let offset = context.sentinel.map_or(context.sum.replicated_effects, SentinelView::own_offset);
+    field(text, "master_repl_offset", offset);
     field(text, "unconfirmed_effects", context.sum.unconfirmed_effects);
     field(text, "replication_lag_ms", context.sum.replication_lag_ms);
     field(text, "second_repl_offset", -1);

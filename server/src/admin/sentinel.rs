@@ -12,6 +12,7 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::NodeInfo;
+use velodrome_ring::vitals::SyncState;
 
 use crate::admin::discovery::{expects_sentinel, is_cluster_client};
 use crate::cluster::long_id;
@@ -88,15 +89,17 @@ impl<'a> SentinelView<'a> {
             } else {
                 "connect"
             });
-            out.integer(0);
+            out.integer(self.own_offset().cast_signed());
         } else {
             let replicas = self.own_replicas();
             out.array(3);
             out.bulk_str("master");
-            out.integer(0);
+            out.integer(self.own_offset().cast_signed());
             out.array(replicas.len());
-            for (host, port) in replicas {
-                out.bulks([host, &port.to_string(), "0"].into_iter());
+            for info in replicas {
+                let ((host, port), offset) =
+                    (self.address(info), self.env.node_state.offset_of(info.member));
+                out.bulks([host, &port.to_string(), &offset.to_string()].into_iter());
             }
         }
     }
@@ -112,20 +115,33 @@ impl<'a> SentinelView<'a> {
 
     /// The fields of `INFO replication` about this node's master or replicas.
     pub(super) fn replication_fields(&self) -> Vec<(String, String)> {
+        let node_state = &self.env.node_state;
+        let (cluster, vitals) = (node_state.cluster(&self.env.config), node_state.vitals());
         if !self.reports_replica() {
-            let line = |(index, (host, port)): (usize, (&str, u16))| {
-                let state = format!("ip={host},port={port},state=online,offset=0,lag=0");
+            let line = |(index, info): (usize, &NodeInfo)| {
+                let ((host, port), offset) =
+                    (self.address(info), node_state.offset_of(info.member));
+                let lag_s = (vitals.lag_of(&cluster, info.member).age_ms + 500) / 1000;
+                let state = match vitals.state_of(&cluster, info.member.node) {
+                    SyncState::InSync | SyncState::Lagging => "online",
+                    SyncState::Resynchronising => "send_bulk",
+                    SyncState::Sick(_) | SyncState::Down => "offline",
+                };
+                let state =
+                    format!("ip={host},port={port},state={state},offset={offset},lag={lag_s}");
                 (format!("slave{index}"), state)
             };
             return self.own_replicas().into_iter().enumerate().map(line).collect();
         }
         let (host, port) = self.address(&self.topology.master().info);
         let link = if self.reaches(self.topology.master()) { "up" } else { "down" };
+        let is_syncing = vitals.state_of(&cluster, node_state.node) == SyncState::Resynchronising;
         let fields = [
             ("master_host", host),
             ("master_port", &port.to_string()),
             ("master_link_status", link),
-            ("master_sync_in_progress", "0"),
+            ("master_sync_in_progress", if is_syncing { "1" } else { "0" }),
+            ("slave_repl_offset", &self.own_offset().to_string()),
             ("slave_read_only", "0"),
         ];
         fields.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -165,15 +181,26 @@ impl<'a> SentinelView<'a> {
         self.addresses.data(&self.topology.master().info)
     }
 
-    /// The addresses of the live replicas, if this node is their master.
-    fn own_replicas(&self) -> Vec<(&str, u16)> {
+    /// A follower has that of its master, less its lag.
+    pub(super) fn own_offset(&self) -> u64 {
+        let node_state = &self.env.node_state;
+        match self.topology.replicas().iter().find(|it| it.node() == node_state.node) {
+            Some(own) if self.reports_replica() || self.topology.is_follower(own.node()) => {
+                node_state.offset_of(own.info.member)
+            }
+            _ => node_state.offset().max((!self.topology.replicas().is_empty()).into()),
+        }
+    }
+
+    /// The live replicas, if this node is their master.
+    fn own_replicas(&self) -> Vec<&NodeInfo> {
         let is_master = self.topology.master().node() == self.env.node_state.node;
         let replicas = self
             .topology
             .replicas()
             .iter()
             .filter(|it| is_master && it.is_up() && self.is_replica(it.node()));
-        replicas.map(|it| self.address(&it.info)).collect()
+        replicas.map(|it| &it.info).collect()
     }
 
     /// A link closes long before its node is declared down. Meanwhile node-redis must not be sent
@@ -215,7 +242,10 @@ impl<'a> SentinelView<'a> {
                 ("master-host", master_host),
                 ("master-port", &master_port),
                 ("slave-priority", "100"),
-                ("slave-repl-offset", "0"),
+                (
+                    "slave-repl-offset",
+                    &self.env.node_state.offset_of(replica.info.member).to_string(),
+                ),
                 ("replica-announced", "1"),
             ];
             let address = self.addresses.data(&replica.info);

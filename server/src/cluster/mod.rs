@@ -6,6 +6,7 @@
 
 pub(crate) mod callers;
 pub(crate) mod coalescing;
+pub(crate) mod lag;
 pub(crate) mod lane;
 pub(crate) mod ledger;
 pub(crate) mod links;

@@ -2,14 +2,12 @@
 
 use std::ops::Range;
 
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 use velodrome_engine::prefetch_whole;
-use velodrome_monitoring::cluster_stats::ReplicaLag;
-use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Prefetch, Replica, Standing};
 
+use crate::cluster::lag::{LagMeter, LogProgress};
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
 use crate::durability::positions::LoggedPositions;
@@ -108,14 +106,7 @@ pub(crate) struct Replication {
     pub(crate) heartbeat_ms: u64,
     /// Changes replicated since startup.
     pub(crate) effects: u64,
-    /// For each log and replica that lags: a version that it lacks, and when that was first seen.
-    lagging: HashMap<(u16, NodeId), (u64, u64)>,
-    /// The age of the oldest of those versions at the last sample.
-    pub(crate) lag_ms: u64,
-    /// The sum over all logs of the slowest replica's lag then.
-    pub(crate) lag_entries: u64,
-    /// The lag of each replica then, over all logs.
-    pub(crate) replica_lags: HashMap<NodeId, ReplicaLag>,
+    pub(crate) lag: LagMeter,
 }
 
 /// A store's role in the shared log.
@@ -149,21 +140,6 @@ pub(crate) struct ReadStatus {
 impl ReadStatus {
     /// That of reads which depend on no replica.
     pub(crate) const FINAL: Self = Self { leased_until_ms: u64::MAX, confirmed: Some(u64::MAX) };
-}
-
-/// A primary's position in a log, and how far its replicas are behind.
-pub(crate) struct LogLag {
-    latest: u64,
-    /// In effects; `None` for a replica that is not fully synchronised.
-    replicas: SmallVec<[(NodeId, Option<u64>); 2]>,
-}
-
-/// `None` on a follower.
-pub(crate) fn lag_of(replica: &Replica<Change>) -> Option<LogLag> {
-    replica.is_primary().then(|| LogLag {
-        latest: replica.position().0,
-        replicas: replica.lags().map(|(member, lag)| (member.node, lag)).collect(),
-    })
 }
 
 impl Replication {
@@ -218,28 +194,13 @@ impl Replication {
         Some(replica)
     }
 
-    /// Measures the replication lag. As a time, it is short by at most the interval between two calls.
-    pub(crate) fn sample_lag(&mut self, now_ms: u64, of_log: Option<LogLag>) {
-        let of_groups = self.own_logs().filter_map(|(group, it)| Some((group, lag_of(it)?)));
-        let (mut lagging, mut entries) = (HashMap::new(), 0);
-        let mut replica_lags = HashMap::<NodeId, ReplicaLag>::new();
-        for (log, LogLag { latest, replicas }) in of_groups.chain(of_log.map(|it| (SHARED_LOG, it)))
-        {
-            entries += replicas.iter().filter_map(|(_, lag)| *lag).max().unwrap_or(0);
-            for (node, lag) in replicas {
-                let total = replica_lags.entry(node).or_default();
-                total.is_syncing |= lag.is_none();
-                let Some(lag @ 1..) = lag else { continue };
-                let still_lacked =
-                    self.lagging.get(&(log, node)).filter(|(version, _)| *version > latest - lag);
-                let (version, since_ms) = still_lacked.copied().unwrap_or((latest, now_ms));
-                lagging.insert((log, node), (version, since_ms));
-                total.writes += lag;
-                total.age_ms = total.age_ms.max(now_ms.saturating_sub(since_ms));
-            }
-        }
-        self.lag_ms = replica_lags.values().map(|lag| lag.age_ms).max().unwrap_or(0);
-        (self.lagging, self.lag_entries, self.replica_lags) = (lagging, entries, replica_lags);
+    /// Measures the replication lag, given the progress of the shared log.
+    pub(crate) fn sample_lag(&mut self, now_ms: u64, of_log: Option<LogProgress>) {
+        let mut lag = std::mem::take(&mut self.lag);
+        let of_groups =
+            self.own_logs().filter_map(|(group, it)| Some((group, LogProgress::of(it)?)));
+        lag.sample(now_ms, of_groups.chain(of_log.map(|it| (SHARED_LOG, it))));
+        self.lag = lag;
     }
 
     /// The groups that this shard is the primary of, ascending, with their epochs.
@@ -288,28 +249,5 @@ impl Replication {
                 replica.is_sending(now_ms, to);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_replica_has_its_own_lag() {
-        let (mut replication, nodes) = (Replication::default(), [NodeId(1), NodeId(2)]);
-        for (now_ms, latest, lags, expected) in [
-            (100, 10, [Some(0), None], [(0, 0, false), (0, 0, true)]),
-            (200, 20, [Some(1), Some(5)], [(1, 0, false), (5, 0, false)]),
-            (300, 30, [Some(2), Some(15)], [(2, 0, false), (15, 100, false)]),
-        ] {
-            let replicas = nodes.into_iter().zip(lags).collect();
-            replication.sample_lag(now_ms, Some(LogLag { latest, replicas }));
-            let found = nodes.map(|node| replication.replica_lags[&node]);
-            assert_eq!(found.map(|it| (it.writes, it.age_ms, it.is_syncing)), expected);
-        }
-        assert_eq!((replication.lag_entries, replication.lag_ms), (15, 100));
-        replication.sample_lag(400, None);
-        assert!(replication.replica_lags.is_empty(), "a follower reports none");
     }
 }

@@ -75,6 +75,8 @@ pub(crate) struct Aof {
     /// When the oldest unsynced change was written; 0 if there is none.
     unsynced_since_ns: AtomicU64,
     is_disk_full: AtomicBool,
+    /// The disk hangs, and the cluster goes on without it.
+    is_given_up: AtomicBool,
     /// How many times all shards have enabled logging, as processed by the thread.
     eras: AtomicU64,
     /// The number of gaps: times when logging was disabled, or the disk may have lost changes.
@@ -282,7 +284,16 @@ impl Aof {
 
     /// Whether the disk is full or has failed.
     pub(crate) fn is_unwritable(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
+        self.is_disk_full.load(Ordering::Relaxed)
+            || self.has_ended.load(Ordering::Relaxed)
+            || self.is_given_up.load(Ordering::Relaxed)
+    }
+
+    /// Treats a disk that hangs as one that has failed, which ends all waits for it.
+    pub(crate) fn set_given_up(&self, is_given_up: bool) {
+        if self.is_given_up.swap(is_given_up, Ordering::Relaxed) != is_given_up {
+            self.mailboxes.wake_all();
+        }
     }
 
     /// The number of gaps in the AOF so far: periods in which it was disabled or the disk may have

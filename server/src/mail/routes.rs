@@ -51,6 +51,8 @@ pub(crate) struct Routes {
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
     are_together: bool,
+    /// This node is the primary of some slot.
+    has_own_slots: bool,
     /// The groups that a simulated cluster creates. The others have no keys and need no primary.
     #[cfg(test)]
     pub(crate) groups: GroupSet,
@@ -83,6 +85,7 @@ impl Routes {
             all_shards: (0..shards).collect(),
             was_served: true,
             are_together: false,
+            has_own_slots: true,
             #[cfg(test)]
             groups: GroupSet::ALL,
         }
@@ -152,6 +155,7 @@ impl Routes {
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
             are_together: cluster.is_together(),
+            has_own_slots: cluster.is_primary(me),
             cluster: Some(cluster),
             shards,
             addresses,
@@ -164,6 +168,10 @@ impl Routes {
             #[cfg(test)]
             groups: self.groups,
         }
+    }
+
+    pub(crate) fn has_own_slots(&self) -> bool {
+        self.has_own_slots
     }
 
     /// The address of the shard that serves a slot.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use velodrome_access::new_secret;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::{Config, rules};
@@ -20,6 +21,7 @@ use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::node::compression_worker::CompressionWorker;
 use crate::node::pacing::CpuSharing;
+use crate::node::watchdog::Watchdog;
 use crate::shard::loans::Lending;
 use crate::shard::node_state::NodeState;
 
@@ -39,6 +41,7 @@ pub(super) struct NodeContext {
     pub(super) lending: Arc<Lending>,
     pub(super) cpu_sharing: Option<CpuSharing>,
     pub(super) memory_bytes_max: u64,
+    pub(super) watchdog: Mutex<Watchdog>,
 }
 
 impl NodeContext {
@@ -119,6 +122,7 @@ impl NodeContext {
             lending: Arc::new(Lending::new(shards)),
             cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards], !plan.shared),
             hasher: KeyHasher::new(secrets),
+            watchdog: Mutex::default(),
             memory_bytes_max,
         })
     }

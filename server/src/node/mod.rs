@@ -12,6 +12,7 @@ mod pacing;
 mod redis_data;
 pub(crate) mod replay;
 pub(crate) mod turn;
+mod watchdog;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -38,6 +39,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
 use velodrome_ring::planner::REPLACE_AFTER_MS;
 use velodrome_ring::settings::Values;
+use velodrome_ring::vitals::{ClusterVitals, Vitals};
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
@@ -312,6 +314,21 @@ impl control::Shards for NodeContext {
         self.node_state.set_unreachable(nodes);
     }
 
+    fn sample_vitals(&self, raft_write_time: Duration) -> Vitals {
+        let node = &self.node_state;
+        Vitals {
+            sickness: self.watchdog.lock().examine(node, &self.mailboxes, raft_write_time),
+            is_recovering: false,
+            offset: node.offset(),
+            memory_bytes_max: node.memory_bytes_max.load(Ordering::Relaxed),
+            lags: node.lags(),
+        }
+    }
+
+    fn set_vitals(&self, vitals: Arc<ClusterVitals>) {
+        self.node_state.set_vitals(vitals);
+    }
+
     /// The time spent on each replication group, in microseconds.
     fn costs_us(&self) -> Vec<u64> {
         self.node_state.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
@@ -508,6 +525,7 @@ fn start_shard(
         // If another shard has failed to start, the receiver is already gone.
         let _ = ready_tx.send(built.as_ref().map(drop).map_err(Failure::clone));
         let Ok(turn) = built else { return };
+        context.watchdog.lock().watch(id);
         if let Err(error) = turn.run(context.cpu_sharing.as_ref()) {
             tracing::error!(%error, shard = id, "a shard's event loop failed");
             signals::request_stop();

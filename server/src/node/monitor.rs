@@ -115,9 +115,18 @@ impl MonitorThread {
             |node: &NodeId| Some((name_if_up(cluster, *node)?, versions.get(node).cloned()));
         let versions: BTreeMap<_, _> =
             cluster.nodes.keys().filter(is_known).filter_map(version).collect();
+        let vitals = node_state.vitals();
+        let replicas = cluster.nodes.iter().map(|(node, it)| {
+            (
+                it.info.name.clone(),
+                (vitals.state_of(cluster, *node), vitals.lag_of(cluster, it.info.member)),
+            )
+        });
+        let election = control.election.as_deref().filter(|_| is_member && !lacks_leader);
         Observation {
             wall_ms: wall_ms(),
-            cluster: ClusterHealth::of(cluster),
+            cluster: ClusterHealth::of(election.unwrap_or(cluster)),
+            replicas: replicas.collect(),
             awaits_cluster: config.is_clustered() && !is_member && !node_state.is_loading(),
             lacks_leader: is_member && lacks_leader,
             unclean_failovers: control.unclean_failovers,

@@ -258,6 +258,7 @@ impl<W: Wire> Turn<W> {
         self.mailboxes.turns_of(self.shard.env.id).begin();
         let began_ns = self.wire.now_ns();
         if began_ns >= self.wall_due_ns {
+            self.shard.env.node_state.pulses.add(self.shard.env.id, 1);
             self.check_wall_clock(began_ns);
         }
         if let Some((to, until_ns)) = self.shard.env.mail.lagging

@@ -246,7 +246,9 @@ impl Shard {
         knows_busy: bool,
     ) -> Option<Verdict> {
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
-        let disk = does.contains(flags::WRITE).then(|| self.store.aof_backpressure());
+        // A replica needs no disk to forward a write.
+        let writes_here = does.contains(flags::WRITE) && self.env.routes.has_own_slots();
+        let disk = writes_here.then(|| self.store.aof_backpressure());
         let refused = |text| Some(Verdict::Refused(Some(spec), CommandError::Static(text)));
         if knows_busy && let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command)
         {

@@ -4,7 +4,6 @@
 //! are clients, a tick finds idle and stuck connections, balances quotas and publishes the shard's
 //! metrics.
 
-use crate::cluster::replication::lag_of;
 use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -100,8 +99,7 @@ impl Shard {
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
         self.store.tick_log(&mut self.env);
-        let log_lag = self.store.tell_log(&mut self.env, |replica, _| lag_of(replica)).flatten();
-        self.store.replication_mut().sample_lag(self.env.ctx.now_ms, log_lag);
+        self.store.sample_lag(&mut self.env);
         self.env.mail.remote_outstanding =
             self.worker.sessions().map(|it| it.replies().len()).sum();
         self.publish();

@@ -21,6 +21,7 @@ use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
 use velodrome_ring::replication::{BacklogPool, Member};
+use velodrome_ring::vitals::{ClusterVitals, Lag};
 use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
@@ -62,6 +63,9 @@ pub(crate) struct NodeState {
     standalone: OnceLock<Arc<Cluster>>,
     cluster: Mutex<ClusterView>,
     peer_metrics: Mutex<BTreeMap<NodeId, PeerMetrics>>,
+    vitals: Mutex<Arc<ClusterVitals>>,
+    /// By shard: the lags of the replicas that follow it.
+    lags: Mutex<BTreeMap<u16, BTreeMap<Member, Lag>>>,
     /// Some nodes are unreachable, and too few remain to commit a failover.
     is_quorum_lost: AtomicBool,
     /// Why the cluster rejected this node, which then shuts down.
@@ -114,6 +118,8 @@ pub(crate) struct NodeState {
     pub(crate) startup_config: Config,
     /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
+    /// Changes about ten times a second while a shard turns.
+    pub(crate) pulses: PerShard,
     /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
@@ -156,6 +162,7 @@ impl NodeState {
             log: Arc::new(NodeLog::new(shards, backlog_pool.clone(), None)),
             backlog_pool,
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
+            pulses: PerShard::new(shards),
             connections: PerShard::new(shards),
             cross_shard_bytes: PerShard::new(shards),
             lock_waiters: PerShard::new(shards),
@@ -289,6 +296,45 @@ impl NodeState {
     pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<MetricsReading> {
         let report = self.peer_metrics.lock().get(&node)?.report.clone();
         serde_json::from_slice(&report).ok()
+    }
+
+    /// What decides which replicas are in sync.
+    pub(crate) fn vitals(&self) -> Arc<ClusterVitals> {
+        self.vitals.lock().clone()
+    }
+
+    pub(crate) fn set_vitals(&self, vitals: Arc<ClusterVitals>) {
+        *self.vitals.lock() = vitals;
+    }
+
+    /// The lag of each replica that follows this node, as of its shards' last ticks.
+    pub(crate) fn lags(&self) -> BTreeMap<Member, Lag> {
+        let mut sums = BTreeMap::<Member, Lag>::new();
+        for (member, lag) in self.lags.lock().values().flatten() {
+            sums.entry(*member).and_modify(|it| *it = it.plus(*lag)).or_insert(*lag);
+        }
+        sums
+    }
+
+    pub(crate) fn set_lags(&self, shard: u16, lags: BTreeMap<Member, Lag>) {
+        self.lags.lock().insert(shard, lags);
+    }
+
+    /// The writes that this node has replicated as a primary.
+    pub(crate) fn offset(&self) -> u64 {
+        self.gauges.iter().map(|it| it.replicated_effects.load(Ordering::Relaxed)).sum()
+    }
+
+    /// A node's replication offset: the master's, less what the node has not acknowledged. Lettuce takes
+    /// a replica at 0 for one that is loading, so the offsets of a cluster begin at 1.
+    pub(crate) fn offset_of(&self, member: Member) -> u64 {
+        let Some(topology) = self.cluster_topology() else { return 0 };
+        let (master, vitals) = (topology.master().info.member, self.vitals());
+        let report = vitals.of(master);
+        let offset =
+            if master.node == self.node { Some(self.offset()) } else { report.map(|it| it.offset) };
+        let lag = report.and_then(|it| it.lags.get(&member)).copied().unwrap_or_default();
+        offset.unwrap_or(0).saturating_sub(lag.entries).max(1)
     }
 
     /// The node's alerts and what they were derived from, at most a second old.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use velodrome_metrics::errors::ErrorCounts;
+use velodrome_ring::vitals::SyncState;
 use velodrome_ring::{GROUP_COUNT, SLOT_COUNT};
 
 use super::Second;
@@ -30,8 +31,6 @@ const FAILURES_MIN: usize = 3;
 const LOST_PROBES_MIN: u64 = 3;
 const LOSS_MIN: f64 = 0.02;
 const CLOCK_SKEW_MS_MAX: u64 = 1_000;
-/// A disk with less free space is full.
-const FULL_BELOW_BYTES: u64 = 64 << 10;
 /// Space is low below a twentieth of the disk, but never above this, unless a snapshot needs more.
 const LOW_SPACE_BYTES_MAX: u64 = 1 << 30;
 const CERTIFICATE_DAYS_MIN: u64 = 14;
@@ -71,6 +70,28 @@ pub(super) fn nodes_down(second: &Second<'_>, _: &Trends) -> Option<String> {
     let cluster = &second.observation.cluster;
     (!cluster.down.is_empty())
         .then(|| format!("Down: {}. {}.", cluster.down.join(", "), replicas(cluster)))
+}
+
+pub(super) fn nodes_sick(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let sick =
+        second.observation.replicas.iter().filter(|(_, it)| matches!(it.0, SyncState::Sick(_)));
+    let nodes = list(sick.map(|(name, (state, _))| format!("{name} ({})", state.name())))?;
+    Some(format!("Up, but unable to write and part of no quorum: {nodes}."))
+}
+
+pub(super) fn out_of_sync(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let nodes = second.observation.replicas.iter().filter_map(|(name, (state, lag))| match state {
+        SyncState::Lagging => Some(format!("{name} is {:.1} s behind", lag.age_ms as f64 / 1000.0)),
+        // Otherwise it has restarted or is new, which other alerts cover.
+        SyncState::Resynchronising if lag.is_resynchronising => {
+            Some(format!("{name} is resynchronising"))
+        }
+        _ => None,
+    });
+    Some(format!(
+        "Replicas are out of sync, so another failure could stop writes: {}.",
+        list(nodes)?
+    ))
 }
 
 pub(super) fn no_leader(second: &Second<'_>, _: &Trends) -> Option<String> {
@@ -204,12 +225,11 @@ pub(super) fn disk_full(second: &Second<'_>, _: &Trends) -> Option<String> {
     let persistence = persistence(second)?;
     if persistence.is_aof_unwritable {
         return Some(
-            "The disk of the append-only log is full or has failed: writes fail with MISCONF."
+            "The disk of the append-only log is full or has failed: the node replicates nothing, and as a primary it rejects writes with MISCONF."
                 .into(),
         );
     }
-    let is_full = persistence.disk?.free_bytes < FULL_BELOW_BYTES;
-    is_full.then(|| "The disk of the data directory is full.".to_owned())
+    persistence.is_disk_full().then(|| "The disk of the data directory is full.".to_owned())
 }
 
 pub(super) fn disk_space(second: &Second<'_>, trends: &Trends) -> Option<String> {

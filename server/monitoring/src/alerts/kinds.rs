@@ -77,6 +77,14 @@ pub static KINDS: &[Kind] = &[
                good, run velodrome cluster forget NODE and add a new one.",
     },
     Kind {
+        name: "node-sick",
+        severity: Critical,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::nodes_sick, Delay::Seconds(0)),
+        cure: "Repair its disk, or restart it if a shard has stalled. Restart no other node \
+               until velodrome cluster restart-check allows it.",
+    },
+    Kind {
         name: "no-leader",
         severity: Critical,
         scope: Scope::Node,
@@ -146,6 +154,14 @@ pub static KINDS: &[Kind] = &[
         check: Check::Fault(checks::under_replicated, Delay::Seconds(3)),
         cure: "With fewer nodes than --replicas, add a node with --join. Otherwise wait for the \
                resynchronisation: velodrome cluster status shows its progress.",
+    },
+    Kind {
+        name: "replica-out-of-sync",
+        severity: Warning,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::out_of_sync, Delay::Seconds(3)),
+        cure: "Check the network, CPU, disk and memory limit of that node. Restart no other \
+               node until velodrome cluster restart-check allows it.",
     },
     Kind {
         name: "node-flapping",

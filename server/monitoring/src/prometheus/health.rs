@@ -2,6 +2,7 @@
 
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_ring::SLOT_COUNT;
+use velodrome_ring::vitals::SyncState;
 
 use super::family::Families;
 use super::{Scrape, if_known, seconds};
@@ -46,6 +47,12 @@ fn add_cluster(all: &mut Families, Scrape { cluster, health, .. }: &Scrape<'_>) 
     all.gauge("velodrome_replicas_min", help).set(cluster.replicas_min as u64);
     all.gauge("velodrome_replicas_wanted", "The cluster's replication factor")
         .set(cluster.replicas_wanted as u64);
+    let replicas = health.observation.replicas.iter();
+    let replicas: Vec<_> = replicas.map(|(name, it)| (vec![("node", name.clone())], *it)).collect();
+    all.gauge("velodrome_replica_in_sync", "Whether a node's replicas could complete a quorum")
+        .each(&replicas, |(state, _)| (*state == SyncState::InSync).into());
+    all.gauge("velodrome_replica_lag_seconds", "Age of the oldest write that a node lacks")
+        .each(&replicas, |(_, lag)| lag.age_ms as f64 / 1000.0);
     all.gauge("velodrome_has_leader", "Whether the node is standalone or has a Raft leader")
         .set((!(*awaits_cluster || *lacks_leader)).into());
     all.counter("velodrome_failovers_total", "Failovers that the node has seen, planned or not")

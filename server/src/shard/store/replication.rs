@@ -19,6 +19,7 @@ use velodrome_ring::replication::{
     Action, BEAT_MS, Member, Message as ReplicationMessage, Replica, Version, Weight,
 };
 
+use crate::cluster::lag::LogProgress;
 use crate::cluster::replication::{Replication, prefetch_replicas, slots_of};
 use crate::durability::aof::Backpressure;
 use crate::limits::{
@@ -360,6 +361,15 @@ impl Store {
     pub(crate) fn record_liveness(&mut self, env: &mut Env, from: Member) {
         self.tell_log(env, |replica, now_ms| replica.heard(now_ms, from));
         self.replication.for_each(|replica| replica.heard(env.ctx.now_ms, from));
+    }
+
+    /// Measures the lag of its replicas, and publishes it.
+    pub(crate) fn sample_lag(&mut self, env: &mut Env) {
+        if self.is_replicated() {
+            let of_log = self.tell_log(env, |replica, _| LogProgress::of(replica)).flatten();
+            self.replication.sample_lag(env.ctx.now_ms, of_log);
+            env.node_state.set_lags(self.id, self.replication.lag.by_replica().clone());
+        }
     }
 
     /// Uses the shared log's replica, if this shard's links carry it.
