@@ -41,6 +41,8 @@ pub struct Engine<E: Effects> {
     pub(crate) ceiling: u64,
     /// Bytes above the ceiling, used to add TTLs while memory is full.
     pub(crate) overdraft: u64,
+    /// See [`Engine::limit_large_values`].
+    pub(crate) mapping_bytes_max: u64,
     pub(crate) index: Index,
     pub(crate) segments: Segments,
     pub(crate) large: LargeValues,
@@ -104,6 +106,7 @@ impl<E: Effects> Engine<E> {
             address_space_bytes: bytes,
             ceiling: config.limits.memory_bytes_max,
             overdraft: 0,
+            mapping_bytes_max: u64::MAX,
             index: Index::reserve(bytes).map_err(reserve_error)?,
             segments,
             large: LargeValues::default(),

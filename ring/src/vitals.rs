@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::cluster::Cluster;
 use crate::node::NodeId;
@@ -128,13 +129,19 @@ impl ClusterVitals {
         others.filter(|it| self.is_in_sync(cluster, group, **it)).count() > group.copies.len() / 2
     }
 
-    /// The largest memory limit that a quorum of a group's replicas has.
-    #[must_use]
-    pub fn quorum_memory_bytes(&self, group: &Configuration) -> u64 {
+    /// The largest memory limit that a quorum has in each of these groups; `u64::MAX` if all limits are equal.
+    pub fn quorum_memory_bytes<'a>(&self, groups: impl Iterator<Item = &'a Configuration>) -> u64 {
+        let all = self.0.values().map(|it| it.memory_bytes_max);
+        if all.clone().min() == all.max() {
+            return u64::MAX;
+        }
         let limit_of = |it: &Member| self.of(*it).map_or(u64::MAX, |it| it.memory_bytes_max);
-        let mut limits: Vec<u64> = group.copies.iter().map(limit_of).collect();
-        limits.sort_unstable();
-        limits.into_iter().nth_back(group.copies.len() / 2).unwrap_or(u64::MAX)
+        let of_quorum = |group: &Configuration| {
+            let mut limits: SmallVec<[u64; 8]> = group.copies.iter().map(limit_of).collect();
+            limits.sort_unstable();
+            limits.into_iter().nth_back(group.copies.len() / 2)
+        };
+        groups.filter_map(of_quorum).min().unwrap_or(u64::MAX)
     }
 
     fn judge(&self, cluster: &Cluster, member: Member, lag: Lag) -> SyncState {

@@ -87,8 +87,9 @@ impl<E: Effects> Engine<E> {
     /// rollback. Like [`Engine::without_memory_limit`], but values may also have any length.
     pub fn without_limits<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let value_len_max = core::mem::replace(&mut self.limits.value_len_max, usize::MAX);
+        let mapping_bytes_max = core::mem::replace(&mut self.mapping_bytes_max, u64::MAX);
         let result = self.without_memory_limit(change);
-        self.limits.value_len_max = value_len_max;
+        (self.limits.value_len_max, self.mapping_bytes_max) = (value_len_max, mapping_bytes_max);
         result
     }
 

@@ -169,6 +169,11 @@ impl<E: Effects> Engine<E> {
         Some((self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freed as u64))
     }
 
+    /// Rejects values of more than `bytes`, as if they exceeded the memory limit.
+    pub fn limit_large_values(&mut self, bytes: u64) {
+        self.mapping_bytes_max = bytes;
+    }
+
     /// Sets whether `maintain` defers eviction, because the memory limit is about to rise.
     pub fn defer_eviction(&mut self, is_deferred: bool) {
         self.victim.is_deferred = is_deferred;
@@ -407,6 +412,12 @@ impl<E: Effects> Engine<E> {
     /// it.
     #[inline(never)]
     fn reserve_mapping(&mut self, mapped_len: u64, now_ms: u64) -> Result<(), EngineError> {
+        if mapped_len > self.mapping_bytes_max {
+            return Err(EngineError::OutOfMemory {
+                needed: mapped_len,
+                limit: self.mapping_bytes_max,
+            });
+        }
         self.release_idle(mapped_len);
         while self.large.mappings() >= self.limits.large_values_max {
             // Collections have no mapping, but they may be all that the samples find.
@@ -526,7 +537,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Bytes of all items, without the index.
-    pub(super) fn stored_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         self.segments.totals().live_bytes + self.large.stored_bytes()
     }
 

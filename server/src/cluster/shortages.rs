@@ -1,9 +1,15 @@
 //! Tracks memory shortages on replicas, in both of a shard's roles: replica and primary.
 
 use velodrome_ring::replication::QUIET_BEAT_MS;
+use velodrome_ring::vitals::{Lag, SyncState};
+
+use crate::limits::LINK_HEARTBEAT_MS;
 
 /// How long a report is valid. It is repeated with every acknowledgement.
 const REPORT_MS: u64 = 3 * QUIET_BEAT_MS;
+
+/// A replica's lag is known to within this time: two ticks of an idle shard.
+const LAG_ERROR_MS: u64 = 2 * LINK_HEARTBEAT_MS;
 
 /// Reports of memory shortage that a shard has sent and received.
 #[derive(Debug, Default)]
@@ -12,7 +18,23 @@ pub(crate) struct Shortages {
     notified: Vec<u16>,
     /// The replicas that have reported a shortage.
     reported: Vec<Report>,
+    /// How far this primary shrinks for each of them.
+    targets: Vec<Target>,
+    /// The size of this store's items at its last tick.
+    pub(crate) stored_at_tick_bytes: u64,
     pub(crate) warning: DeclineWarning,
+}
+
+/// The size at which a primary has freed what a replica lacked. The replica repeats its report until
+/// it has applied that, and only a later one can lower the target.
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    address: u16,
+    stored_bytes: u64,
+    /// What the replica lacked, for as long as it reports nothing else.
+    unchanged_bytes: Option<u64>,
+    reached_ms: Option<u64>,
+    until_ms: u64,
 }
 
 /// An uninterrupted shortage of the replica at `address`.
@@ -42,15 +64,51 @@ impl Shortages {
         std::mem::take(&mut self.notified)
     }
 
-    /// Records whether the replica at `address` is short of memory. The report expires after
-    /// `REPORT_MS`.
-    pub(crate) fn receive(&mut self, address: u16, is_short: bool, now_ms: u64) {
+    /// Records what the replica at `address` lacks, and returns how much of that a primary with
+    /// `stored_bytes` has yet to free. The report expires after `REPORT_MS`.
+    pub(crate) fn receive(
+        &mut self,
+        now_ms: u64,
+        (address, lacking_bytes): (u16, u64),
+        stored_bytes: u64,
+        lag: impl FnOnce() -> Lag,
+    ) -> u64 {
         let earlier = self.reports(now_ms).find(|it| it.address == address);
         self.reported.retain(|it| it.address != address && now_ms < it.until_ms);
-        if is_short {
-            let since_ms = earlier.map_or(now_ms, |it| it.since_ms);
-            self.reported.push(Report { address, since_ms, until_ms: now_ms + REPORT_MS });
+        self.targets.retain(|it| now_ms < it.until_ms);
+        if lacking_bytes == 0 {
+            return 0;
         }
+        let until_ms = now_ms + REPORT_MS;
+        let next = Target {
+            address,
+            stored_bytes: stored_bytes.saturating_sub(lacking_bytes),
+            unchanged_bytes: Some(lacking_bytes),
+            reached_ms: None,
+            until_ms,
+        };
+        let (mut target, mut is_behind) =
+            (self.targets.extract_if(.., |it| it.address == address).next().unwrap_or(next), false);
+        target.unchanged_bytes.take_if(|it| *it != lacking_bytes);
+        if let Some(waited_ms) =
+            target.reached_ms.and_then(|it| now_ms.checked_sub(it + LAG_ERROR_MS))
+        {
+            let lag = lag();
+            is_behind = lag.state() == SyncState::Lagging;
+            if target.unchanged_bytes.is_none()
+                && (lag.is_resynchronising || lag.age_ms <= waited_ms)
+            {
+                target = next;
+            }
+        }
+        let excess_bytes = stored_bytes.saturating_sub(target.stored_bytes).min(lacking_bytes);
+        target.reached_ms = target.reached_ms.or((excess_bytes == 0).then_some(now_ms));
+        self.targets.push(Target { until_ms, ..target });
+        if excess_bytes > 0 || !is_behind {
+            let since_ms = earlier.map_or(now_ms, |it| it.since_ms);
+            self.reported.push(Report { address, since_ms, until_ms });
+        }
+        excess_bytes
     }
 
     /// The replicas that are short of memory.
@@ -75,5 +133,34 @@ impl DeclineWarning {
                  until it fits: raise --max-memory, or delete keys"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is left of 1000 bytes after ten seconds of reports, and whether writes are stopped then.
+    /// `report` gives the lacking bytes and the lag at a time.
+    fn shrink(report: impl Fn(u64) -> (u64, u64)) -> (u64, bool) {
+        let (mut shortages, mut stored_bytes) = (Shortages::default(), 1000);
+        for now_ms in (0..10_000).step_by(100) {
+            let (bytes, age_ms) = report(now_ms);
+            let lag = || Lag { age_ms, ..Lag::default() };
+            stored_bytes -= shortages.receive(now_ms, (7, bytes), stored_bytes, lag);
+        }
+        (stored_bytes, shortages.reports(10_000).next().is_some())
+    }
+
+    #[test]
+    fn a_replica_that_is_behind_gets_its_shortage_freed_once() {
+        assert_eq!(shrink(|now_ms| (100, now_ms)), (900, false));
+        assert_eq!(shrink(|now_ms| (100 + now_ms % 7, 12_000)), (900, false));
+    }
+
+    #[test]
+    fn a_replica_in_sync_gets_more_only_if_that_has_had_an_effect() {
+        assert_eq!(shrink(|_| (100, 0)), (900, true));
+        assert_eq!(shrink(|now_ms| (if now_ms == 0 { 100 } else { 30 }, 0)), (870, true));
     }
 }

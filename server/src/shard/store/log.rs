@@ -157,6 +157,7 @@ impl Store {
         if env.log.awaits_fsync() {
             env.log.notify(env.id);
         }
+        self.tick_replica_memory(env);
         if self.replication.shared.is_some() {
             let (id, capacity) = (self.id, self.log_capacity(env));
             env.with_log(|log| log.set_capacity(id, capacity));

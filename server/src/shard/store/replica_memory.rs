@@ -8,14 +8,19 @@
 //!          writes with OOM              flight are stored        group resynchronises later
 //! ```
 //!
+//! What primaries send in spite of a shortage drains queues, or comes with evictions. So a replica that
+//! is far above its limit, as after that was lowered, still grows by an overdraft in each tick.
+//!
 //! Kept items can fill one shard while the others have a cache to evict. Those then report a shortage
 //! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
 
 use velodrome_data::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect};
+use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
 use crate::cluster::replication::{Unavailable, slots_of};
+use crate::durability::aof::Backpressure;
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
     REPLICA_OVERDRAFT_BYTES_MIN, UNCONFIRMED_BYTES_MAX,
@@ -65,7 +70,7 @@ impl Store {
                 let replaced = self.engine.range_bytes(slots_of(group), after, until, written);
                 written.saturating_sub(replaced) as u64 <= self.capacity(self.overdraft() / 2)
             }
-            None => written as u64 <= self.capacity(self.overdraft()),
+            None => written as u64 <= self.capacity_for_writes(env, group, self.overdraft()),
         };
         let is_storable = |effect: Effect<'_>| match effect.change {
             EngineChange::Written { key, .. } | EngineChange::Spliced { key, .. } => {
@@ -84,8 +89,29 @@ impl Store {
     /// overdraft also covers all that a primary may have in flight.
     pub(super) fn log_capacity(&self, env: &Env) -> Capacity {
         let in_flight = (UNCONFIRMED_BYTES_MAX / env.node_state.shard_count()) as u64;
-        let bytes = self.capacity(self.overdraft() + in_flight);
+        let bytes = self.capacity_for_writes(env, FIRST_GROUP, self.overdraft() + in_flight);
         Capacity { bytes, key_len_max: self.engine.key_len_max() }
+    }
+
+    /// A learner must not grow beyond its limit, because no primary stops writes for it.
+    fn capacity_for_writes(&self, env: &Env, group: u16, overdraft: u64) -> u64 {
+        let is_replica =
+            env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
+                it.groups[usize::from(group)].configuration.copies.contains(&me)
+            });
+        let allowed_bytes = self.replication.shortages.stored_at_tick_bytes + overdraft;
+        let growth =
+            if is_replica { allowed_bytes.saturating_sub(self.engine.stored_bytes()) } else { 0 };
+        self.capacity(overdraft).max(growth)
+    }
+
+    /// Renews the overdraft of a replica. As a primary, it refuses values that no quorum could store.
+    pub(super) fn tick_replica_memory(&mut self, env: &Env) {
+        let Some(cluster) = &env.routes.cluster else { return };
+        self.replication.shortages.stored_at_tick_bytes = self.engine.stored_bytes();
+        let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
+        let groups = led.map(|(group, _)| &cluster.groups[usize::from(group)].configuration);
+        self.engine.limit_large_values(vitals.quorum_memory_bytes(groups));
     }
 
     fn overdraft(&self) -> u64 {
@@ -141,15 +167,24 @@ impl Store {
         }
     }
 
+    /// A replica that cannot write applies nothing, so nothing that its primaries do would help it.
+    fn is_sick(&self) -> bool {
+        self.aof_backpressure == Backpressure::Reject
+    }
+
     fn can_take_writes(&self) -> bool {
         let engine = &self.engine;
         match kept::is_beside_cache(engine) {
+            _ if self.is_sick() => true,
             true => engine.replica_headroom() >= 0 && engine.replica_excess_bytes() == 0,
             false => self.lacking_bytes() == 0,
         }
     }
 
     fn lacking_bytes(&self) -> u64 {
+        if self.is_sick() {
+            return 0;
+        }
         let target_headroom =
             self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE + self.bytes_to_donate();
         let shortfall = target_headroom.saturating_add_signed(-self.engine.replica_headroom());
@@ -160,12 +195,23 @@ impl Store {
     /// primary may evict for it.
     pub(crate) fn replica_is_short(&mut self, env: &Env, from: u16, shortfall_bytes: u64) {
         let now_ms = env.ctx.now_ms;
-        self.replication.shortages.receive(from, shortfall_bytes > 0, now_ms);
+        let lag = || {
+            env.routes
+                .peer(from)
+                .and_then(|it| env.node_state.lags().remove(&it.member))
+                .unwrap_or_default()
+        };
+        let excess_bytes = self.replication.shortages.receive(
+            now_ms,
+            (from, shortfall_bytes),
+            self.engine.stored_bytes(),
+            lag,
+        );
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
-            let freed_bytes = self.engine.evict_bytes(shortfall_bytes - evicted, now_ms);
+            let freed_bytes = self.engine.evict_bytes(excess_bytes - evicted, now_ms);
             evicted += freed_bytes;
-            if freed_bytes == 0 || evicted >= shortfall_bytes / EVICTED_SHARE {
+            if freed_bytes == 0 || evicted >= excess_bytes.min(shortfall_bytes / EVICTED_SHARE) {
                 break;
             }
         }
