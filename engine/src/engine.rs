@@ -14,7 +14,7 @@ use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
 use crate::databases::DatabaseSet;
 use crate::error::StartError;
-use crate::eviction::{AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
+use crate::eviction::{Accesses, AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
 use crate::expiry::{DeferredKeys, FieldHints, ReplayUsage, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
@@ -61,6 +61,7 @@ pub struct Engine<E: Effects> {
     pub(crate) loaded: LoadedExpiries,
     pub(crate) policy: PolicyState,
     pub(crate) kept_databases: DatabaseSet,
+    pub(crate) accesses: Accesses,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
     pub(crate) compaction_delay: Option<CompactionDelay>,
@@ -121,6 +122,7 @@ impl<E: Effects> Engine<E> {
             loaded: LoadedExpiries::default(),
             policy: PolicyState::new(config.policy),
             kept_databases: config.kept_databases,
+            accesses: Accesses::default(),
             pool: Pool::default(),
             victim: Victim::default(),
             compaction_delay: None,

@@ -51,7 +51,7 @@ pub use config::{Config, Limits};
 pub use databases::{DatabaseMap, DatabaseSet};
 pub use engine::Engine;
 pub use error::{EngineError, StartError};
-pub use eviction::{EvictionEstimate, Policy};
+pub use eviction::{Access, EvictionEstimate, Policy};
 pub use expiry::FIELDS_EXPIRED;
 pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};

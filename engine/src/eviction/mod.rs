@@ -22,6 +22,7 @@
 //! lowest-scored one can be found exactly. After `reserve` has succeeded, the operation that it was
 //! called for stays within the limit.
 
+mod accesses;
 mod ages;
 mod compaction;
 mod compress;
@@ -33,6 +34,8 @@ mod queues;
 mod victim;
 mod walk;
 
+pub use accesses::Access;
+pub(crate) use accesses::Accesses;
 pub(crate) use ages::AgeWalk;
 pub(crate) use compaction::CompactionDelay;
 pub use estimate::EvictionEstimate;

@@ -118,7 +118,7 @@ impl<E: Effects> Engine<E> {
         if let Some(at) = found {
             if !self.segments.record(at).is_expired(now_ms) {
                 self.counters.hits += 1;
-                self.mark_used(at);
+                self.mark_read(at);
                 return Some(self.item(at));
             }
             if !self.is_replica(key.slot) {
@@ -269,7 +269,7 @@ impl<E: Effects> Engine<E> {
         self.hot_keys.access(key, now_ms);
         self.track_access(key, now_ms);
         let found = self.find(key).filter(|at| !self.segments.record(*at).is_expired(now_ms));
-        found.into_iter().for_each(|at| self.mark_used(at));
+        found.into_iter().for_each(|at| self.mark_read(at));
         found.is_some()
     }
 

@@ -302,6 +302,8 @@ pub(crate) enum Message {
     Records(Records),
     /// [`ForwardedRequest::core`] of each request, as the last entry of their batch.
     Cores(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Reads of items that the receiver replicates, as `velodrome_engine::Access`.
+    Accesses(Vec<u64>),
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

@@ -396,6 +396,7 @@ impl Shard {
             Message::Report { conn, client, report } => {
                 self.take_old_report(Identity::anonymous(conn, client), report)
             }
+            Message::Accesses(words) => self.store.repeat_accesses(&words),
             Message::Records(records) => self.take_records(records),
             Message::Script { source } => {
                 self.env.node_state.scripts.add_evaluated(&sha1_of(&source), &source);
@@ -449,12 +450,13 @@ impl Shard {
     }
 }
 
-/// Whether an entry has only changes and acknowledgements.
+/// Whether an entry has only changes, acknowledgements or accesses.
 fn may_need_only_store(entry: &BatchEntry) -> bool {
     match entry {
         BatchEntry::Message(message) if let Message::Replication(all) = &**message => {
             all.iter().all(|(_, it)| !it.resynchronises())
         }
+        BatchEntry::Message(message) => matches!(**message, Message::Accesses(_)),
         _ => false,
     }
 }

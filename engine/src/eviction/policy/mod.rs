@@ -215,6 +215,10 @@ impl PolicyState {
         core::mem::replace(&mut self.is_paused, is_paused)
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
     /// Sets whether there are replica slots.
     pub(crate) fn set_has_replica_slots(&mut self, has_replica_slots: bool) {
         self.has_replica_slots = has_replica_slots;

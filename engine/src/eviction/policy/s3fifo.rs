@@ -15,7 +15,7 @@
 
 /// Uses after which a new item moves to the main queue.
 const USES_TO_PROMOTE: u32 = 2;
-pub(super) const USES_MAX: u32 = 3;
+pub(crate) const USES_MAX: u32 = 3;
 /// The small queue gets 1/N of the capacity.
 const SMALL_SHARE: u64 = 10;
 /// Capacity of the ghost queue, in tenths of the cache's capacity.

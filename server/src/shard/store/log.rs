@@ -158,6 +158,7 @@ impl Store {
             env.log.notify(env.id);
         }
         self.tick_replica_memory(env);
+        self.share_accesses(env);
         if self.replication.shared.is_some() {
             let (id, capacity) = (self.id, self.log_capacity(env));
             env.with_log(|log| log.set_capacity(id, capacity));

@@ -9,12 +9,14 @@
 //! | `adoption` | its groups and roles in a cluster |
 //! | `replication`, `log` | replicates groups in their own logs; in the shared log |
 //! | `leases`, `replica_memory` | reads as a primary; memory as a replica |
+//! | `accesses` | shares reads with replicas |
 //! | `atomic_commit` | its part in atomic commits across groups |
 //! | `packed` | the settings of packed types |
 //! | `queues` | reports lists and streams |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
+mod accesses;
 pub(crate) mod admission;
 mod adoption;
 mod aof;

@@ -467,6 +467,7 @@ impl Store {
         self.drain_window(env);
         self.renew_reads(env);
         self.end_shortage(env);
+        self.share_due_accesses(env);
         let mut has_beaten = false;
         if !env.coalescing.delays(self.id) {
             has_beaten = self.mark_heartbeats(env);
@@ -480,6 +481,7 @@ impl Store {
     /// The part of [`Store::replicate`] that a borrower does.
     pub(crate) fn send_changes(&mut self, env: &mut Env) {
         self.follow(env);
+        self.share_due_accesses(env);
         if !self.replication.changed.is_empty() && !env.coalescing.delays(self.id) {
             self.end_turn_of_groups(env);
         }
