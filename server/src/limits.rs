@@ -310,6 +310,10 @@ pub(crate) const BACKLOG_POOL_BYTES: usize = 32 << 20;
 pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
 /// The groups of a shared log that such a message covers.
 pub(crate) const RANGE_GROUPS_MAX: usize = 32;
+/// Maximum ranges in flight to a follower of the shared log: 800 MB/s at a round trip of 10 ms.
+pub(crate) const RANGES_AHEAD_MAX: usize = 32;
+/// Fewer are sent if they queue for longer, because new entries queue behind them.
+pub(crate) const RANGE_QUEUE_MS_MAX: u64 = 25;
 
 /// Up to this size, an entry of a replication log is replicated atomically. Values of
 /// [`SLICED_VALUE_BYTES`] or more do not count. It leaves a frame room for the length of each change.

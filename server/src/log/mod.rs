@@ -22,6 +22,7 @@
 //! | `outbox` | batches the messages for replicas that the quorum does not need |
 //! | `round` | work that stores do for the log |
 //! | `positions` | each group's last entry, so that a resynchronisation copies only what differs |
+//! | `read_ahead` | keeps several ranges of a resynchronisation in flight |
 //! | `updates` | the cluster states that the log has yet to adopt |
 //!
 //! Invariants:
@@ -38,6 +39,7 @@ pub(crate) mod handle;
 pub(crate) mod large_writes;
 mod outbox;
 mod positions;
+mod read_ahead;
 pub(crate) mod round;
 mod sequencer;
 pub(crate) mod state;

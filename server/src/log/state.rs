@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use velodrome_ring::NodeId;
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
     Action, BEAT_MS, BacklogPool, Leases, Level, Member, Message, Promise, Proposal, Refusal,
@@ -25,6 +26,7 @@ use crate::durability::records::Records;
 use crate::limits::{LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
 use crate::log::outbox::{Addressed, Outbox};
 use crate::log::positions::{Positions, group_at, skip_to};
+use crate::log::read_ahead::ReadAhead;
 use crate::log::round::{Capacity, Report, Stores, Task};
 use crate::log::sequencer::{Entry, Item, Sequencer};
 use crate::log::updates::{Update, Updates};
@@ -73,6 +75,7 @@ pub(crate) struct Log {
     /// A heartbeat that may be for the next configuration.
     early: Option<Addressed>,
     decline_warning: DeclineWarning,
+    read_ahead: BTreeMap<NodeId, ReadAhead>,
     outbox: Outbox,
     proposals: Vec<(u16, Proposal)>,
     /// By shard.
@@ -331,10 +334,14 @@ impl Log {
             }
             Item::Range(to, mut range) => {
                 self.send_entries();
-                if let Message::Range { epoch, seq, .. } = &mut range
+                if let Message::Range { epoch, seq, after, until, .. } = &mut range
                     && (*epoch, self.role) == (last.epoch(), Role::Primary)
                 {
                     *seq = last.seq();
+                    let ahead = self.read_ahead.entry(to.node).or_default();
+                    if let Some(next) = ahead.sent(self.now_ms, *after, *until) {
+                        self.request_range(to, *epoch, next);
+                    }
                     self.outbox.push(to, range);
                 }
             }
@@ -370,20 +377,22 @@ impl Log {
     }
 
     fn carry_out_actions(&mut self) {
-        for action in self.actions.drain(..) {
+        let mut actions = std::mem::take(&mut self.actions);
+        for action in actions.drain(..) {
             match action {
                 Action::Send(to, message) => self.outbox.push(to, message),
                 Action::SendRange { to, epoch, seq, after: after @ 0 } => {
+                    self.read_ahead.remove(&to.node);
                     let nothing = Change::Bytes([].into());
                     let items = self.positions.iter().map(|it| (it, nothing.clone())).collect();
                     let range = Message::Range { epoch, seq, after, until: None, items };
                     self.outbox.push(to, range);
                 }
                 Action::SendRange { to, epoch, after, .. } => {
-                    let from = after - FIRST_ITEM;
-                    let Some(store) = self.stores.of(group_at(from)) else { continue };
-                    self.notices[usize::from(store)].ranges.push(RangeRequest { to, epoch, from });
-                    self.notified.insert(store);
+                    let ahead = self.read_ahead.entry(to.node).or_default();
+                    if let Some(next) = ahead.request(self.now_ms, after) {
+                        self.request_range(to, epoch, next);
+                    }
                 }
                 Action::Answer(ticket, outcome) => {
                     self.waiters.decide(self.now_ms, (ticket, outcome), self.replica.as_ref());
@@ -394,6 +403,15 @@ impl Log {
                 Action::Apply(..) | Action::Replace { .. } => unreachable!("a round takes them"),
             }
         }
+        self.actions = actions;
+    }
+
+    /// Has the store that follows a position export a range.
+    fn request_range(&mut self, to: Member, epoch: u32, after: u64) {
+        let from = after - FIRST_ITEM;
+        let Some(store) = self.stores.of(group_at(from)) else { return };
+        self.notices[usize::from(store)].ranges.push(RangeRequest { to, epoch, from });
+        self.notified.insert(store);
     }
 
     /// Returns false if there is nothing to do for now.
