@@ -157,10 +157,14 @@ impl<E: Clone + Weight> Replica<E> {
     /// primary, as `WAIT` reports them. It is 0 once that epoch has ended.
     #[must_use]
     pub fn copies_at(&self, position: Version) -> usize {
+        self.have_reached(position).filter(|(_, has_reached)| *has_reached).count()
+    }
+
+    /// Whether each of them has. Empty once that epoch has ended.
+    pub fn have_reached(&self, position: Version) -> impl Iterator<Item = (Member, bool)> + '_ {
         let latest = self.position();
-        let has_writes =
-            |lag| latest.epoch() == position.epoch() && position.seq() + lag <= latest.seq();
-        self.lags().filter(|(_, lag)| lag.is_some_and(has_writes)).count()
+        let lags = self.lags().filter(move |_| latest.epoch() == position.epoch());
+        lags.map(move |(it, lag)| (it, lag.is_some_and(|lag| position.seq() + lag <= latest.seq())))
     }
 
     /// Adopts a configuration, unless it is outdated. `leases` are those of this shard.

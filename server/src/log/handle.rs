@@ -207,6 +207,12 @@ impl LogHandle {
         }
     }
 
+    /// Sends `Message::Fsynced` if all changes so far become durable in time.
+    pub(crate) fn defer_fsynced(&mut self, until_ms: u64, to: u16, id: u64) {
+        let condition = Condition { until_ms: Some(until_ms), ..Condition::FSYNC };
+        self.waiter(self.shard, condition).fsyncs.push((to, id));
+    }
+
     #[inline]
     fn waiter(&mut self, shard: u16, condition: Condition) -> &mut Waiter {
         // Each `WAIT` has its own, because it may be cancelled.
@@ -302,6 +308,7 @@ impl LogHandle {
 
     fn append_all(&mut self, now_ms: u64) {
         let mut entry = std::mem::take(&mut self.open);
+        assert_eq!(entry.changes.len(), self.slots.len(), "each changed slot gets the number");
         entry.join();
         let waiters = std::mem::take(&mut self.waiters).into_iter().map(Item::Waiter);
         let (items, writers) = (std::mem::take(&mut self.items), std::mem::take(&mut self.writers));

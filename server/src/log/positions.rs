@@ -77,6 +77,7 @@ impl Positions {
                 self.set(group, Standing { position: first, is_mixed: false });
             }
         }
+        assert!(self.current.iter().all(|it| is_known(*it)), "a primary defines all groups");
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Version> {

@@ -133,6 +133,7 @@ impl Stores {
     }
 
     pub(super) fn assign_all(&mut self, task: &Task) {
+        assert!(self.are_done(), "such a task has a round of its own");
         (0..self.tasks.len() as u16).for_each(|store| self.assign(store, task.clone()));
         self.added_bytes += BORROWED_ROUND_BYTES_MAX;
     }
@@ -159,7 +160,8 @@ impl Stores {
 
     /// Notes that a store has done its tasks.
     pub(super) fn finish(&mut self) {
-        self.pending -= 1;
+        self.pending = self.pending.checked_sub(1).expect("each store reports once");
+        assert!(self.pending > 0 || self.tasks.iter().all(Vec::is_empty));
     }
 
     pub(super) fn are_done(&self) -> bool {

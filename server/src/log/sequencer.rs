@@ -91,6 +91,9 @@ impl Sequencer {
     }
 
     pub(super) fn push(&mut self, item: Item) {
+        if let Item::Entry { number, .. } = item {
+            assert_eq!(number, self.last, "an entry is queued as it gets its number");
+        }
         self.queue.push_back(item);
     }
 
@@ -104,7 +107,7 @@ impl Sequencer {
         entry.changes.append(&mut part.changes);
         entry.groups.merge(part.groups);
         entry.buffers.append(&mut part.buffers);
-        *missing -= 1;
+        *missing = missing.checked_sub(1).expect("each participant fills it once");
         if *missing == 0 {
             entry.join();
         }
@@ -134,6 +137,8 @@ impl Sequencer {
 
     /// Records that an entry has been appended to the log as `seq`.
     pub(super) fn appended(&mut self, seq: u64, number: u64, bytes: usize) {
+        let is_in_order = self.unconfirmed.back().is_none_or(|it| it.0 < seq && it.1 < number);
+        assert!(is_in_order && number > self.confirmed || Bug::OvertakenEntry.is_planted());
         self.unconfirmed.push_back((seq, number, bytes));
         self.unconfirmed_bytes += bytes;
     }

@@ -281,6 +281,7 @@ impl Log {
                 }
             }
         }
+        assert_eq!(self.round.is_none(), self.stores.are_done(), "all tasks belong to a round");
         self.waiters.decide_messages(self.replica.as_ref());
         self.notified.merge(self.waiters.take_notified());
         self.update_status();
@@ -356,6 +357,7 @@ impl Log {
     /// Gives the append-only log the entries so far, and the positions that they lead to. During a
     /// round, the stores are at no common position.
     fn submit_to_aof(&mut self) {
+        assert!(self.round.is_none() || Bug::SeparateLogging.is_planted());
         let Some(aof) = &self.aof else { return };
         if let Some(positions) = self.positions.take_unlogged() {
             // The stores stop logging one by one.
@@ -417,7 +419,7 @@ impl Log {
     /// Returns false if there is nothing to do for now.
     fn begin_round(&mut self) -> bool {
         if self.role != Role::Follower && self.updates.due().is_some_and(|it| self.deposes(it)) {
-            self.role = Role::Closing;
+            self.set_role(Role::Closing);
             if Bug::EarlyDemotion.is_planted()
                 && let Some((replica, update)) = self.replica.as_mut().zip(self.updates.due())
             {
@@ -431,6 +433,7 @@ impl Log {
             return self.round.is_some();
         }
         let standing = self.replica.as_ref().map(Replica::standing).unwrap_or_default();
+        assert_ne!(self.role, Role::Closing, "it is demoted before anything else");
         if let Some(update) = self.updates.take_due() {
             // An older state could break the promises of an earlier incarnation.
             if self.me == Some(update.me) || update.cluster.is_member(update.me) {
@@ -452,12 +455,25 @@ impl Log {
         }
         if bytes > 0 {
             self.inbox.1 -= bytes;
+            assert_eq!(self.inbox.0.is_empty(), self.inbox.1 == 0);
             self.open_round(Purpose::Apply(standing.position, acks));
         }
         bytes > 0
     }
 
+    fn set_role(&mut self, next: Role) {
+        use Role::{Closing, Follower, Primary};
+        assert!(matches!(
+            (self.role, next),
+            (Follower, Primary) | (Primary | Closing, Closing) | (Closing, Follower)
+        ));
+        assert!(self.round.is_none(), "the role changes between rounds");
+        assert!(next != Primary || self.replica.as_ref().is_some_and(Replica::is_primary));
+        self.role = next;
+    }
+
     fn open_round(&mut self, purpose: Purpose) {
+        assert!(self.round.is_none(), "one round runs at a time");
         self.round = Some(Round { purpose, report: Report::default() });
     }
 
@@ -523,9 +539,11 @@ impl Log {
     }
 
     fn end_round(&mut self, Round { purpose, report }: Round) {
+        assert!(report.failed.is_empty() || matches!(purpose, Purpose::Apply(..)));
+        assert!(!report.has_lost_data || !report.failed.is_empty());
         match purpose {
             Purpose::Adopt(update) => self.adopt(&update, &report),
-            Purpose::Become(role) => self.role = role,
+            Purpose::Become(role) => self.set_role(role),
             Purpose::Apply(_, acks) if report.failed.is_empty() => {
                 acks.into_iter().for_each(|(to, ack)| self.outbox.push(to, ack));
             }

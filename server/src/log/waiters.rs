@@ -42,6 +42,10 @@ pub(crate) struct Waiter {
     pub(crate) stored: Vec<u64>,
     /// Acknowledgements to primaries.
     pub(crate) acks: Vec<(Member, GroupMessage)>,
+    /// Requests for an fsync, by address and id.
+    pub(crate) fsyncs: Vec<(u16, u64)>,
+    /// Its position in the shared log, for a `WAIT`.
+    pub(crate) position: Option<Version>,
     /// Its position in the append-only log.
     pub(crate) submission: u64,
     /// How many replicas of the shared log a `WAIT` has got.
@@ -52,8 +56,20 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     pub(super) fn new(shard: u16, condition: Condition) -> Self {
-        let (replies, stored, acks, submission, replicas, error) = Default::default();
-        Self { shard, condition, replies, stored, acks, submission, replicas, error }
+        let (replies, stored, acks, fsyncs, position, submission, replicas, error) =
+            Default::default();
+        Self {
+            shard,
+            condition,
+            replies,
+            stored,
+            acks,
+            fsyncs,
+            position,
+            submission,
+            replicas,
+            error,
+        }
     }
 
     /// Whether its wait for the append-only log is over. If not, that will wake its shard.
@@ -100,7 +116,9 @@ impl Waiters {
         replica: Option<&mut Replica<Change>>,
     ) {
         let Condition { level, needs_barrier, until_ms, .. } = waiter.condition;
+        assert!(until_ms.is_some() || !matches!(level, Level::Copies(_)), "only WAIT counts");
         if level == Level::One {
+            assert!(!needs_barrier, "a barrier needs replicas");
             return self.await_fsync(now_ms, waiter);
         }
         self.last_ticket += 1;
@@ -128,6 +146,7 @@ impl Waiters {
     ) {
         let (position, mut waiter) = self.by_ticket.remove(&ticket).expect("it has one outcome");
         if waiter.condition.until_ms.is_some() {
+            waiter.position = Some(position);
             waiter.replicas = Some(replica.map_or(0, |it| it.copies_at(position)));
         } else if outcome == Outcome::Uncertain {
             waiter.replies.iter_mut().for_each(|it| it.uncertain = true);

@@ -304,6 +304,10 @@ pub(crate) enum Message {
     Cores(#[serde(with = "serde_bytes")] Vec<u8>),
     /// Reads of items that the receiver replicates, as `velodrome_engine::Access`.
     Accesses(Vec<u64>),
+    /// Asks a replica for an fsync, for a `WAITAOF` on this core of the sender's node.
+    Fsync { core: u16, id: u64 },
+    /// Reply to [`Message::Fsync`].
+    Fsynced { id: u64 },
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

@@ -51,8 +51,11 @@ pub(crate) struct DeferredReply {
 pub(crate) struct Counted {
     /// The most replicas that it can report.
     pub(crate) replicas_max: usize,
-    /// The groups with a replica that lagged when the wait began, and their positions then.
+    pub(crate) replicas_wanted: usize,
+    pub(crate) until_ms: u64,
+    /// The positions of groups when the wait began. `WAIT` needs only those with a replica that lagged.
     pub(crate) positions: Vec<(u16, Version)>,
+    pub(crate) shared_position: Option<Version>,
     /// It is for `WAITAOF`, which reports whether this submission to the append-only log is durable.
     pub(crate) reports_fsync: bool,
     pub(crate) submission: Option<u64>,

@@ -237,6 +237,8 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::Referral { .. }
         | Message::Script { .. }
         | Message::Cores(_)
+        | Message::Fsync { .. }
+        | Message::Fsynced { .. }
         | Message::Accesses(_)
         | Message::Thresholds(_) => {}
         // These never leave their node.

@@ -145,7 +145,7 @@ impl Shard {
         let (now_ms, id) = (self.env.ctx.now_ms, (session.conn(), session.replies().next_index()));
         if len >= LARGE_WRITE_BYTES
             && does.contains(flags::WRITE)
-            && self.store.shares_log()
+            && self.store.replication().has_one_order()
             && !self.env.large_writes.admit(now_ms, id, len as u64)
         {
             session.delay();

@@ -10,11 +10,11 @@ use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
 use crate::mail::batch::Caller;
-use crate::mail::groups::SHARED_LOG;
 use crate::planted::Bug;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
-use crate::shard::store::replies::Acknowledgements;
+use crate::shard::replication::Receipt;
+use crate::shard::store::replies::Confirms;
 
 /// What replicas must confirm of a command. Nothing on a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,17 +38,11 @@ impl Dependency {
 /// What a reply waits for, in the store of `shard`.
 pub(crate) struct Deferral {
     pub(super) shard: u16,
-    pub(super) acks: Acknowledgements,
+    pub(super) receipt: Receipt,
 }
 
 impl Shard {
-    /// Whether writes to these slots need an atomic commit.
-    #[inline]
-    pub(crate) fn spans_logs(&self, slots: impl Iterator<Item = u16>) -> bool {
-        !self.store.shares_log() && self.spans_groups(slots)
-    }
-
-    /// Whether they might, by the time that a forwarded request runs.
+    /// Whether writes to these slots might need an atomic commit, by the time that a forwarded request runs.
     #[inline]
     pub(crate) fn spans_groups(&self, slots: impl Iterator<Item = u16>) -> bool {
         let mut groups = slots.map(group_of);
@@ -77,7 +71,7 @@ impl Shard {
             && (store.is_settled(&self.env, slot) || Bug::UnconfirmedRead.is_planted());
         dependency.is_doubtful |= !is_sure;
         let is_final = is_sure && mode == Mode::Shared;
-        let log = if store.shares_log() { SHARED_LOG } else { group_of(slot) };
+        let log = store.replication().log_of(group_of(slot));
         let is_allowed = is_final || dependency.log.get_or_insert((log, slot)).0 == log;
         if is_allowed || Bug::TwoDependencies.is_planted() { Ok(()) } else { Err(Obstacle::Other) }
     }
@@ -101,19 +95,14 @@ impl Shard {
             has_logged |= store.count_changes(&mut self.env);
             self.adopt_touched_keys(shard);
         }
-        let awaits_log = has_logged && self.store.awaits_log();
-        if !awaits_log && !dependency.exists() {
+        if !has_logged && !dependency.exists() {
             return None;
         }
-        let (log, slot) = dependency.log.unzip();
-        let log = log.filter(|_| !only_reads || dependency.is_doubtful);
-        let acks = Acknowledgements::new(
-            log,
-            self.env.level_for(caller, only_reads),
-            only_reads,
-            awaits_log,
-        );
+        let slot = dependency.log.map(|(_, slot)| slot);
+        let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(group_of);
+        let confirms = if only_reads { Confirms::Reads } else { Confirms::Changes };
+        let receipt = self.store.receipt(&self.env, caller, (confirms, group), has_logged);
         let shard = slot.map_or(self.env.id, |slot| self.env.routes.shard_of(slot));
-        (acks.count() > 0).then_some(Deferral { shard, acks })
+        (!receipt.is_empty()).then_some(Deferral { shard, receipt })
     }
 }

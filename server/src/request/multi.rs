@@ -161,7 +161,7 @@ impl Shard {
     ) -> Result<(ShardSet, Dependency), Obstacle> {
         let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
         if !(self.env.allowed_routes.direct
-            && !(writes && self.spans_logs(queued.slots()))
+            && !(writes && self.store.replication().spans_logs(queued.slots()))
             && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
             && self.is_self_contained(queued))
         {

@@ -5,7 +5,6 @@
 //! the command is forwarded if one shard has all its keys, and is a transaction if not.
 
 use velodrome_data as data;
-use velodrome_engine::prefetch;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
@@ -136,7 +135,7 @@ impl Shard {
         }
         let spans_groups =
             spec.flags.contains(flags::WRITE) && self.spans_groups(keys_of(command).map(slot));
-        if spans_groups && !self.store.shares_log() {
+        if spans_groups && self.store.replication().spans_logs(keys_of(command).map(slot)) {
             return Plan::Transaction;
         }
         let only = self.only_shard_of(keys);
@@ -168,7 +167,7 @@ impl Shard {
         let slots = keys_of(&call.command).map(slot);
         if exceeds_step(&call.command, keys)
             || self.may_unblock(caller.proto, call)
-            || call.spec.flags.contains(flags::WRITE) && self.spans_logs(slots)
+            || call.spec.flags.contains(flags::WRITE) && self.store.replication().spans_logs(slots)
         {
             return Err(Obstacle::Other);
         }
@@ -223,9 +222,8 @@ impl Shard {
             *entry = slot(key);
             shards.insert(self.acquire_store_of(*entry, mode)?);
         }
-        if self.store.shares_log() {
-            slots[..keys.len()].iter().for_each(|slot| prefetch(self.env.log.last_entry(*slot)));
-        }
+        let used = slots[..keys.len()].iter().map(|slot| (*slot, false));
+        self.store.replication().prefetch(&self.env, used, |_| None);
         // Each loan may have advanced the position.
         slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
         Ok(shards)
@@ -247,7 +245,7 @@ impl Shard {
         let keys = data::blocking_keys(&call.command).filter(|keys| {
             self.is_in_order(session)
                 && keys.len() <= KEYS_PER_OP_MAX
-                && !self.spans_logs(keys.iter().map(|it| slot(it.0)))
+                && !self.store.replication().spans_logs(keys.iter().map(|it| slot(it.0)))
         });
         let caller = &session.caller();
         // Each loan may advance the clock, so all come before the keys are read.

@@ -21,7 +21,7 @@ use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
-use crate::shard::store::replies::Acknowledgements;
+use crate::shard::store::replies::Confirms;
 use crate::transaction::job::{Job, Work, is_usually_short, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
@@ -419,8 +419,8 @@ impl Shard {
         let replies = &mut env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(&page);
-        let acks = Acknowledgements::new(groups, env.level_for(caller, true), true, false);
-        store.reply_after(env, &acks, from, request, start, None);
+        let receipt = store.receipt(env, caller, (Confirms::Reads, groups), false);
+        store.reply_after(env, &receipt, from, request, start, None);
     }
 
     /// Ends a request of another node whose reply is long. All of it is copied into the link, so a read is refused

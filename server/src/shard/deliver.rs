@@ -397,6 +397,8 @@ impl Shard {
                 self.take_old_report(Identity::anonymous(conn, client), report)
             }
             Message::Accesses(words) => self.store.repeat_accesses(&words),
+            Message::Fsync { core, id } => self.store.fsync_for(&mut self.env, from, (core, id)),
+            Message::Fsynced { id } => self.store.take_fsynced(&mut self.env, from, id),
             Message::Records(records) => self.take_records(records),
             Message::Script { source } => {
                 self.env.node_state.scripts.add_evaluated(&sha1_of(&source), &source);

@@ -184,16 +184,6 @@ impl Env {
         caller.consistency.unwrap_or(self.config.consistency).into()
     }
 
-    /// The same once it has run. The primary alone answers reads, so a majority is enough to keep what
-    /// they have found.
-    #[inline]
-    pub(crate) fn level_for(&self, caller: &Caller, only_reads: bool) -> Level {
-        match self.level_of(caller) {
-            Level::All if only_reads && caller.consistency.is_none() => Level::Quorum,
-            level => level,
-        }
-    }
-
     /// The time and the settings for a caller's command.
     #[inline]
     pub(crate) fn context_of(&self, caller: &Caller) -> ExecContext {

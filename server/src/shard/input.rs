@@ -7,15 +7,12 @@
 use std::cell::Cell;
 
 use velodrome_data::Engines;
-use velodrome_engine::prefetch;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
-use velodrome_ring::group_of;
 
-use crate::cluster::replication::prefetch_replicas;
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
@@ -258,7 +255,7 @@ impl Shard {
             false => self.prefetch_own(&mut prepared),
         }
         if self.store.is_replicated() {
-            self.prefetch_written_groups(&mut prepared);
+            self.prefetch_logs(&mut prepared);
         }
         let (mut first, mut commands) = (0, 0);
         for run in requests.chunk_by(|one, next| one.input == next.input) {
@@ -306,21 +303,19 @@ impl Shard {
         self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
-    /// Prefetches the replicas that a batch writes to, in the stores that this shard has acquired. With
-    /// a shared log, it prefetches the last entries of all its slots.
+    /// Prefetches what a batch uses of the replication logs.
     #[inline(never)]
-    fn prefetch_written_groups(&self, prepared: &mut [PreparedRequest<'_>]) {
+    fn prefetch_logs(&self, prepared: &mut [PreparedRequest<'_>]) {
         let accesses = prepared.iter_mut().filter_map(PreparedRequest::access);
-        if self.store.shares_log() {
-            let own = accesses.filter(|(key, _)| self.env.routes.is_local(key.core));
-            return own.for_each(|(key, _)| prefetch(self.env.log.last_entry(key.slot)));
-        }
-        let writes = accesses.filter(|it| it.1);
-        prefetch_replicas(writes.filter_map(|(key, _)| {
-            let store =
-                if key.core == self.env.id { &*self.store } else { self.loans.get(key.core)? };
-            Some((store.replication(), group_of(key.slot)))
-        }));
+        let own = self.store.replication();
+        let of_store = |shard| {
+            if shard == self.env.id {
+                Some(own)
+            } else {
+                Some(self.loans.get(shard)?.replication())
+            }
+        };
+        own.prefetch(&self.env, accesses.map(|(key, writes)| (key.slot, writes)), of_store);
     }
 
     /// Finds the data that the requests of one connection will touch.

@@ -16,10 +16,8 @@ use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
 };
-use crate::log::state::Log;
 use crate::mail::Delivery;
 use crate::mail::batch::{Message, MessageBatch};
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::records::Records;
 use crate::pubsub::interest::Interest;
 use crate::session::wire::Wire;
@@ -228,7 +226,8 @@ impl Shard {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 // Without the shared log, a deferred reply may leave from another shard.
                 let is_due = |it: &Records| {
-                    !batch.is_empty() || !self.store.shares_log() && !it.has_only_timings()
+                    !batch.is_empty()
+                        || !self.store.replication().has_one_order() && !it.has_only_timings()
                 };
                 if let Some(records) = self.env.mail.records.take_if(address, is_due) {
                     batch.prepend_message(Message::Records(records));
@@ -258,11 +257,10 @@ impl Shard {
                 let release = |value| self.store.engine_mut().release(value);
                 let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
                 largest_write_bytes = largest_write_bytes.max(completed_bytes);
-                self.store.replication_mut().mark_sending(now_ms, link.peer, link.lane.groups());
-                if link.lane.groups().any(|group| group == SHARED_LOG) {
-                    let mark =
-                        |log: &mut Log| log.replica().map(|it| it.is_sending(now_ms, link.peer));
-                    self.env.log.with(now_ms, mark);
+                for log in link.lane.groups() {
+                    let (all, node_log) =
+                        (self.store.replication_mut(), (&mut self.env.log, now_ms));
+                    all.with_replica(node_log, log, |it| it.is_sending(now_ms, link.peer));
                 }
             }
             if largest_write_bytes >= LARGE_FRAME_BYTES {

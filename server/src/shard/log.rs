@@ -51,7 +51,7 @@ impl Shard {
             self.store.end_wait(&mut self.env, waiter);
         }
         let notices = self.env.log.take_notices();
-        self.store.request_log_ranges(notices.ranges);
+        notices.ranges.into_iter().for_each(|it| self.store.replication_mut().request_range(it));
         if notices.has_resumed {
             self.worker.retry_requests(&mut self.env);
         }

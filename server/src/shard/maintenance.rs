@@ -98,8 +98,7 @@ impl Shard {
         self.store.notify_clients(&mut self.env);
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
-        self.store.tick_log(&mut self.env);
-        self.store.sample_lag(&mut self.env);
+        self.store.tick_replication(&mut self.env);
         self.env.mail.remote_outstanding =
             self.worker.sessions().map(|it| it.replies().len()).sum();
         self.publish();

@@ -37,6 +37,7 @@ pub(crate) mod node_state;
 pub(crate) mod parsed;
 mod phases;
 mod queues;
+pub(crate) mod replication;
 pub(crate) mod scripts;
 pub(crate) mod search;
 pub(crate) mod store;

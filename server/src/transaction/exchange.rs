@@ -122,6 +122,7 @@ pub(crate) struct View {
     pub(crate) member: Option<Member>,
     /// The node's default consistency level.
     pub(crate) consistency: Consistency,
+    pub(crate) has_aof: bool,
     /// Replies to writes wait for the append-only log.
     pub(crate) awaits_log: bool,
     /// The eviction policy or kept databases may leave a shard full.

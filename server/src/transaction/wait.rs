@@ -1,7 +1,7 @@
 //! `WAIT` and `WAITAOF`: how many replicas have a connection's writes.
 //!
 //! Each primary notes its replication position when the request arrives, and counts the replicas
-//! that reach it (`shard/store/replies.rs`). The reply is the lowest count. A failover or a handover
+//! that reach it (`shard/store/wait.rs`). The reply is the lowest count. A failover or a handover
 //! cuts such a round short, so the coordinator repeats it until it has enough replicas or the time
 //! is up.
 
@@ -88,10 +88,11 @@ impl Wait {
             if level == Consistency::One && !first_primaries.iter().all(|it| is_up(&it.0)) {
                 break;
             }
-            let counts_replicas = self.local_fsync.is_none() || view.awaits_log;
+            let counts_replicas = self.local_fsync.is_none() || view.has_aof;
             let others = if counts_replicas { other_replicas(&view, groups) } else { 0 };
             // A write that was acknowledged has reached its level, even if its primary is silent.
             let replicas = match level {
+                _ if self.local_fsync.is_some() && !view.awaits_log => 0,
                 Consistency::One => 0,
                 Consistency::Quorum => others.div_ceil(2),
                 Consistency::All => others,

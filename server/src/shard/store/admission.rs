@@ -207,13 +207,7 @@ impl Store {
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
-        let prepared = if self.shares_log() && self.is_primary(group) {
-            env.log.prepare(now_ms, level)
-        } else {
-            let replica = self.replication.replica(group).ok_or(Refusal::NotPrimary);
-            replica.and_then(|it| it.prepare(now_ms, level)).map(drop)
-        };
-        match prepared {
+        match self.replication.prepare(env, group, level) {
             Ok(()) if env.is_cut_off() => Err(Unavailable::Error(ISOLATED)),
             Ok(()) => Ok(()),
             Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),

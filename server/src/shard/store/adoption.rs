@@ -1,13 +1,14 @@
 //! Adopts cluster states: the groups that this store has, their logs, and its role in them.
 
-use velodrome_ring::cluster::{GROUP_COUNT, core_in_order};
-use velodrome_ring::replication::{RESEND_MS, Replica, SEAL_MS_MAX, Standing};
+use velodrome_ring::cluster::core_in_order;
+use velodrome_ring::replication::{Member, RESEND_MS, Replica, SEAL_MS_MAX, Standing};
 
-use crate::cluster::replication::{SharedRole, slots_of};
+use crate::cluster::replication::slots_of;
 use crate::durability::positions::{in_separate_log, recovered_in};
 use crate::log::round::Report;
 use crate::log::updates::Update;
-use crate::mail::groups::{GroupSet, SHARED_LOG};
+use crate::mail::groups::SHARED_LOG;
+use crate::mail::replication::Change;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -64,17 +65,14 @@ impl Store {
         if self.replication.me != Some(update.me) {
             report.recovered = self.begin_incarnation(env, update);
         }
-        if update.cluster.shares_log() {
-            if self.replication.shared.is_none() {
-                self.merge_logs(env, update, report);
-            }
-            self.adopt_groups(env, update, report);
-        } else {
-            if self.replication.shared.take().is_some() {
-                self.replication.hosted.iter().for_each(|it| self.add_replica(env, it, position));
-                self.replication.unlogged_positions = self.replication.hosted;
-            }
-            self.adopt_replicas(env, update);
+        match (self.replication.has_one_order(), update.cluster.shares_log()) {
+            (false, true) => self.merge_logs(env, update, report),
+            (true, false) => self.replication.split(|| new_replica(env, update.me, position)),
+            (false, false) | (true, true) => {}
+        }
+        match update.cluster.shares_log() {
+            true => self.adopt_groups(env, update, report),
+            false => self.adopt_replicas(env, update),
         }
         self.find_lease_grantors(env, &update.cluster);
     }
@@ -84,7 +82,7 @@ impl Store {
         // What cannot be rolled back must reach the log while this store is still its primary.
         self.replication.hosted.iter().for_each(|group| self.abort_changes_to(env, group));
         self.follow(env);
-        self.replication.shared.as_mut().expect("it has adopted the log").primary_epoch = epoch;
+        self.replication.set_shared_role(epoch);
         self.replication.hosted.iter().for_each(|it| self.set_role(env, it, epoch.is_some()));
         // An entry would trim the backlog before the replicas have said what they lack.
         self.engine.effects_mut().expires_from_ms = env.ctx.now_ms + RESEND_MS;
@@ -98,7 +96,6 @@ impl Store {
             self.step(env, group, |replica, _, actions| replica.cancel(|_| true, actions));
         }
         self.send_decided_replies(env);
-        self.replication.shared = None;
         self.replication.me = Some(*me);
         self.drop_replicas();
         let consumers = self.engine.effects_mut();
@@ -119,15 +116,13 @@ impl Store {
     }
 
     fn drop_replicas(&mut self) {
-        self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
-        self.replication.hosted = GroupSet::default();
-        self.replication.revoke_leases();
+        self.replication.reset();
         self.records_changes = true;
     }
 
     fn add_replica(&mut self, env: &Env, group: u16, position: Standing) {
-        let replica = Replica::returned(self.replication.me.expect("it has begun"), position);
-        self.replication.set_replica(group, Some(replica.with_pool(&env.node_state.backlog_pool)));
+        let replica = new_replica(env, self.replication.me.expect("it has begun"), position);
+        self.replication.set_replica(group, Some(replica));
     }
 
     /// Ends the groups' own logs, and reports where they have stopped.
@@ -142,12 +137,9 @@ impl Store {
             if cluster.groups[usize::from(group)].core(me.node) == Some(self.id) {
                 report.groups.push((group, self.replication.replication_position(group)));
             }
-            self.replication.replicas[usize::from(group)] = None;
         }
+        self.replication.merge();
         self.follow(env);
-        self.replication.unlogged_positions = GroupSet::default();
-        self.replication.revoke_leases();
-        self.replication.shared = Some(SharedRole::default());
     }
 
     /// Takes on the groups that a state with a shared log assigns to this store.
@@ -183,4 +175,8 @@ impl Store {
             false => (env.ctx.now_ms + RESEND_MS).min(*from_ms),
         };
     }
+}
+
+fn new_replica(env: &Env, me: Member, position: Standing) -> Replica<Change> {
+    Replica::returned(me, position).with_pool(&env.node_state.backlog_pool)
 }

@@ -3,7 +3,6 @@
 use crate::durability::aof::{Backpressure, Buffer};
 use crate::durability::positions::push_positions;
 use crate::durability::records::Records;
-use crate::log::handle::SENDER;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -74,10 +73,7 @@ impl Store {
     /// Appends all replication positions and commit records to a snapshot whose last items have been written.
     pub(super) fn save_positions(&mut self, env: &mut Env, records: &mut Records) {
         let Some(cluster) = env.routes.cluster.as_ref().map(|it| it.id) else { return };
-        let positions = match self.id == SENDER && self.shares_log() {
-            true => env.with_log(|log| log.all_positions()),
-            false => self.replication.own_positions(self.replication.hosted).collect(),
-        };
+        let positions = self.replication.all_positions(env);
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
         push_positions(cluster, positions, self.aof.is_none(), records);
         for group in self.replication.hosted.iter() {

@@ -1,15 +1,16 @@
 //! A participant's locks, and the commit or rollback of its changes.
 
+use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::ledger;
 use crate::mail::batch::{Request, TransactionId};
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::step::{Abort, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::env::Env;
+use crate::shard::replication::Receipt;
 use crate::shard::store::Store;
-use crate::shard::store::replies::Acknowledgements;
+use crate::shard::store::replies::Confirms;
 use crate::transaction::participant::{
     LockWaiter, MOVES, Participant, Participants, PendingStep, State,
 };
@@ -122,7 +123,7 @@ impl Store {
         participant: &mut Participant,
         entry: Option<u64>,
         request: Option<&Request>,
-    ) -> Option<Acknowledgements> {
+    ) -> Option<Receipt> {
         // What was recorded before is not this transaction's.
         if entry.is_some() {
             self.add_to_entry(env);
@@ -134,18 +135,17 @@ impl Store {
         self.commit_records(participant);
         if let Some(number) = entry {
             self.fill_entry(env, number);
-            let (level, log) =
-                (env.level_of(&request?.caller), self.shares_log().then_some(SHARED_LOG));
-            return Some(Acknowledgements::new(log, level, false, self.awaits_log()));
+            let group = self.is_replicated().then_some(FIRST_GROUP);
+            return Some(self.receipt(env, &request?.caller, (Confirms::Changes, group), true));
         }
         let doubtful = std::mem::take(&mut participant.doubtful);
-        let acks =
-            request.map(|request| self.acknowledgements(env, &request.caller, |_, _| doubtful));
+        let receipt =
+            request.map(|request| self.replicate_request(env, &request.caller, |_, _| doubtful));
         if self.records_changes {
             self.follow(env);
             self.count_changes(env);
         }
-        acks
+        receipt
     }
 
     /// Adds the latest changes to a reserved entry.

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `admission`, `locks`, `operations` | whether a command may run, locks and commit, running it |
 //! | `replies` | defers replies until the log and enough replicas have the changes |
+//! | `wait` | `WAIT` and `WAITAOF` |
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `adoption` | its groups and roles in a cluster |
-//! | `replication`, `log` | replicates groups in their own logs; in the shared log |
+//! | `replication` | sends its changes, and applies those of other primaries |
+//! | `shared_log`, `group_logs` | its part in the shared log; in the logs of single groups |
 //! | `leases`, `replica_memory` | reads as a primary; memory as a replica |
 //! | `accesses` | shares reads with replicas |
 //! | `atomic_commit` | its part in atomic commits across groups |
@@ -21,11 +23,11 @@ pub(crate) mod admission;
 mod adoption;
 mod aof;
 mod atomic_commit;
+mod group_logs;
 pub(crate) mod handover;
 mod leases;
 mod listeners;
 mod locks;
-mod log;
 pub(crate) mod maintenance;
 mod memory_requests;
 pub(crate) mod operations;
@@ -35,21 +37,24 @@ mod quota;
 pub(crate) mod replica_memory;
 mod replication;
 pub(crate) mod replies;
+mod shared_log;
 mod snapshot;
+mod wait;
 
 use std::sync::Arc;
 
 use crate::cluster::ledger::Ledger;
-use crate::cluster::replication::Replication;
 use crate::durability::aof::{Aof, Backpressure};
 use crate::durability::cursor::SnapshotCursor;
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::env::Env;
 use crate::shard::kept;
+use crate::shard::replication::Replication;
 use crate::shard::store::handover::Handover;
 use crate::shard::store::memory_requests::MemoryRequests;
 use crate::shard::store::quota::NodeLimits;
+use crate::shard::store::wait::FsyncWaits;
 
 /// A shard's data, with its locks, its memory quota, its replicas and its files.
 pub(crate) struct Store {
@@ -69,6 +74,7 @@ pub(crate) struct Store {
     replication: Replication,
     /// Replies that wait for groups' own logs, and those to `WAIT`.
     deferred_replies: DeferredReplies,
+    fsync_waits: FsyncWaits,
     /// `None` while it is disabled.
     aof: Option<Arc<Aof>>,
     /// How many bytes of its records count against the turn's budget.
@@ -96,6 +102,7 @@ impl Store {
             memory_requests: MemoryRequests::default(),
             replication: Replication::default(),
             deferred_replies: DeferredReplies::default(),
+            fsync_waits: FsyncWaits::default(),
             aof: None,
             counted_bytes: 0,
             aof_backpressure: Backpressure::Admit,
@@ -171,12 +178,6 @@ impl Store {
     #[inline]
     pub(crate) fn uses_log(&self, env: &Env) -> bool {
         self.is_replicated() || env.log.has_aof()
-    }
-
-    /// Whether its groups are in the shared replication log.
-    #[inline]
-    pub(crate) fn shares_log(&self) -> bool {
-        self.replication.shared.is_some()
     }
 
     /// Whether it may fill up with items that must not be evicted.

@@ -280,8 +280,8 @@ impl Store {
             let is_settled = |group| slots_of(group).all(|slot| it.is_settled(env, slot));
             groups.filter(|group| needs_all || !is_settled(*group)).collect()
         };
-        let acks = self.acknowledgements(env, &request.caller, doubtful);
-        self.reply_after(env, &acks, from, request, start, None);
+        let receipt = self.replicate_request(env, &request.caller, doubtful);
+        self.reply_after(env, &receipt, from, request, start, None);
         Err(Stop::Deferred)
     }
 

@@ -11,7 +11,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::{Ending, OpResult};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::store::replies::Acknowledgements;
+use crate::shard::store::replies::Confirms;
 use crate::transaction::participant::MOVES;
 
 impl Shard {
@@ -55,9 +55,9 @@ impl Shard {
             _ => Level::Quorum,
         };
         self.store.count_changes(&mut self.env);
-        let awaits_log = phase != Phase::Validate && self.store.awaits_log();
-        let acks = Acknowledgements::new(confirming.iter(), level, true, awaits_log);
-        if acks.count() == 0
+        let confirms = (Confirms::Vote(level), confirming.iter());
+        let receipt = self.store.receipt(&self.env, &caller, confirms, phase != Phase::Validate);
+        if receipt.is_empty()
             && from == self.env.id
             && let Some((asker, part)) = ticket.transaction_part()
         {
@@ -67,7 +67,7 @@ impl Shard {
         let replies = &mut self.env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(vote.reply());
-        self.store.reply_after(&mut self.env, &acks, from, &request, start, None);
+        self.store.reply_after(&mut self.env, &receipt, from, &request, start, None);
     }
 
     /// The vote, and the groups that must confirm it; `None` if the participant's reads are void.

@@ -175,6 +175,7 @@ impl Shard {
             is_replicated: self.store.is_replicated(),
             member: self.store.replication().me,
             consistency: self.env.config.consistency,
+            has_aof: self.store.aof().is_some(),
             awaits_log: self.store.awaits_log(),
             can_reject_writes: self.store.can_reject_writes(),
             full_databases: full_databases(self.store.engine()),

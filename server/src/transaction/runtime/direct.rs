@@ -207,7 +207,8 @@ impl Shard {
         let db = written_database(&call.command, origin.caller.db);
         if !self.env.allowed_routes.direct
             || needs_memory && self.store.is_tight(Some(db), 0)
-            || mode == Mode::Exclusive && self.spans_logs(keys_of(&call.command).map(slot))
+            || mode == Mode::Exclusive
+                && self.store.replication().spans_logs(keys_of(&call.command).map(slot))
         {
             return Err(Obstacle::Other);
         }

@@ -289,8 +289,8 @@ impl Shard {
             Ending::RollBack => self.store.roll_back(&mut self.env, &mut participant),
             Ending::Commit { entry, acknowledgement } => {
                 let request = acknowledgement.as_ref();
-                let acks = self.store.commit(&mut self.env, &mut participant, entry, request);
-                if let Some((request, acks)) = acknowledgement.zip(acks) {
+                let receipt = self.store.commit(&mut self.env, &mut participant, entry, request);
+                if let Some((request, receipt)) = acknowledgement.zip(receipt) {
                     let bytes = &mut self.env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();
                     let mut out = Encoder::new(bytes, request.caller.proto);
@@ -298,7 +298,14 @@ impl Shard {
                         Some(_) => out.error(UNCERTAIN),
                         None => out.ok(),
                     }
-                    self.store.reply_after(&mut self.env, &acks, id.shard, &request, start, None);
+                    self.store.reply_after(
+                        &mut self.env,
+                        &receipt,
+                        id.shard,
+                        &request,
+                        start,
+                        None,
+                    );
                 }
             }
         }

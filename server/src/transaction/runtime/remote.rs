@@ -21,7 +21,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::kept::full_databases;
-use crate::shard::store::replies::Acknowledgements;
+use crate::shard::replication::Receipt;
 use crate::transaction::job::{locks_of, writes_to};
 use crate::transaction::participant::{CROWDED, Participant, PendingStep};
 
@@ -143,13 +143,13 @@ impl Shard {
             _ => participant.failure,
         };
         let first = step.step.ops.first().map(|op| op.request);
-        let acks = if step.commits {
+        let receipt = if step.commits {
             self.store.commit(&mut self.env, participant, None, first.as_ref())
         } else {
             // A distributed transaction's reads are validated when it commits.
             self.store.follow(&mut self.env);
             first.map(|request| {
-                self.store.acknowledgements(&mut self.env, &request.caller, |_, _| Groups::new())
+                self.store.replicate_request(&mut self.env, &request.caller, |_, _| Groups::new())
             })
         };
         let mut results = std::mem::take(&mut step.results.results).into_iter().peekable();
@@ -162,8 +162,8 @@ impl Shard {
                 Some(text) => OpResult::Output(Err(text.into())),
                 None => result.expect("it has run"),
             };
-            let acks = acks.as_ref().expect("there are operations");
-            self.send_spelt_result(id.shard, request, result, acks);
+            let receipt = receipt.as_ref().expect("there are operations");
+            self.send_spelt_result(id.shard, request, result, receipt);
         }
         step.commits
     }
@@ -173,7 +173,7 @@ impl Shard {
         to: u16,
         request: &Request,
         result: OpResult,
-        acks: &Acknowledgements,
+        receipt: &Receipt,
     ) {
         let replies = &mut self.env.mail.outbox[to].reply_bytes;
         let start = replies.len();
@@ -195,7 +195,7 @@ impl Shard {
                 unreachable!("it was not asked for")
             }
         }
-        self.store.reply_after(&mut self.env, acks, to, request, start, large);
+        self.store.reply_after(&mut self.env, receipt, to, request, start, large);
     }
 }
 

@@ -91,23 +91,13 @@ impl Store {
         }
     }
 
-    /// Queues requests for items. Each replaces its replica's earlier one.
-    pub(crate) fn request_log_ranges(&mut self, requests: Vec<RangeRequest>) {
-        let Some(shared) = &mut self.replication.shared else { return };
-        for request in requests {
-            shared.ranges.retain(|it| it.to != request.to);
-            shared.ranges.push(request);
-        }
-    }
-
-    /// Answers those requests. One for a group with uncommitted changes waits.
+    /// Answers the log's requests for items. One for a group with uncommitted changes waits.
     #[inline]
     pub(crate) fn send_log_ranges(&mut self, env: &mut Env) {
-        let shared = self.replication.shared.as_mut();
-        for request in shared.map(|it| std::mem::take(&mut it.ranges)).unwrap_or_default() {
+        for request in self.replication.take_range_requests() {
             if self.participants().has_changed(group_of(export_slot(request.from))) {
                 self.watch_locks(self.id);
-                self.request_log_ranges(vec![request]);
+                self.replication.request_range(request);
             } else {
                 self.send_log_range(env, request);
             }
@@ -152,14 +142,9 @@ impl Store {
         }
     }
 
-    /// Checks what changes without entries too: the waits for an fsync, and a follower's memory.
-    pub(crate) fn tick_log(&mut self, env: &mut Env) {
-        if env.log.awaits_fsync() {
-            env.log.notify(env.id);
-        }
-        self.tick_replica_memory(env);
-        self.share_accesses(env);
-        if self.replication.shared.is_some() {
+    /// Reports a follower's memory.
+    pub(super) fn tick_shared_log(&mut self, env: &mut Env) {
+        if self.replication.has_one_order() {
             let (id, capacity) = (self.id, self.log_capacity(env));
             env.with_log(|log| log.set_capacity(id, capacity));
             self.report_log_shortage(env);
