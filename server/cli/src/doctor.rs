@@ -26,6 +26,8 @@ use crate::{Failure, Output, busy_primary, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
+/// Fewer slow calls of a command are outliers.
+const SLOW_CALLS_MIN: u64 = 5;
 /// Usage at or above this percentage of a limit is reported.
 const NEAR_PERCENT: u64 = 90;
 /// A cluster that can use less than this percentage of its memory is reported.
@@ -41,8 +43,8 @@ const AFTER_HELP: &str = "\
 The host is checked only if the node runs on this machine; velodrome tune check gives more detail.
 An API key with the `read` role is sufficient, but cannot read the settings: see velodrome api-key.
 
-Exit codes: 0 if no problems are found, 1 if any are, 2 if the arguments are invalid or the node
-cannot be queried.";
+Exit codes: 0 if no problems are found, 1 if any are (notes do not count), 2 if the arguments are
+invalid or the node cannot be queried.";
 
 #[derive(Parser)]
 #[command(
@@ -66,6 +68,9 @@ enum Severity {
     Serious,
     /// May be intentional.
     Slight,
+    /// A healthy node may have these, so they do not change the exit code.
+    #[serde(rename = "slight")]
+    Note,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -92,7 +97,7 @@ pub(crate) fn run(doctor: &Doctor) -> Result<Output, Failure> {
     let (findings, denied) =
         run_checks(&doctor.node).map_err(|failure| usage_error(failure.text))?;
     let render = if doctor.json { json } else { report };
-    Ok(Output(render(&findings, &denied), findings.is_empty()))
+    Ok(Output(render(&findings, &denied), findings.iter().all(|it| it.severity == Severity::Note)))
 }
 
 /// Returns the findings, and the commands that the user lacks permission to run.
@@ -108,7 +113,7 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
         )
     }));
     let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
-    findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Slight, problem, fix)));
+    findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Note, problem, fix)));
     let busy = node_info.cluster.as_ref().and_then(|it| busy_primary::advice(&mut connection, it));
     findings.extend(busy.map(|(problem, fix)| finding(Severity::Serious, problem, fix)));
     if connection.is_local {
@@ -278,7 +283,7 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
     let hot = node_info.hot_transactions.iter();
     findings.extend(hot.map(|it| finding(Severity::Slight, it.problem(), it.fix())));
     let lines = node_info.memory.lines().filter_map(|line| line.strip_prefix("* "));
-    findings.extend(lines.map(|line| finding(Severity::Slight, line, "")));
+    findings.extend(lines.map(|line| finding(Severity::Note, line, "")));
     findings
 }
 
@@ -417,7 +422,8 @@ fn hit_ratio(node_info: &NodeInfo) -> Option<Finding> {
     let reads = hits + node_info.info_number("keyspace_misses");
     let threshold: f64 = node_info.setting("alert-hit-ratio").parse().unwrap_or(0.0);
     let ratio = hits as f64 / reads.max(1) as f64;
-    (reads >= CALLS_MIN && ratio < threshold).then(|| {
+    let has_queues = node_info.diagnosis.as_ref().is_some_and(|it| it.has_queues);
+    (!has_queues && reads >= CALLS_MIN && ratio < threshold).then(|| {
         let fix_hint = match (node_info.info_number("evicted_keys"), &node_info.sizes) {
             (0, _) => {
                 "Nothing was evicted: check that clients write keys after a miss, and check their TTLs."
@@ -436,14 +442,21 @@ fn latency_us_max(node_info: &NodeInfo) -> Option<u64> {
     (ms > 0.0).then_some((ms * 1000.0) as u64)
 }
 
-/// Reports commands whose p99 execution time exceeds `alert-p99-ms`.
+/// Reports commands whose p99 execution time exceeds `alert-p99-ms`, in more than a few calls.
 fn slow(node_info: &NodeInfo) -> Option<Finding> {
     let us_max = latency_us_max(node_info)?;
-    let is_slow = |command: &&CommandLatency| command.executed.is_some_and(|it| it.p99_us > us_max);
+    let is_slow = |command: &&CommandLatency| {
+        command.executed.is_some_and(|it| {
+            let shares = [(it.p50_us, 2), (it.p95_us, 20), (it.p99_us, 100)];
+            shares
+                .into_iter()
+                .any(|(us, share)| us > us_max && command.calls / share >= SLOW_CALLS_MIN)
+        })
+    };
     // These collect metrics from every shard, so their latency is that of the busiest shard.
     let is_fan_out = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
     let slow: Vec<String> = (node_info.commands.iter().filter(is_slow))
-        .filter(|command| !is_fan_out(&command.name))
+        .filter(|command| !is_fan_out(&command.name) && !is_backup(command))
         .map(|command| command.name.replace('|', " ").to_uppercase())
         .collect();
     (!slow.is_empty()).then(|| {
@@ -455,12 +468,18 @@ fn slow(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
+/// A backup sends long pipelines, which queue behind themselves.
+fn is_backup(command: &CommandLatency) -> bool {
+    command.name == "dumpitem" || command.name.starts_with("export")
+}
+
 /// Finds commands whose latency is mostly queueing rather than execution.
 fn queueing(node_info: &NodeInfo) -> Option<Finding> {
     let us_max = latency_us_max(node_info)?;
     let is_queued = |command: &&CommandLatency| {
         let (total, executed) = (command.total, command.executed);
         command.calls >= CALLS_MIN
+            && !is_backup(command)
             && total.is_some_and(|it| it.p99_us > us_max)
             && executed.is_some_and(|it| it.p99_us <= us_max)
     };
@@ -492,6 +511,7 @@ fn report(findings: &[Finding], denied: &[&str]) -> String {
             Severity::Severe => ("SEVERE", 31),
             Severity::Serious => ("serious", 33),
             Severity::Slight => ("slight", 2),
+            Severity::Note => ("note", 2),
         };
         let word = format!("{word:INDENT$}");
         text.push_str(&if has_colour { format!("\x1b[{colour}m{word}\x1b[0m") } else { word });
@@ -573,6 +593,8 @@ mod tests {
         let found = diagnose(&node_info);
         assert!(found.len() == 2 && found[0].problem.ends_with("KEYS."), "{found:?}");
         assert!(found[1].problem.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
+        node_info.commands.iter_mut().for_each(|it| it.calls = 100);
+        assert_eq!(diagnose(&node_info), [], "one slow call is no problem");
     }
 
     #[test]
@@ -591,7 +613,8 @@ mod tests {
         let alerts = alerts.iter().map(|it| serde_json::from_str(it).expect("an alert")).collect();
         let mut node_info =
             node_info(&[("keyspace_misses", "1000")], &[("alert-hit-ratio", "0.9")]);
-        node_info.diagnosis = Some(Diagnosis { at_ms: 0, node: "a".into(), alerts });
+        node_info.diagnosis =
+            Some(Diagnosis { at_ms: 0, node: "a".into(), alerts, has_queues: false });
         let found = diagnose(&node_info);
         let problems: Vec<&str> = found.iter().map(|finding| finding.problem.as_str()).collect();
         assert_eq!(problems, ["a: Text.", "b: Text.", "The hit ratio is only 0.0 %."]);
@@ -605,7 +628,7 @@ mod tests {
         assert_eq!(diagnose(&node_info), []);
         node_info.memory = "* One.\n* Two.\n".into();
         assert_eq!(diagnose(&node_info).len(), 2);
-        assert!(report(&diagnose(&node_info), &[]).ends_with("slight    Two.\n"));
+        assert!(report(&diagnose(&node_info), &[]).ends_with("note      Two.\n"));
     }
 
     #[test]

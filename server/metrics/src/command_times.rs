@@ -201,7 +201,10 @@ impl CommandTimes {
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;
-        self.latencies.add(queued_ns, took_ns, calls);
+        // The long pipelines of a backup say nothing about the latency of clients.
+        if spec.name != "dumpitem" {
+            self.latencies.add(queued_ns, took_ns, calls);
+        }
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();
         times.sum_ns += took_ns * calls;
         times.latencies.add(queued_ns, took_ns, calls);

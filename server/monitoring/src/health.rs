@@ -34,6 +34,8 @@ pub struct Health {
     pub failovers: Failovers,
     /// What the other nodes that are up have recently reported.
     pub peers: BTreeMap<NodeId, HealthReport>,
+    /// Workers have fetched jobs through this node.
+    has_workers: bool,
 }
 
 /// What a node sends to the others about its health.
@@ -46,6 +48,8 @@ pub struct HealthReport {
     pub persistence: Option<Persistence>,
     /// What it knows of the last backup.
     pub backup: BackupStatus,
+    /// Workers have fetched jobs through it.
+    pub has_workers: bool,
 }
 
 /// The reply to GAUGES.
@@ -67,6 +71,9 @@ pub struct Diagnosis {
     pub node: String,
     /// The firing alerts of all nodes, and this node's faults whose alerts are still delayed or disabled.
     pub alerts: Vec<Alert>,
+    /// The cluster has job queues.
+    #[serde(default)]
+    pub has_queues: bool,
 }
 
 impl Health {
@@ -83,7 +90,9 @@ impl Health {
             self.failovers.update(now.at_ms, cluster);
         }
         let [sum_before, sum] = [before, now].map(|it| Snapshot::sum(it.shards.iter().copied()));
+        self.has_workers = sum.queue_reads > 0;
         let second = Second {
+            has_queues: self.has_queues(),
             sample: &Sample::between(before, now),
             errors: sum.errors.since(&sum_before.errors),
             queue_problem: eviction_problem(&sum, config),
@@ -119,7 +128,17 @@ impl Health {
     pub fn report(&self) -> HealthReport {
         let alerts = self.alerts.active().cloned().collect();
         let Observation { persistence, backup, .. } = &self.observation;
-        HealthReport { alerts, persistence: persistence.clone(), backup: backup.clone() }
+        HealthReport {
+            alerts,
+            persistence: persistence.clone(),
+            backup: backup.clone(),
+            has_workers: self.has_workers,
+        }
+    }
+
+    /// Queues look up missing keys all the time, so that the hit ratio says nothing about the cache.
+    fn has_queues(&self) -> bool {
+        self.has_workers || self.peers.values().any(|it| it.has_workers)
     }
 
     /// Everything that is wrong, for the `doctor` of this node, whose name is `node`.
@@ -134,6 +153,11 @@ impl Health {
             }
         }
         alerts.sort_by_key(Alert::rank);
-        Diagnosis { at_ms: self.at_ms, node: node.to_owned(), alerts }
+        Diagnosis {
+            at_ms: self.at_ms,
+            node: node.to_owned(),
+            alerts,
+            has_queues: self.has_queues(),
+        }
     }
 }

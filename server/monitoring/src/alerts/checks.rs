@@ -339,7 +339,11 @@ pub(super) fn p99(second: &Second<'_>, _: &Trends) -> Level {
 
 /// The moving average of the hit ratio.
 pub(super) fn hit_ratio(second: &Second<'_>, trends: &Trends) -> Level {
-    let value = if trends.reads >= READS_MIN { trends.hits / trends.reads } else { 1.0 };
+    let value = if trends.reads >= READS_MIN && !second.has_queues {
+        trends.hits / trends.reads
+    } else {
+        1.0
+    };
     let threshold = f64::from(second.thresholds.hit_ratio_permille) / 1000.0;
     Level {
         text: format!("Low cache hit ratio: {:.1}%", value * 100.0),

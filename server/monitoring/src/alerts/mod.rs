@@ -117,6 +117,7 @@ pub(crate) struct Second<'a> {
     pub(crate) sample: &'a Sample,
     /// The error replies in this second.
     pub(crate) errors: ErrorCounts,
+    pub(crate) has_queues: bool,
     /// How eviction endangers this node's queues, if it does.
     pub(crate) queue_problem: Option<String>,
     /// The share of their limit that this node's kept databases use.
@@ -306,6 +307,7 @@ mod tests {
                     sample: &Sample { at_ms: s * 1000, ..self.sample.clone() },
                     errors: self.errors,
                     queue_problem: None,
+                    has_queues: false,
                     kept_usage: 0.0,
                     observation: &self.observation,
                     failovers: &Failovers::default(),
