@@ -129,6 +129,19 @@ impl ClusterVitals {
         others.filter(|it| self.is_in_sync(cluster, group, **it)).count() > group.copies.len() / 2
     }
 
+    /// Whether a group lacks a quorum of replicas that are in sync and have more memory than this one.
+    #[must_use]
+    pub fn needs_memory_of(
+        &self,
+        cluster: &Cluster,
+        group: &Configuration,
+        member: Member,
+    ) -> bool {
+        let limit_of = |it| self.of(it).map(|it| it.memory_bytes_max);
+        let larger = group.copies.iter().filter(|it| limit_of(**it) > limit_of(member));
+        larger.filter(|it| self.is_in_sync(cluster, group, **it)).count() <= group.copies.len() / 2
+    }
+
     /// The largest memory limit that a quorum has in each of these groups; `u64::MAX` if all limits are equal.
     pub fn quorum_memory_bytes<'a>(&self, groups: impl Iterator<Item = &'a Configuration>) -> u64 {
         let all = self.0.values().map(|it| it.memory_bytes_max);
@@ -160,11 +173,11 @@ impl FromIterator<(Member, Vitals)> for ClusterVitals {
 }
 
 impl Vitals {
-    /// Whether they put every replica into the same state as other vitals do.
+    /// Whether they lead to the same decisions as other vitals.
     #[must_use]
     pub fn agree_with(&self, other: &Self) -> bool {
         let state = |(member, lag): (&Member, &Lag)| (*member, lag.state());
-        self.sickness == other.sickness
+        (self.sickness, self.memory_bytes_max) == (other.sickness, other.memory_bytes_max)
             && self.lags.iter().map(state).eq(other.lags.iter().map(state))
     }
 }

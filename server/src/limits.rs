@@ -481,6 +481,9 @@ pub(crate) const AOF_FREE_BUFFERS_MAX: usize = 1024;
 
 /// Writes are delayed while this many bytes are queued for the append-only log.
 pub(crate) const AOF_QUEUED_BYTES_MAX: u64 = 128 << 20;
+/// A smaller node queues 1/N of its memory limit, but at least this much.
+pub(crate) const AOF_QUEUED_SHARE: u64 = 8;
+pub(crate) const AOF_QUEUED_BYTES_MIN: u64 = 16 << 20;
 
 /// Without `--appendfsync always`, changes are batched for this long.
 ///

@@ -197,6 +197,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
     let count = |predicate: &dyn Fn(&Configuration) -> bool| {
         cluster.groups.iter().filter(|group| predicate(&group.configuration)).count()
     };
+    let groups_unserved = cluster.unserved_groups();
     let nodes = cluster.nodes.values().map(|state| {
         let info = &state.info;
         let member = info.member;
@@ -207,7 +208,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         let (version, commit) = build.map(|build| (build.version, build.commit)).unzip();
         let sync = match raft.vitals.state_of(cluster, member.node) {
             SyncState::InSync if raft.unresponsive.contains(&member.node) => "unresponsive",
-            SyncState::Resynchronising if !cluster.is_served() => "waiting for a primary",
+            SyncState::Resynchronising if groups_unserved > 0 => "waiting for a primary",
             state => state.name(),
         };
         let has_data = |group: &&Group| {
@@ -245,7 +246,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         this_node: name(me).unwrap_or_default(),
         groups: cluster.groups.len(),
         groups_misplaced: progress.misplaced,
-        groups_unserved: cluster.unserved_groups(),
+        groups_unserved,
         groups_copying: progress.learning,
         groups_moving: progress.moving,
         primaries: cluster.primaries.unwrap_or_default(),

@@ -62,7 +62,7 @@ impl Reports {
     }
 }
 
-/// Samples this node's vitals, and sends them whenever they put a replica into another state.
+/// Samples this node's vitals, and sends them at once if they change a decision.
 pub(crate) async fn report(local: Arc<LocalNode>, context: RaftContext) {
     let (mut sent, mut due, mut calls) = (Vitals::default(), Instant::now(), JoinSet::new());
     loop {

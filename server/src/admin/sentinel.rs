@@ -131,7 +131,10 @@ impl<'a> SentinelView<'a> {
                     format!("ip={host},port={port},state={state},offset={offset},lag={lag_s}");
                 (format!("slave{index}"), state)
             };
-            return self.own_replicas().into_iter().enumerate().map(line).collect();
+            // `connected_slaves` counts the first ones.
+            let mut replicas = self.own_replicas();
+            replicas.sort_by_key(|info| vitals.is_sick(info.member));
+            return replicas.into_iter().enumerate().map(line).collect();
         }
         let (host, port) = self.address(&self.topology.master().info);
         let link = if self.reaches(self.topology.master()) { "up" } else { "down" };

@@ -20,8 +20,8 @@ pub(crate) struct Shortages {
     reported: Vec<Report>,
     /// How far this primary shrinks for each of them.
     targets: Vec<Target>,
-    /// The size of this store's items at its last tick.
-    pub(crate) stored_at_tick_bytes: u64,
+    /// The size of this replica's items from which its overdraft counts.
+    pub(crate) overdraft_from_bytes: u64,
     pub(crate) warning: DeclineWarning,
 }
 

@@ -31,8 +31,8 @@ use velodrome_storage::writer::{Writer, is_disk_full};
 
 use crate::durability::records::Records;
 use crate::limits::{
-    AOF_BATCH_DELAY, AOF_FREE_BUFFERS_MAX, AOF_QUEUED_BYTES_MAX, DISK_FULL_RETRY,
-    FRAME_BYTES_TARGET, SYNC_EVERY, SYNC_LAG_MAX,
+    AOF_BATCH_DELAY, AOF_FREE_BUFFERS_MAX, AOF_QUEUED_BYTES_MAX, AOF_QUEUED_BYTES_MIN,
+    AOF_QUEUED_SHARE, DISK_FULL_RETRY, FRAME_BYTES_TARGET, SYNC_EVERY, SYNC_LAG_MAX,
 };
 use crate::mail::mailbox::Mailboxes;
 
@@ -268,7 +268,7 @@ impl Aof {
 
     /// Whether writes are admitted, delayed because the disk is too slow, or rejected because it is
     /// full or has failed.
-    pub(crate) fn backpressure(&self, now_ns: u64) -> Backpressure {
+    pub(crate) fn backpressure(&self, now_ns: u64, memory_bytes_max: u64) -> Backpressure {
         if self.is_unwritable() {
             return Backpressure::Reject;
         }
@@ -276,7 +276,9 @@ impl Aof {
         let lag_ns = if since_ns == 0 { 0 } else { now_ns.saturating_sub(since_ns) };
         let is_lagging = self.fsync_policy() == FsyncPolicy::EverySec
             && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
-        match is_lagging || self.queued_bytes() > AOF_QUEUED_BYTES_MAX {
+        let queued_bytes_max =
+            (memory_bytes_max / AOF_QUEUED_SHARE).clamp(AOF_QUEUED_BYTES_MIN, AOF_QUEUED_BYTES_MAX);
+        match is_lagging || self.queued_bytes() > queued_bytes_max {
             true => Backpressure::Delay,
             false => Backpressure::Admit,
         }

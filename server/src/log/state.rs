@@ -23,7 +23,7 @@ use crate::cluster::shortages::DeclineWarning;
 use crate::durability::aof::{Aof, Buffer};
 use crate::durability::positions::push_positions;
 use crate::durability::records::Records;
-use crate::limits::{LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
+use crate::limits::{BACKLOG_POOL_BYTES, LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
 use crate::log::outbox::{Addressed, Outbox};
 use crate::log::positions::{Positions, group_at, skip_to};
 use crate::log::read_ahead::ReadAhead;
@@ -207,7 +207,8 @@ impl Log {
                 replica.receive(self.now_ms, from, message, &mut self.actions);
             }
             (None, Message::Ack { .. }) => {}
-            _ if *bytes > LOG_INBOX_BYTES_MAX => {}
+            _ if *bytes > LOG_INBOX_BYTES_MAX
+                || self.is_disk_behind && *bytes > BACKLOG_POOL_BYTES => {}
             _ => {
                 *bytes += message.bytes() + size_of::<Addressed>();
                 inbox.push_back((from, message));

@@ -39,7 +39,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
 use velodrome_ring::planner::REPLACE_AFTER_MS;
 use velodrome_ring::settings::Values;
-use velodrome_ring::vitals::{ClusterVitals, Vitals};
+use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
@@ -316,12 +316,14 @@ impl control::Shards for NodeContext {
 
     fn sample_vitals(&self, raft_write_time: Duration) -> Vitals {
         let node = &self.node_state;
+        let sickness = self.watchdog.lock().examine(node, &self.mailboxes, raft_write_time);
         Vitals {
-            sickness: self.watchdog.lock().examine(node, &self.mailboxes, raft_write_time),
+            sickness,
             is_recovering: false,
             offset: node.offset(),
             memory_bytes_max: node.memory_bytes_max.load(Ordering::Relaxed),
-            lags: node.lags(),
+            // A stalled shard would repeat its last sample for ever.
+            lags: if sickness == Some(Sickness::ShardStalled) { [].into() } else { node.lags() },
         }
     }
 

@@ -6,6 +6,7 @@
 //! is up.
 
 use velodrome_config::Consistency;
+use velodrome_control::features::Features;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
 use velodrome_transactions::Reply;
@@ -88,11 +89,14 @@ impl Wait {
             if level == Consistency::One && !first_primaries.iter().all(|it| is_up(&it.0)) {
                 break;
             }
-            let counts_replicas = self.local_fsync.is_none() || view.has_aof;
+            // Release 0.2.0 cannot be asked for an fsync.
+            let asks_for_fsyncs = self.local_fsync.is_some() && !view.awaits_log;
+            let counts_replicas = !asks_for_fsyncs
+                || view.has_aof && view.links.iter().all(|(_, it)| it.contains(Features::VITALS));
             let others = if counts_replicas { other_replicas(&view, groups) } else { 0 };
             // A write that was acknowledged has reached its level, even if its primary is silent.
             let replicas = match level {
-                _ if self.local_fsync.is_some() && !view.awaits_log => 0,
+                _ if asks_for_fsyncs => 0,
                 Consistency::One => 0,
                 Consistency::Quorum => others.div_ceil(2),
                 Consistency::All => others,
@@ -117,7 +121,10 @@ impl Wait {
                 least.replicas = least.replicas.min(counts.replicas);
             }
             best.fsyncs = best.fsyncs.max(least.fsyncs);
-            best.replicas = best.replicas.max(least.replicas);
+            // A shard counts only for the groups that it still has.
+            if !asks_for_fsyncs || exchange.get().view.primaries(groups) == shards {
+                best.replicas = best.replicas.max(least.replicas);
+            }
             // A shard that answers in time without its fsync has a log that has failed.
             let lacks_fsync =
                 self.local_fsync == Some(true) && best.fsyncs == 0 && !are_all_answered;

@@ -1,5 +1,7 @@
 //! What this shard writes to the append-only log: its changes and its replication positions.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::durability::aof::{Backpressure, Buffer};
 use crate::durability::positions::push_positions;
 use crate::durability::records::Records;
@@ -32,7 +34,7 @@ impl Store {
             env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
         let backpressure = match &self.aof {
             _ if is_final_snapshot || env.log.is_congested() => Backpressure::Delay,
-            Some(aof) => aof.backpressure(now_ns),
+            Some(aof) => aof.backpressure(now_ns, env.node_state.memory_bytes_max.load(Relaxed)),
             None => Backpressure::Admit,
         };
         std::mem::replace(&mut self.aof_backpressure, backpressure) == Backpressure::Delay

@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 use velodrome_engine::{Effect, Key};
 use velodrome_ring::replication::{
-    Action, BEAT_MS, Member, Message as ReplicationMessage, Replica, Version,
+    Action, BEAT_MS, Member, Message as ReplicationMessage, Replica,
 };
 
 use crate::durability::aof::Backpressure;
@@ -14,60 +14,6 @@ use crate::shard::replication::prefetch_replicas;
 use crate::shard::store::Store;
 
 impl Store {
-    /// Runs `act` on a group's replica and executes the resulting actions, now and at the end of
-    /// the turn.
-    pub(crate) fn step(
-        &mut self,
-        env: &mut Env,
-        group: u16,
-        update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
-    ) {
-        if self.act(env, group, update) {
-            self.replication.changed.add(group);
-        }
-    }
-
-    /// Returns whether this shard has the group.
-    fn act(
-        &mut self,
-        env: &mut Env,
-        group: u16,
-        update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
-    ) -> bool {
-        let mut actions = std::mem::take(&mut self.replication.actions);
-        let Some(replica) = self.replication.replica_mut(group) else {
-            self.replication.actions = actions;
-            return false;
-        };
-        let (was_primary, replication_position) = (replica.is_primary(), replica.standing());
-        update(replica, env.ctx.now_ms, &mut actions);
-        let is_primary = replica.is_primary();
-        if replica.standing() != replication_position {
-            self.replication.unlogged_positions.add(group);
-        }
-        for action in actions.drain(..) {
-            // A range that fails halfway has removed data that the replica had acknowledged.
-            let is_range = matches!(action, Action::Replace { .. });
-            if let Err(error) = self.carry_out(env, group, action) {
-                let kept =
-                    if is_range { Version::default() } else { replication_position.position };
-                self.rewind(group, kept);
-                tracing::error!(group, refused = %error, "a replicated write failed: the group resynchronises");
-                break;
-            }
-        }
-        self.replication.actions = actions;
-        if is_primary != was_primary {
-            self.set_role(env, group, is_primary);
-        }
-        true
-    }
-
-    fn rewind(&mut self, group: u16, position: Version) {
-        self.replication.replica_mut(group).into_iter().for_each(|it| it.rewind(position));
-        self.replication.unlogged_positions.add(group);
-    }
-
     /// Handles another node's messages.
     pub(super) fn receive_for_groups(
         &mut self,

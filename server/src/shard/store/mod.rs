@@ -8,7 +8,7 @@
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `adoption` | its groups and roles in a cluster |
-//! | `replication` | sends its changes, and applies those of other primaries |
+//! | `replication`, `changes` | replication in each turn and tick; its own changes and those of other primaries |
 //! | `shared_log`, `group_logs` | its part in the shared log; in the logs of single groups |
 //! | `leases`, `replica_memory` | reads as a primary; memory as a replica |
 //! | `accesses` | shares reads with replicas |
@@ -23,6 +23,7 @@ pub(crate) mod admission;
 mod adoption;
 mod aof;
 mod atomic_commit;
+mod changes;
 mod group_logs;
 pub(crate) mod handover;
 mod leases;

@@ -8,8 +8,9 @@
 //!          writes with OOM              flight are stored        group resynchronises later
 //! ```
 //!
-//! What primaries send in spite of a shortage drains queues, or comes with evictions. So a replica that
-//! is far above its limit, as after that was lowered, still grows by an overdraft in each tick.
+//! After its limit was lowered, a replica's overdraft counts from the size that it had then. While
+//! primaries reject writes, they send only what drains queues. A replica that the quorum needs therefore
+//! gets a new overdraft with each tick.
 //!
 //! Kept items can fill one shard while the others have a cache to evict. Those then report a shortage
 //! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
@@ -99,7 +100,7 @@ impl Store {
             env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
                 it.groups[usize::from(group)].configuration.copies.contains(&me)
             });
-        let allowed_bytes = self.replication.shortages.stored_at_tick_bytes + overdraft;
+        let allowed_bytes = self.replication.shortages.overdraft_from_bytes + overdraft;
         let growth =
             if is_replica { allowed_bytes.saturating_sub(self.engine.stored_bytes()) } else { 0 };
         self.capacity(overdraft).max(growth)
@@ -108,10 +109,24 @@ impl Store {
     /// Renews the overdraft of a replica. As a primary, it refuses values that no quorum could store.
     pub(super) fn tick_replica_memory(&mut self, env: &Env) {
         let Some(cluster) = &env.routes.cluster else { return };
-        self.replication.shortages.stored_at_tick_bytes = self.engine.stored_bytes();
+
         let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
         let groups = led.map(|(group, _)| &cluster.groups[usize::from(group)].configuration);
         self.engine.limit_large_values(vitals.quorum_memory_bytes(groups));
+        let is_needed = |me| {
+            self.replication.hosted.iter().any(|group| {
+                vitals.needs_memory_of(
+                    cluster,
+                    &cluster.groups[usize::from(group)].configuration,
+                    me,
+                )
+            })
+        };
+        let is_renewed = self.engine.replica_headroom() >= 0
+            || self.can_reject_writes() && self.replication.me.is_some_and(is_needed);
+        let (from, stored) =
+            (&mut self.replication.shortages.overdraft_from_bytes, self.engine.stored_bytes());
+        *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
     fn overdraft(&self) -> u64 {

@@ -97,7 +97,10 @@ impl Store {
         let replicas = counts.fold(counted.replicas_max, usize::min);
         if !counted.reports_fsync || self.awaits_log() || replicas == 0 {
             self.send_counts(env, &reply, &counted, replicas);
-        } else if self.aof.is_none() || !(env.routes.is_local(reply.to) || env.has_link(reply.to)) {
+        } else if self.aof.is_none()
+            || env.links.all.iter().any(|link| !link.features.contains(Features::VITALS))
+            || !(env.routes.is_local(reply.to) || env.has_link(reply.to))
+        {
             self.send_counts(env, &reply, &counted, 0);
         } else {
             self.fsync_waits.last_id += 1;
@@ -155,6 +158,7 @@ impl Store {
             count = Some(in_log.min(count.unwrap_or(in_log)));
             reached.into_iter().for_each(|(it, has)| *have_all.entry(it).or_insert(true) &= has);
         }
+        // Without a log, this store has just been demoted, and knows of no fsync.
         is_over |= count.is_none_or(|it| it >= wanted);
         for (member, _) in have_all.into_iter().filter(|(_, has_all)| *has_all && !is_over) {
             let to = env.routes.peer_of(member).map(|peer| peer.addresses.start);
@@ -165,12 +169,7 @@ impl Store {
             }
         }
         if is_over || env.ctx.now_ms >= counted.until_ms && asked.is_subset(synced) {
-            self.send_counts(
-                env,
-                &wait.reply,
-                &wait.counted,
-                count.unwrap_or(wait.counted.replicas_max),
-            );
+            self.send_counts(env, &wait.reply, &wait.counted, count.unwrap_or(0));
         } else {
             self.fsync_waits.all.insert(id, wait);
         }
