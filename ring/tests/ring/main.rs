@@ -8,6 +8,7 @@ mod flags;
 mod logs;
 mod placement;
 mod planner;
+mod sickness;
 mod silence;
 mod spread;
 mod weights;

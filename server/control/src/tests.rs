@@ -481,6 +481,21 @@ fn leader_with_a_quorum_votes_for_no_other_node() {
 }
 
 #[test]
+fn a_sick_leader_loses_its_groups_and_its_leadership() {
+    let nodes = three_nodes();
+    let leader = nodes[0].status()["leader"].clone();
+    let sick = nodes.iter().find(|node| node.name == leader).expect("a leader");
+    *lock(&sick.shards.sickness) = Some(Sickness::DiskUnwritable);
+    for node in &nodes {
+        node.wait_cluster("new primaries", |cluster| {
+            let state = &cluster.nodes[&sick.shards.node];
+            state.is_yielding && cluster.is_served() && !cluster.is_primary(state.info.member)
+        });
+        assert_ne!(node.status()["leader"], leader);
+    }
+}
+
+#[test]
 fn leader_crashes_and_rejoins() {
     crash_and_rejoin(true);
 }

@@ -22,6 +22,7 @@ from cluster import (
     kept_databases,
     one_primary,
     operating,
+    replicas,
     roles,
     scripts,
     semantic_caches,
@@ -358,6 +359,14 @@ ISOLATED_CHECKS = {
     "semantic caches: a restart of one shard": functools.partial(semantic_caches.survive_a_restart, 1),
     "semantic caches: a restart of four shards": functools.partial(semantic_caches.survive_a_restart, 4),
     "semantic caches: a failover": semantic_caches.survive_a_failover,
+    **{
+        f"replicas: hot keys under {policy}": functools.partial(replicas.hot_keys_survive_a_failover, policy=policy)
+        for policy in ("lru", "lfu", "s3fifo")
+    },
+    "replicas: WAITAOF": replicas.waitaof_counts_fsyncs,
+    "replicas: offsets": replicas.offsets_follow_the_writes,
+    "replicas: small followers": replicas.small_followers_keep_their_quorum,
+    "replicas: no false alarms": replicas.usual_work_raises_nothing,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
@@ -384,6 +393,7 @@ ALTERNATIVES = [
     ["one primary: redis-py's RedisCluster", "one primary: replica reads of redis-py"],
     ["one primary: ioredis' Cluster", "one primary: replica reads of ioredis"],
     ["kept databases: jobs on one shard", "kept databases: jobs on eight shards"],
+    [name for name in ISOLATED_CHECKS if name.startswith("replicas: hot keys")],
 ]
 
 

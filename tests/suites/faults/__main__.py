@@ -28,6 +28,7 @@ from faults.scenarios import SCENARIOS
 # a snapshot exercises resynchronisation. The last two outlast the replacement of a node.
 SHORT = ("kill-sole-primary", "pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
 SHORT += ("long-partition", "slow-reboot")
+SICKNESSES = ("full-disk-primary", "hung-disk-primary", "full-disk-follower", "hung-disk-follower")
 ROUND_S_MAX = 400
 ALARMS = "alarms"
 # How long an alert may take. --short allows for a busy host.
@@ -45,8 +46,8 @@ def parse_args():
     )
     add = parser.add_argument
     add("--velodrome", dest="binary", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
-    add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}, and {ALARMS}")
-    add("--sample", type=int, metavar="SEED", help="with --short: only the first, a brief one and a long one")
+    add("--short", action="store_true", help=f"one round of {', '.join(SHORT + SICKNESSES)}, and {ALARMS}")
+    add("--sample", type=int, metavar="SEED", help="with --short: the first, a brief one, a long one and a sickness")
     add("--only", action="append", choices=[*SCENARIOS, ALARMS], metavar="SCENARIO", help="run this one; repeatable")
     add("--rounds", type=int, default=3, help="rounds of each scenario")
     add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
@@ -67,10 +68,10 @@ def selected_scenarios(options):
     """The name and number of rounds of each scenario to run."""
     if not options.binary:
         return
-    short = SHORT
+    short = SHORT + SICKNESSES
     if options.sample is not None:
         rng = random.Random(options.sample)
-        short = (SHORT[0], rng.choice(SHORT[1:-2]), rng.choice(SHORT[-2:]))
+        short = (SHORT[0], rng.choice(SHORT[1:-2]), rng.choice(SHORT[-2:]), rng.choice(SICKNESSES))
     for name in options.only or (short if options.short else SCENARIOS):
         if name == ALARMS:
             continue

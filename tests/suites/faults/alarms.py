@@ -19,14 +19,14 @@ from typing import Any
 
 from faults.client import Connection, ErrorReply
 from faults.cluster import CLIENT_PORT, RECOVERY_S_MAX, NamespacedCluster, build_bridge, run
-from faults.runner import clock_skew_prefix, slow_disk_prefix
-from faults.scenarios import fill_disk
+from faults.runner import clock_skew_prefix, mount_small_disks, slow_disk_prefix
+from faults.sickness import full_disk
 from harness import equal, eventually
 from releases import OLDEST_PEER, release_binary
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # An overloaded host may really have these.
-LOAD_FAULTS = {"slow-disk", "slow-network"}
+LOAD_FAULTS = {"slow-disk", "slow-network", "replica-out-of-sync"}
 
 Alert = dict[str, Any]
 # An alert's name and a part of its text.
@@ -149,7 +149,7 @@ def writes_through(cluster: NamespacedCluster, node: int) -> Iterator[None]:
 
 
 def forwarded_writes_are_rejected(cluster: NamespacedCluster) -> None:
-    """The disk of n1 is full. No write to its keys may run, whichever way n0 sends it."""
+    """The disk of n1 is full, and n2 cannot replace it. No write to its keys may run, whichever way n0 sends it."""
     with Connection(cluster.address(0), RECOVERY_S_MAX) as client:
         keys = [f"rejected:{number}" for number in range(100)]
         primaries = {key: json.loads(client.call("CLUSTER", "LOCATE", key))["primary"]["node"] for key in keys}
@@ -163,23 +163,28 @@ def forwarded_writes_are_rejected(cluster: NamespacedCluster) -> None:
         ):
             client.send(*requests)
             *_, reply = (client.read() for _ in requests)
-            assert isinstance(reply, ErrorReply) and "MISCONF" in str(reply), (requests, reply)
+            # The keys of n0 lack a quorum, which may be noticed first.
+            codes = ("MISCONF", "NOQUORUM") if own in requests[0] else ("MISCONF",)
+            assert isinstance(reply, ErrorReply) and any(it in str(reply) for it in codes), (requests, reply)
         equal([client.call("EXISTS", it) for it in (key, second, own)], [0, 0, 0], "keys of rejected writes")
 
 
 def disk_and_network_faults(operator: Operator, cluster: NamespacedCluster) -> None:
-    operator.injects("a full disk on n1, and no link between n0 and n2")
-    cluster.block([(0, 2), (2, 0)])
-    filler = fill_disk(cluster, 1)
-    with writes_through(cluster, 1):
-        operator.asks_doctor(
-            0,
-            operator.sees("disk-full", "MISCONF", "velodrome_aof_unwritable", at=1),
-            operator.sees("link-down", "to n2", "velodrome_links_down"),
-            operator.sees("requests-failing", "MISCONF", 'velodrome_errors_total{code="MISCONF"}', at=1),
-        )
-        forwarded_writes_are_rejected(cluster)
-    filler.unlink()
+    operator.injects("a full disk on n2")
+    with full_disk(cluster, 2):
+        sick = operator.sees("node-sick", "n2 (disk full", "velodrome_replica_in_sync", lambda it: it == 2)
+        cluster.require_failover([2], RECOVERY_S_MAX)
+        operator.injects("a full disk on n1 too, and no link between n0 and n2")
+        cluster.block([(0, 2), (2, 0)])
+        with full_disk(cluster, 1), writes_through(cluster, 1):
+            operator.asks_doctor(
+                0,
+                sick,
+                operator.sees("disk-full", "MISCONF", "velodrome_aof_unwritable", at=1),
+                operator.sees("link-down", "to n2", "velodrome_links_down"),
+                operator.sees("requests-failing", "MISCONF", 'velodrome_errors_total{code="MISCONF"}', at=1),
+            )
+            forwarded_writes_are_rejected(cluster)
     cluster.heal()
 
     operator.injects("a slow disk on n2, and 5 % packet loss")
@@ -269,9 +274,8 @@ def main() -> None:
     binary, alert_s_max, directory = sys.argv[1], float(sys.argv[2]), pathlib.Path(sys.argv[3])
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
     build_bridge()
-    (directory / "data-1").mkdir()
-    run("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", directory / "data-1")
-    prefixes = {1: clock_skew_prefix("+2s"), 2: slow_disk_prefix(directory)}
+    mount_small_disks(directory)
+    prefixes = {1: clock_skew_prefix("+2s"), 2: slow_disk_prefix(directory, 2)}
     cluster = NamespacedCluster(binary, directory, ["--shards=1", "--appendonly"], prefixes)
     operator = Operator(cluster, alert_s_max)
     operator.injects("the clock of n1 is 2 s ahead")

@@ -222,14 +222,14 @@ class NamespacedCluster:
         return time.monotonic() - started_s
 
     def is_healthy(self):
-        """Whether every node reports all nodes up, and no group unserved, resynchronising or moving."""
+        """Whether every node reports all nodes in sync, and no group unserved, resynchronising or moving."""
         for node in self.processes:
             status = self.status(node) if node in self.running() else None
             if (
                 status is None
                 or any(status[it] for it in ("groups_unserved", "groups_copying", "groups_moving"))
                 or len(status["nodes"]) != len(self.processes)
-                or any(other["state"] != "up" for other in status["nodes"])
+                or any((other["state"], other.get("sync", "in sync")) != ("up", "in sync") for other in status["nodes"])
             ):
                 return False
         return True

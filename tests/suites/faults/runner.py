@@ -30,7 +30,8 @@ class Runner:
     def __init__(self, binary, name, seed, directory, flags):
         self.name, self.seed, self.directory, self.scenario = name, seed, directory, SCENARIOS[name]
         # With two shards, most requests are forwarded between shards.
-        self.options = {"flags": [f"--shards={1 + seed % 2}", *self.scenario.flags, *flags]}
+        flags = [f"--shards={1 + seed % 2}", *self.scenario.flags, *flags]
+        self.options = {"flags": list({it.split("=")[0]: it for it in flags}.values())}
         if self.scenario.has_workloads:
             self.options["flags"].append("--read-preference=nearest")
         if self.scenario.starts_on_previous_release:
@@ -38,12 +39,11 @@ class Runner:
         if self.scenario.has_clock_skew:
             self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
         if self.scenario.has_slow_disks:
-            self.options["prefixes"] = dict.fromkeys(range(3), slow_disk_prefix(directory))
+            self.options["prefixes"] = {node: slow_disk_prefix(directory, node) for node in range(3)}
         if zones := self.scenario.zones:
             self.options["prefixes"] = {node: ["env", f"VELODROME_ZONE={it}"] for node, it in enumerate(zones)}
-        if self.scenario.has_small_disk:
-            (directory / "data-1").mkdir()
-            run("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", directory / "data-1")
+        if self.scenario.has_small_disks:
+            mount_small_disks(directory)
         self.binary, self.cluster = binary, None
         self.rng = random.Random(f"{seed} {name}")
         self.result = {"rounds": 0, "operations": 0, "undecided": 0, "gaps_ms": []}
@@ -108,11 +108,18 @@ def clock_skew_prefix(offset):
     return ["env", f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
 
-def slow_disk_prefix(directory):
-    """A command prefix that delays every fdatasync while `directory` has a file named slow."""
+def mount_small_disks(directory):
+    for disk in (directory / f"data-{node}" for node in range(3)):
+        disk.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", disk)
+
+
+def slow_disk_prefix(directory, node):
+    """A command prefix that disturbs every fdatasync while `directory` has a file slow, hung-NODE or failed-NODE."""
     library = directory / "slow_sync.so"
     run("cc", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("slow_sync.c"))
-    return ["env", f"LD_PRELOAD={library}", f"SLOW_SYNC_IF={directory / 'slow'}"]
+    files = {"SLOW": "slow", "HUNG": f"hung-{node}", "FAILED": f"failed-{node}"}
+    return ["env", f"LD_PRELOAD={library}", *(f"{it}_SYNC_IF={directory / file}" for it, file in files.items())]
 
 
 def main():

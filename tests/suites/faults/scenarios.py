@@ -2,12 +2,14 @@
 
 import contextlib
 import dataclasses
+import itertools
 import math
 import os
 import signal
 import time
 from typing import Callable
 
+from faults import sickness
 from faults.client import Connection, ErrorReply
 
 AOF = ("--appendonly",)
@@ -37,7 +39,7 @@ class Scenario:
     needs_new_cluster: bool = False
     starts_on_previous_release: bool = False
     has_clock_skew: bool = False
-    has_small_disk: bool = False
+    has_small_disks: bool = False
     has_slow_disks: bool = False
     # The zone of each node, as one letter.
     zones: str = ""
@@ -344,24 +346,18 @@ def clock_skew(cluster, load, rng):
     kill_and_restart(cluster, load, [rng.choice(cluster.running())])
 
 
-def fill_disk(cluster, node):
-    """Returns the file that fills the node's disk."""
-    filler = cluster.data_directory(node) / "filler"
-    with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
-        while file.write(bytes(65536)):
-            pass
-    return filler
+def add_sickness(fault, role):
+    def inject(cluster, load, rng):
+        sickness.survives(cluster, load, fault, at_primary=role == "primary")
+
+    inject.__name__ = f"{fault.__name__}_{role}"
+    inject.__doc__ = f"A {fault.__name__.replace('_', ' ')} on a {role} for {sickness.SICK_S} s. Another node restarts."
+    disks = {"has_small_disks": fault is sickness.full_disk, "has_slow_disks": True}
+    scenario(flags=(*AOF, "--primaries=together"), needs_new_cluster=True, **disks)(inject)
 
 
-@scenario(flags=AOF, has_small_disk=True)
-def disk_full(cluster, load, rng):
-    """The disk of a node is full for 6 s."""
-    load.mark_faulty(1)
-    filler = fill_disk(cluster, 1)
-    time.sleep(6)
-    os.truncate(filler, 0)
-    filler.unlink()
-    time.sleep(3)
+for fault_and_role in itertools.product(sickness.SICKNESSES, ("primary", "follower")):
+    add_sickness(*fault_and_role)
 
 
 @scenario(has_slow_disks=True)
