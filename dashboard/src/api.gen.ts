@@ -975,7 +975,8 @@ export interface paths {
         };
         /**
          * Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
-         *     some keys therefore does not take all nodes out of rotation. Requires no authentication.
+         *     some keys therefore does not take all nodes out of rotation. It also fails on a sick node that is no
+         *     primary. Requires no authentication.
          */
         get: operations["get_serving"];
         put?: never;
@@ -1668,6 +1669,8 @@ export interface components {
             healthyNodes: number;
             nodeId: string;
             status: string;
+            /** @description `in sync`, or why this node's replicas are not. */
+            sync: string;
             /**
              * Format: int64
              * @description Unix time in milliseconds.
@@ -2010,8 +2013,10 @@ export interface components {
             peerAddress: string;
             /** @description The number of groups for which it is the primary. */
             primaries: number;
-            /** @description `up`, `down`, `leaving` or `handing over`. */
+            /** @description `up`, `down`, `sick`, `recovering`, `leaving` or `handing over`. */
             state: string;
+            /** @description Why its replicas could not complete a quorum now; `null` if they are in sync. */
+            syncProblem?: string | null;
             url: string;
             zone?: string | null;
         };
