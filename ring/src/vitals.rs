@@ -55,6 +55,8 @@ pub struct Lag {
     pub entries: u64,
     /// The age of the oldest of them.
     pub age_ms: u64,
+    /// By how much the offset of the primary has grown since then.
+    pub offset: u64,
     /// It has requested a full resynchronisation, so it may lack more than that.
     pub is_resynchronising: bool,
 }
@@ -189,6 +191,7 @@ impl Lag {
         Self {
             entries: self.entries.saturating_add(other.entries),
             age_ms: self.age_ms.max(other.age_ms),
+            offset: self.offset.max(other.offset),
             is_resynchronising: self.is_resynchronising || other.is_resynchronising,
         }
     }

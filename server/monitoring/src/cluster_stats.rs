@@ -79,7 +79,7 @@ pub struct ReplicaLag {
 }
 
 impl From<Lag> for ReplicaLag {
-    fn from(Lag { entries, age_ms, is_resynchronising }: Lag) -> Self {
+    fn from(Lag { entries, age_ms, is_resynchronising, .. }: Lag) -> Self {
         Self { writes: entries, age_ms, is_syncing: is_resynchronising }
     }
 }

@@ -13,11 +13,18 @@ const SAMPLES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct LagMeter {
-    /// By log and replica: sampled positions that it lacks, with their times, oldest first.
-    lacking: BTreeMap<(u16, Member), VecDeque<(Version, u64)>>,
+    /// By log and replica: sampled positions that it lacks, with their moments, oldest first.
+    lacking: BTreeMap<(u16, Member), VecDeque<(Version, Moment)>>,
     /// The sum over all logs of the slowest replica's lag.
     entries: u64,
     by_replica: BTreeMap<Member, Lag>,
+}
+
+/// A time, and the node's replication offset then.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) ms: u64,
+    pub(crate) offset: u64,
 }
 
 /// A primary's position in a log, and those of its replicas.
@@ -35,12 +42,13 @@ struct ReplicaProgress {
 
 impl LagMeter {
     /// Takes the progress of all logs. An age is short by at most the interval between two calls.
-    pub(crate) fn sample(&mut self, now_ms: u64, logs: impl Iterator<Item = (u16, LogProgress)>) {
+    pub(crate) fn sample(&mut self, now: Moment, logs: impl Iterator<Item = (u16, LogProgress)>) {
         let mut before = std::mem::take(self).lacking;
         for (log, LogProgress { latest, replicas }) in logs {
             self.entries += replicas.iter().filter_map(|it| it.entries).max().unwrap_or(0);
             for ReplicaProgress { member, entries, is_resynchronising } in replicas {
-                let mut lag = Lag { entries: entries.unwrap_or(0), age_ms: 0, is_resynchronising };
+                let mut lag =
+                    Lag { entries: entries.unwrap_or(0), is_resynchronising, ..Lag::default() };
                 if entries != Some(0) {
                     let mut samples = before.remove(&(log, member)).unwrap_or_default();
                     samples.retain(|(at, _)| entries.is_none_or(|it| at.0 + it > latest.0));
@@ -48,9 +56,11 @@ impl LagMeter {
                         samples = samples.into_iter().step_by(2).collect();
                     }
                     if samples.back().is_none_or(|(at, _)| *at != latest) {
-                        samples.push_back((latest, now_ms));
+                        samples.push_back((latest, now));
                     }
-                    lag.age_ms = now_ms.saturating_sub(samples[0].1);
+                    let (_, oldest) = samples[0];
+                    lag.age_ms = now.ms.saturating_sub(oldest.ms);
+                    lag.offset = now.offset.saturating_sub(oldest.offset);
                     self.lacking.insert((log, member), samples);
                 }
                 self.by_replica.entry(member).and_modify(|it| *it = it.plus(lag)).or_insert(lag);
@@ -97,7 +107,10 @@ mod tests {
             let replica =
                 ReplicaProgress { member: Member::default(), entries, is_resynchronising: false };
             let (latest, replicas) = (Version::new(1, tick * 10), [replica].into_iter().collect());
-            meter.sample(tick * 100, [(0, LogProgress { latest, replicas })].into_iter());
+            meter.sample(
+                Moment { ms: tick * 100, offset: 0 },
+                [(0, LogProgress { latest, replicas })].into_iter(),
+            );
             meter.age_ms()
         };
         (1000..).zip(lags).map(sample).collect()

@@ -95,9 +95,10 @@ impl Shortages {
         {
             let lag = lag();
             is_behind = lag.state() == SyncState::Lagging;
-            if target.unchanged_bytes.is_none()
-                && (lag.is_resynchronising || lag.age_ms <= waited_ms)
-            {
+            let has_applied = target.unchanged_bytes.is_none()
+                && (lag.is_resynchronising || lag.age_ms <= waited_ms);
+            // A resynchronisation stays at a range that does not fit until that has shrunk.
+            if has_applied || lag.is_resynchronising && waited_ms >= REPORT_MS {
                 target = next;
             }
         }

@@ -284,11 +284,13 @@ impl Aof {
         }
     }
 
-    /// Whether the disk is full or has failed.
+    /// Whether writes are rejected.
     pub(crate) fn is_unwritable(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
-            || self.has_ended.load(Ordering::Relaxed)
-            || self.is_given_up.load(Ordering::Relaxed)
+        self.is_full_or_failed() || self.is_given_up.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_full_or_failed(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
     }
 
     /// Treats a disk that hangs as one that has failed, which ends all waits for it.

@@ -150,7 +150,7 @@ impl MonitorThread {
         let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0);
         Persistence {
             has_aof: aof.is_some(),
-            is_aof_unwritable: aof.is_some_and(|aof| aof.is_unwritable()),
+            is_aof_unwritable: aof.is_some_and(|aof| aof.is_full_or_failed()),
             has_snapshots: snapshots.is_some(),
             has_snapshot_failed: snapshots.is_some_and(|it| it.has_failed()),
             snapshot_at_ms: written_at_ms.filter(|ms| *ms > 0).or(self.loaded_snapshot_at_ms),

@@ -62,7 +62,7 @@ impl Watchdog {
             || node.health().observation.persistence.as_ref().is_some_and(|it| it.is_disk_full());
         let sickness = if was_paused {
             before
-        } else if !is_aof_hung && aof.is_some_and(|aof| aof.is_unwritable() || is_full()) {
+        } else if aof.is_some_and(|aof| aof.is_full_or_failed() || is_full()) {
             Some(Sickness::DiskUnwritable)
         } else if is_aof_hung || raft_write_time > WRITE_TIME_MAX {
             Some(Sickness::DiskHung)

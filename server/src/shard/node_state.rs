@@ -334,7 +334,7 @@ impl NodeState {
         let offset =
             if master.node == self.node { Some(self.offset()) } else { report.map(|it| it.offset) };
         let lag = report.and_then(|it| it.lags.get(&member)).copied().unwrap_or_default();
-        offset.unwrap_or(0).saturating_sub(lag.entries).max(1)
+        offset.unwrap_or(0).saturating_sub(lag.offset.max(lag.entries)).max(1)
     }
 
     /// The node's alerts and what they were derived from, at most a second old.

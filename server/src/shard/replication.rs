@@ -20,7 +20,7 @@ use velodrome_ring::replication::{
     Action, Leases, Level, Member, Outcome, Prefetch, Refusal, Replica, Standing, Weight,
 };
 
-use crate::cluster::lag::{LagMeter, LogProgress};
+use crate::cluster::lag::{LagMeter, LogProgress, Moment};
 use crate::cluster::replication::{Groups, RangeRequest, ReadStatus};
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
@@ -62,6 +62,8 @@ pub(crate) struct Replication {
     pub(crate) resyncs_until_ms: u64,
     /// Scratch buffer: empty between uses, kept for its capacity.
     pub(crate) actions: Vec<Action<Change>>,
+    /// Groups that have missed changes since the disk became unwritable.
+    pub(crate) stalled: GroupSet,
     /// Groups with messages to send or requests to complete.
     pub(crate) changed: GroupSet,
     /// Outcomes that groups have reported for deferred replies, by reply id.
@@ -376,7 +378,10 @@ impl Replication {
     pub(crate) fn sample_lag(&mut self, env: &mut Env) {
         let mut all = Vec::new();
         self.for_each(env, |log, replica| all.extend(LogProgress::of(replica).map(|it| (log, it))));
-        self.lag.sample(env.ctx.now_ms, all.into_iter());
+        self.lag.sample(
+            Moment { ms: env.ctx.now_ms, offset: env.node_state.offset() },
+            all.into_iter(),
+        );
         env.node_state.set_lags(env.id, self.lag.by_replica().clone());
     }
 

@@ -8,6 +8,7 @@ use velodrome_ring::replication::{
 
 use crate::durability::aof::Backpressure;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, RESYNC_QUIET_MS};
+use crate::mail::groups::GroupSet;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::env::Env;
 use crate::shard::replication::prefetch_replicas;
@@ -26,6 +27,9 @@ impl Store {
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
             for (group, message) in messages.by_ref().take(count) {
+                if self.ignores(group, &message) {
+                    continue;
+                }
                 if !matches!(message, ReplicationMessage::Ack { .. })
                     && let Some(primary) = env.routes.replica_address(group, from)
                     && !primaries.contains(&primary)
@@ -117,6 +121,24 @@ impl Store {
         if has_group {
             self.replication.update_read_status(env, group, false);
         }
+    }
+
+    /// A replica that cannot write falls silent with the first change that it misses. If it answered
+    /// heartbeats, its primary would send the whole backlog again and again.
+    fn ignores(&mut self, group: u16, message: &ReplicationMessage<Change>) -> bool {
+        if self.aof_backpressure != Backpressure::Reject {
+            self.replication.stalled = GroupSet::default();
+            return false;
+        }
+        if self.replication.replica(group).is_none()
+            || matches!(message, ReplicationMessage::Ack { .. })
+        {
+            return false;
+        }
+        if message.has_changes() {
+            self.replication.stalled.add(group);
+        }
+        self.replication.stalled.contains(group.into())
     }
 
     /// Marks the groups that may be due to send a heartbeat. Returns whether an interval has passed.

@@ -69,7 +69,10 @@ impl Store {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
             Some((after, until)) => {
                 let replaced = self.engine.range_bytes(slots_of(group), after, until, written);
-                written.saturating_sub(replaced) as u64 <= self.capacity(self.overdraft() / 2)
+                let in_flight =
+                    if self.is_replica_of(env, group) { self.in_flight_bytes(env) } else { 0 };
+                let overdraft = self.overdraft() / 2 + in_flight;
+                written.saturating_sub(replaced) as u64 <= self.capacity(overdraft)
             }
             None => written as u64 <= self.capacity_for_writes(env, group, self.overdraft()),
         };
@@ -86,23 +89,30 @@ impl Store {
         admits
     }
 
-    /// What this store can take of the shared log. Declining an entry would stop all groups, so the
-    /// overdraft also covers all that a primary may have in flight.
+    /// What this store can take of the shared log.
     pub(super) fn log_capacity(&self, env: &Env) -> Capacity {
-        let in_flight = (UNCONFIRMED_BYTES_MAX / env.node_state.shard_count()) as u64;
-        let bytes = self.capacity_for_writes(env, FIRST_GROUP, self.overdraft() + in_flight);
+        let bytes = self.capacity_for_writes(
+            env,
+            FIRST_GROUP,
+            self.overdraft() + self.in_flight_bytes(env),
+        );
         Capacity { bytes, key_len_max: self.engine.key_len_max() }
     }
 
-    /// A learner must not grow beyond its limit, because no primary stops writes for it.
+    /// A learner gets less, because no primary stops writes for it.
+    fn is_replica_of(&self, env: &Env, group: u16) -> bool {
+        env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
+            it.groups[usize::from(group)].configuration.copies.contains(&me)
+        })
+    }
+
     fn capacity_for_writes(&self, env: &Env, group: u16, overdraft: u64) -> u64 {
-        let is_replica =
-            env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
-                it.groups[usize::from(group)].configuration.copies.contains(&me)
-            });
         let allowed_bytes = self.replication.shortages.overdraft_from_bytes + overdraft;
-        let growth =
-            if is_replica { allowed_bytes.saturating_sub(self.engine.stored_bytes()) } else { 0 };
+        let growth = if self.is_replica_of(env, group) {
+            allowed_bytes.saturating_sub(self.engine.stored_bytes())
+        } else {
+            0
+        };
         self.capacity(overdraft).max(growth)
     }
 
@@ -127,6 +137,13 @@ impl Store {
         let (from, stored) =
             (&mut self.replication.shortages.overdraft_from_bytes, self.engine.stored_bytes());
         *from = if is_renewed { stored } else { stored.min(*from) };
+    }
+
+    /// Declining an entry of the shared log would stop all groups, so the overdraft then also covers all
+    /// that a primary may have in flight.
+    fn in_flight_bytes(&self, env: &Env) -> u64 {
+        let bytes = if self.replication.has_one_order() { UNCONFIRMED_BYTES_MAX } else { 0 };
+        (bytes / env.node_state.shard_count()) as u64
     }
 
     fn overdraft(&self) -> u64 {
