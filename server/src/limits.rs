@@ -314,6 +314,8 @@ pub(crate) const RANGE_GROUPS_MAX: usize = 32;
 pub(crate) const RANGES_AHEAD_MAX: usize = 32;
 /// Fewer are sent if they queue for longer, because new entries queue behind them.
 pub(crate) const RANGE_QUEUE_MS_MAX: u64 = 25;
+/// Once its disk works again, a node lets this many groups catch up in each tick.
+pub(crate) const RESUMED_GROUPS_MAX: usize = 16;
 
 /// Up to this size, an entry of a replication log is replicated atomically. Values of
 /// [`SLICED_VALUE_BYTES`] or more do not count. It leaves a frame room for the length of each change.

@@ -2,13 +2,13 @@
 
 use smallvec::SmallVec;
 use velodrome_engine::{Effect, Key};
+use velodrome_ring::GROUP_COUNT;
 use velodrome_ring::replication::{
     Action, BEAT_MS, Member, Message as ReplicationMessage, Replica,
 };
 
 use crate::durability::aof::Backpressure;
-use crate::limits::{COMMANDS_PER_BATCH_MAX, RESYNC_QUIET_MS};
-use crate::mail::groups::GroupSet;
+use crate::limits::{COMMANDS_PER_BATCH_MAX, RESUMED_GROUPS_MAX, RESYNC_QUIET_MS};
 use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::env::Env;
 use crate::shard::replication::prefetch_replicas;
@@ -126,19 +126,22 @@ impl Store {
     /// A replica that cannot write falls silent with the first change that it misses. If it answered
     /// heartbeats, its primary would send the whole backlog again and again.
     fn ignores(&mut self, group: u16, message: &ReplicationMessage<Change>) -> bool {
-        if self.aof_backpressure != Backpressure::Reject {
-            self.replication.stalled = GroupSet::default();
+        if usize::from(group) >= GROUP_COUNT || matches!(message, ReplicationMessage::Ack { .. }) {
             return false;
         }
-        if self.replication.replica(group).is_none()
-            || matches!(message, ReplicationMessage::Ack { .. })
-        {
-            return false;
-        }
-        if message.has_changes() {
+        if self.aof_backpressure == Backpressure::Reject && message.has_changes() {
             self.replication.stalled.add(group);
         }
         self.replication.stalled.contains(group.into())
+    }
+
+    /// Lets some of those groups go on, so that their backlogs do not arrive all at once.
+    pub(super) fn resume_stalled_groups(&mut self, env: &Env) {
+        if self.aof_backpressure == Backpressure::Admit {
+            for _ in 0..RESUMED_GROUPS_MAX.div_ceil(env.node_state.shard_count()) {
+                self.replication.stalled.take();
+            }
+        }
     }
 
     /// Marks the groups that may be due to send a heartbeat. Returns whether an interval has passed.

@@ -100,6 +100,7 @@ impl Store {
         if self.is_replicated() {
             self.tick_replica_memory(env);
             self.tick_shared_log(env);
+            self.resume_stalled_groups(env);
             self.tick_fsync_waits(env);
             self.share_accesses(env);
             self.replication.sample_lag(env);
