@@ -98,6 +98,17 @@ def small_followers_keep_their_quorum(velodrome: str) -> None:
         eventually(lambda: raw.call("SET", "key", 1) == b"+OK\r\n", WAIT_MAX_S, "writes resume")
 
 
+def a_raised_limit_admits_writes_at_once(velodrome: str) -> None:
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=128mb", "--eviction=allkeys-lru"]) as cluster:
+        primary, *followers = (node.client() for node in by_role(cluster))
+        for limit, reported_after_s in (("1", 3), ("128mb", 0)):
+            for client in followers:
+                client.config_set("maxmemory", limit)
+            time.sleep(reported_after_s)
+        equal(primary.hset("wide", mapping=dict.fromkeys(HOT_KEYS, 1)), len(HOT_KEYS))
+        assert primary.set("large", b"x" * (1 << 20))
+
+
 def usual_work_raises_nothing(velodrome: str) -> None:
     """A queue's misses, one slow call and a backup. A busy host may have findings of its own."""
     with Cluster(velodrome) as cluster, tempfile.TemporaryDirectory() as folder:

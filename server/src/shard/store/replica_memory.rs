@@ -122,7 +122,9 @@ impl Store {
 
         let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
         let groups = led.map(|(group, _)| &cluster.groups[usize::from(group)].configuration);
-        self.engine.limit_large_values(vitals.quorum_memory_bytes(groups));
+        // The overdraft takes a smaller value, and a limit that was just raised is reported late.
+        let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
+        self.engine.limit_large_values(value_bytes_max);
         let is_needed = |me| {
             self.replication.hosted.iter().any(|group| {
                 vitals.needs_memory_of(
