@@ -251,7 +251,11 @@ fn status(status: &Status) -> String {
     let sick = status.nodes.iter().filter(|node| node.state == "sick");
     let unwritable: usize = sick.map(|node| node.primaries).sum();
     text.push_str(&match status.groups_unserved {
-0 if unwritable > 0 => format!("Writes fail for {} of the keys, whose primary is sick. It is replaced once a quorum is in sync without it.\n", percent(unwritable)),
+        0 if unwritable > 0 => format!(
+            "Writes fail for {} of the keys, whose primary is sick. It is replaced once a \
+             quorum is in sync without it.\n",
+            percent(unwritable)
+        ),
         0 => "All keys are served.\n".to_owned(),
         groups => format!(
             "Requests fail for {} of the keys, which have no primary or no majority of replicas.\n",

@@ -1,4 +1,4 @@
-//! A store's replication logs. Only this type knows whether its groups share one or have one each.
+//! A store's replication logs. This type knows whether its groups share one or have one each.
 //!
 //! ```text
 //!   Standalone ── reset ──► PerGroup ── merge ──► Shared, follower ◄── set_shared_role ──► primary

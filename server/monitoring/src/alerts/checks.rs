@@ -225,7 +225,8 @@ pub(super) fn disk_full(second: &Second<'_>, _: &Trends) -> Option<String> {
     let persistence = persistence(second)?;
     if persistence.is_aof_unwritable {
         return Some(
-            "The disk of the append-only log is full or has failed: the node replicates nothing, and as a primary it rejects writes with MISCONF."
+            "The disk of the append-only log is full or has failed: the node replicates nothing, \
+             and as a primary it rejects writes with MISCONF."
                 .into(),
         );
     }
