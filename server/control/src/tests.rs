@@ -491,7 +491,12 @@ fn a_sick_leader_loses_its_groups_and_its_leadership() {
             let state = &cluster.nodes[&sick.shards.node];
             state.is_yielding && cluster.is_served() && !cluster.is_primary(state.info.member)
         });
-        assert_ne!(node.status()["leader"], leader);
+        // It leads until it knows that the others are healthy, so it may have deposed itself.
+        let deadline = Instant::now() + DEADLINE;
+        while node.status()["leader"].as_str().is_none_or(|it| it == leader) {
+            assert!(Instant::now() < deadline, "{} knows no new leader", node.name);
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }
 
