@@ -237,6 +237,14 @@ groups:
           summary: 'A failover may have lost acknowledged writes'
           description: 'Reload or check the data that must not be lost. To prevent this, use three replicas with --appendonly, and leave --unclean-failover at auto.'
 
+      - alert: NodeStandby
+        expr: max by (job) (velodrome_alert_firing{alert="node-standby"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A node has no data, because spreading would slow down the transactions of a database'
+          description: 'To use all nodes, keep that database on one of them with velodrome cluster colocate DATABASE, or accept slower transactions with velodrome cluster primaries spread.'
+
       - alert: FlagOverridden
         expr: max by (job) (velodrome_alert_firing{alert="flag-overridden"} == 1)
         labels:

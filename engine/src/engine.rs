@@ -31,6 +31,8 @@ pub struct Engine<E: Effects> {
     pub(crate) effects: E,
     pub(crate) hasher: KeyHasher,
     pub(crate) slot_of: fn(&[u8]) -> u16,
+    /// The stores and slots that have had keys for which `slot_of` gives another slot.
+    pub(crate) colocated: Vec<(u8, u16)>,
     pub(crate) limits: Limits,
     /// How many engines share the node's memory.
     pub(crate) engines: u64,
@@ -102,6 +104,7 @@ impl<E: Effects> Engine<E> {
             effects,
             hasher: config.hasher,
             slot_of: config.slot_of,
+            colocated: Vec::new(),
             limits: config.limits,
             engines: config.engines.max(1) as u64,
             address_space_bytes: bytes,

@@ -21,6 +21,7 @@
 
 pub mod aof;
 mod change;
+mod colocated;
 mod compression;
 mod config;
 mod databases;
@@ -43,6 +44,7 @@ pub use change::{
     Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, SpliceList, Splices,
     ValueBuilder, ValueSlices, Version, export_position, export_slot, shifted,
 };
+pub use colocated::is_database_slot;
 pub use compression::{
     Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor, DictionaryMode,
     Samples,

@@ -11,7 +11,10 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::circle::Circle;
+use crate::colocation::{Colocation, Relocated};
+use crate::databases::Databases;
 use crate::flags::{Flags, NodeFlags};
+use crate::growth::{Candidate, Growth, drop_standbys};
 use crate::indexes::{IndexDefinitions, IndexEdit};
 use crate::limits::{
     COPIES_MAX, CORES_MAX, NODES_MAX, USERS_BYTES_MAX, VIRTUAL_NODES, VIRTUAL_NODES_MAX,
@@ -21,7 +24,7 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal, Version};
-use crate::settings::{Settings, SettingsEdit, UNCLEAN_FAILOVER};
+use crate::settings::{COLOCATE_DATABASES, Settings, SettingsEdit, UNCLEAN_FAILOVER};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 use crate::weights::Weights;
 
@@ -98,7 +101,7 @@ pub enum Primaries {
     /// Every node has a share.
     #[default]
     Spread,
-    /// One node has all, while there are no more nodes than replicas. No transaction then spans nodes.
+    /// One node has all, until the cluster outgrows that (`crate::growth`). No transaction then spans nodes.
     Together,
 }
 
@@ -155,6 +158,13 @@ pub struct Cluster {
     /// like `programs`.
     #[serde(skip)]
     pub flags: Option<Flags>,
+    /// `None` until the first `Change::Busy`, which release 0.2.0 cannot read. Serialised separately,
+    /// like `programs`.
+    #[serde(skip)]
+    pub growth: Option<Growth>,
+    /// It follows its setting once there is `growth`. Serialised separately, like `programs`.
+    #[serde(skip)]
+    pub colocation: Colocation,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -215,6 +225,10 @@ pub enum Change {
     AllowSharedLog,
     /// Reports what a member was started with.
     Flags(Member, NodeFlags),
+    /// Reports the busy databases. The first such change allows standbys and colocation.
+    Busy(Databases),
+    /// Opens the closed databases.
+    Relocated(Relocated),
 }
 
 impl Cluster {
@@ -236,6 +250,8 @@ impl Cluster {
             indexes: None,
             logs: None,
             flags: None,
+            growth: None,
+            colocation: Colocation::default(),
         }
     }
 
@@ -256,6 +272,10 @@ impl Cluster {
         let has_changed = self.apply_change(change);
         if has_changed {
             self.follow_flags();
+            self.follow_colocation();
+            if self.update_growth() {
+                self.update_placement();
+            }
         }
         let next = self.is_together().then(|| self.choose_sole_primary()).flatten();
         next.is_some_and(|node| self.placement.lead_all(node)) || has_changed
@@ -345,6 +365,11 @@ impl Cluster {
                 true
             }
             Change::Flags(..) => false,
+            Change::Busy(busy) => {
+                self.growth = Some(Growth { is_together: self.is_together(), busy });
+                true
+            }
+            Change::Relocated(report) => self.colocation.open(report),
             Change::Replicas(replicas) if (1..=COPIES_MAX).contains(&replicas) => {
                 self.layout.copies = replicas;
                 // As a setting too, so that it replaces each node's `--replicas`.
@@ -370,6 +395,30 @@ impl Cluster {
         }
     }
 
+    /// Closes the databases whose keys the setting moves.
+    fn follow_colocation(&mut self) {
+        let setting =
+            self.growth.and(self.settings.as_ref()).and_then(|it| it.get(COLOCATE_DATABASES));
+        match setting.map(Databases::parse) {
+            Some(wanted) if self.is_new() => self.colocation = Colocation::of(wanted),
+            Some(wanted) => self.colocation.want(wanted),
+            None => {}
+        }
+    }
+
+    /// Decides whether primaries are together (`crate::growth`). Returns whether they have just parted.
+    fn update_growth(&mut self) -> bool {
+        let Some(before) = self.growth else { return false };
+        let serving = self.nodes.values().filter(|it| !it.is_down && !it.is_leaving).count();
+        let stays = before.is_together
+            && !self.is_new()
+            && (serving <= self.layout.copies || !self.busy_databases().is_empty());
+        let is_together = self.primaries == Some(Primaries::Together)
+            && (stays || self.nodes.len() <= self.layout.copies);
+        self.growth = Some(Growth { is_together, ..before });
+        before.is_together && !is_together
+    }
+
     /// Applies proposals to the groups' configurations. Returns whether any has changed.
     fn configure(&mut self, mut proposals: Vec<(u16, Proposal)>) -> bool {
         if self.is_new() && self.logs.is_some() {
@@ -379,12 +428,16 @@ impl Cluster {
         if self.shares_log() {
             proposals.retain(|(group, _)| *group == FIRST_GROUP);
         }
-        let mut changed = Vec::new();
+        let (mut changed, is_new) = (Vec::new(), self.is_new());
         for (group, proposal) in proposals {
+            let recovers = matches!(proposal, Proposal::Appoint { .. }) && !is_new;
             if let Some(state) = self.groups.get_mut(usize::from(group))
                 && state.configuration.apply(proposal)
             {
                 changed.push(group);
+                if recovers {
+                    self.colocation.recover();
+                }
             }
         }
         let configurations = self.groups.iter().map(|group| &group.configuration);
@@ -430,7 +483,42 @@ impl Cluster {
     /// Whether [`Primaries::Together`] is in effect.
     #[must_use]
     pub fn is_together(&self) -> bool {
-        self.primaries == Some(Primaries::Together) && self.nodes.len() <= self.layout.copies
+        self.primaries == Some(Primaries::Together)
+            && (self.nodes.len() <= self.layout.copies
+                || self.growth.is_some_and(|it| it.is_together))
+    }
+
+    /// The databases that would keep this cluster from spreading.
+    #[must_use]
+    pub fn busy_databases(&self) -> Databases {
+        self.growth.unwrap_or_default().busy.without(self.colocation.colocated())
+    }
+
+    /// The nodes that are up and get no replicas, because primaries are together.
+    pub fn standbys(&self) -> impl Iterator<Item = &NodeInfo> {
+        let serving =
+            self.nodes.values().filter(|it| self.is_together() && !it.is_down && !it.is_leaving);
+        serving.map(|it| &it.info).filter(|it| !self.placement.members().contains(&it.member.node))
+    }
+
+    /// Names the standbys and the databases that cause them, if there are any.
+    #[must_use]
+    pub fn standby_reason(&self) -> Option<String> {
+        let mut names: Vec<&str> = self.standbys().map(|it| it.name.as_str()).collect();
+        names.sort_unstable();
+        let (names, busy) = (names.join(", "), self.busy_databases());
+        (!names.is_empty() && !busy.is_empty()).then(|| {
+            format!(
+                "On standby, without data: {names}. Database {busy} often runs transactions across \
+                 slots, which several primaries would slow down."
+            )
+        })
+    }
+
+    /// Whether a node is one of the [`Cluster::standbys`].
+    #[must_use]
+    pub fn is_standby(&self, node: NodeId) -> bool {
+        self.standbys().any(|it| it.member.node == node)
     }
 
     /// The node that has all primaries or is getting them, while they are together and it is up.
@@ -614,15 +702,18 @@ impl Cluster {
 
     /// Recomputes the placement over the nodes that are staying. If there are none, nothing moves.
     fn update_placement(&mut self) -> bool {
-        let staying = self.nodes.values().filter(|state| !state.is_leaving && !state.is_replaced);
-        let staying: Vec<&NodeInfo> = staying.map(|state| &state.info).collect();
-        let zones: BTreeSet<&String> =
-            staying.iter().filter_map(|info| info.zone.as_ref()).collect();
-        let zone = |info: &NodeInfo| {
-            let zone_name = info.zone.as_ref()?;
-            zones.iter().position(|&zone| zone == zone_name).map(|index| index as u16)
-        };
-        let members = staying.iter().map(|info| (info.member.node, zone(info)));
+        self.update_growth();
+        let staying = self.nodes.iter().filter(|(_, it)| !it.is_leaving && !it.is_replaced);
+        let mut staying: Vec<_> = staying
+            .map(|(&node, it)| Candidate { node, is_down: it.is_down, zone: it.info.zone.as_ref() })
+            .collect();
+        if self.is_together() && staying.len() > self.layout.copies {
+            drop_standbys(&mut staying, self.layout.copies, &self.placement);
+        }
+        let zones: BTreeSet<&String> = staying.iter().filter_map(|it| it.zone).collect();
+        let number_of =
+            |name| zones.iter().position(|&zone| zone == name).map(|index| index as u16);
+        let members = staying.iter().map(|it| (it.node, it.zone.and_then(number_of)));
         let sole_primary = self.placement.sole_primary().filter(|_| self.primaries.is_some());
         // After primaries were together, every node has every group, so starting afresh moves no
         // more data.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::databases::Databases;
 use crate::node::NodeId;
 use crate::replication::Member;
 use crate::settings::{KEEP_DATABASES, Settings, SettingsEdit, Values};
@@ -101,9 +102,7 @@ impl Flags {
     }
 }
 
-/// The union of lists of numbers, such as `1,10`.
+/// The union of lists of databases.
 fn union<'a>(lists: impl Iterator<Item = &'a str>) -> String {
-    let numbers = lists.flat_map(|list| list.split(',')).filter_map(|it| it.parse().ok());
-    let numbers: BTreeSet<u16> = numbers.collect();
-    numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(",")
+    lists.map(Databases::parse).fold(Databases::default(), Databases::and).to_string()
 }

@@ -42,6 +42,12 @@ pub mod programs;
 // Cluster-wide definitions of search indexes.
 #[doc(hidden)]
 pub mod indexes;
+// Standbys, which keep a cluster from spreading.
+#[doc(hidden)]
+pub mod growth;
+// Databases whose keys share a slot.
+#[doc(hidden)]
+pub mod colocation;
 // The members' flags, which cluster-wide settings follow.
 #[doc(hidden)]
 pub mod flags;
@@ -59,6 +65,8 @@ mod placement;
 mod weights;
 // The consistent-hash ring.
 mod circle;
+// Sets of databases.
+mod databases;
 // Error types.
 mod error;
 // Node ids.
@@ -73,6 +81,8 @@ pub mod limits;
 pub use circle::{Circle, slot_point};
 #[doc(hidden)]
 pub use cores::even_out_cores;
+#[doc(hidden)]
+pub use databases::Databases;
 pub use error::RingError;
 pub use node::NodeId;
 pub use placement::Placement;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The databases that are never evicted, as numbers that are separated by commas.
 pub const KEEP_DATABASES: &str = "keep-databases";
+/// The databases whose keys share a slot, in the same form.
+pub const COLOCATE_DATABASES: &str = "colocate-databases";
 /// `yes`, `no` or `auto`; see `Cluster::allows_unclean_failover`.
 pub const UNCLEAN_FAILOVER: &str = "unclean-failover";
 

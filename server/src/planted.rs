@@ -57,6 +57,10 @@ pub(crate) enum Bug {
     SkippedGroup,
     /// A search reads slots that have uncommitted changes.
     UncommittedSearch,
+    /// Keys change slots before every shard has closed their database.
+    EarlyRelocation,
+    /// A database opens although the move of its keys was interrupted.
+    EarlyOpening,
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ impl<E: Effects> Engine<E> {
         if let Change::Written { key, expires_at_ms: Some(_), .. }
         | Change::ExpirySet { key, expires_at_ms: Some(_) } = effect.change
         {
-            let found = self.find(&self.hasher.key(effect.db, (self.slot_of)(key), key));
+            let found = self.find(&self.key_of_effect(effect.db, effect.slot, key));
             found.into_iter().for_each(|at| self.segments.record_mut(at).set_loaded());
             self.loaded.has_any = true;
         }

@@ -31,6 +31,7 @@ pub use version::Version;
 
 use velodrome_collections::{Collection, Kind};
 
+use crate::colocated::is_database_slot;
 use crate::compression::{Candidate, PREFIX_LEN, Prefix};
 use crate::engine::Engine;
 use crate::expiry::WheelEntry;
@@ -116,7 +117,15 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> Version {
         let (hash, key) = (item.key.hash(), item.key);
-        debug_assert_eq!(hash.slot, (self.slot_of)(key.bytes), "the caller computed the same slot");
+        if is_database_slot(hash.slot) {
+            self.note_colocated(key);
+        } else {
+            debug_assert_eq!(
+                hash.slot,
+                (self.slot_of)(key.bytes),
+                "the caller computed the same slot"
+            );
+        }
         let version = self.versions.advance(hash.slot, source_version);
         let before = item.found.map(|at| (at, self.segments.record(at).shape()));
         let with_expiry = before.filter(|(_, shape)| shape.has_expiry());

@@ -209,8 +209,6 @@ impl<E: Effects> Engine<E> {
 
     /// Replays another engine's effect.
     ///
-    /// The effect may come from another node, so the slot is recomputed from its key.
-    ///
     /// # Errors
     /// Those of `set`.
     pub fn apply(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
@@ -218,7 +216,7 @@ impl<E: Effects> Engine<E> {
             self.compress_ahead(effect.added_len(), now_ms);
         }
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
-        let hash_key = |bytes| self.hasher.key(db, (self.slot_of)(bytes), bytes);
+        let hash_key = |bytes| self.key_of_effect(db, slot, bytes);
         match effect.change {
             Change::Written { key, value, expires_at_ms, client_flags, tag } => {
                 let key = hash_key(key);

@@ -247,7 +247,7 @@ impl<E: Effects> Engine<E> {
             let Some(at) = self.large.sample(&mut self.rng).filter(|_| left > 0) else { break };
             let record = self.segments.record(at);
             let value = record.large_number().map(|number| self.large.get(number));
-            if self.can_evict(record) && value.is_some_and(qualifies) {
+            if self.can_evict(at, record) && value.is_some_and(qualifies) {
                 let score = self.policy.score(record);
                 lowest_scored =
                     lowest_scored.filter(|(lowest, _)| *lowest <= score).or(Some((score, at)));

@@ -492,8 +492,9 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Whether the item may be evicted: the policy allows it, and it is not in a replica slot.
-    pub(super) fn can_evict(&self, record: Record<'_>) -> bool {
-        let is_replica = || self.index.is_replica((self.slot_of)(record.key()));
+    pub(super) fn can_evict(&self, at: Address, record: Record<'_>) -> bool {
+        let is_replica =
+            || self.index.is_replica(self.slot_at(at, record.shape().store(), record.key()));
         self.policy.can_evict(record) && !(self.policy.has_replica_slots && is_replica())
     }
 

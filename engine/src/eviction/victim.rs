@@ -284,11 +284,12 @@ impl<E: Effects> Engine<E> {
     fn estimate(&self, number: u32, samples_max: usize, work: &mut Work) -> ReclaimEstimate {
         let segment = self.segments.segment(number);
         let (mut scores, mut sample_count) = (Vec::with_capacity(samples_max), 0);
-        for (_, record) in self.segments.records(number, segment.front as usize).take(samples_max) {
+        for (at, record) in self.segments.records(number, segment.front as usize).take(samples_max)
+        {
             work.items += 1;
             if !record.shape().is_dead() {
                 sample_count += 1;
-                scores.extend(self.can_evict(record).then(|| self.policy.score(record)));
+                scores.extend(self.can_evict(at, record).then(|| self.policy.score(record)));
             }
         }
         let used = (segment.used - segment.front) as usize;

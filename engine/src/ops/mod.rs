@@ -195,7 +195,7 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn hash_at(&self, at: Address) -> KeyHash {
         let record = self.segments.record(at);
         let (store, key) = (record.shape().store(), record.key());
-        self.hasher.hash(store, (self.slot_of)(key), key)
+        self.hasher.hash(store, self.slot_at(at, store, key), key)
     }
 
     /// Records an access to the item at `at` for the eviction policy, such as its LRU clock or LFU

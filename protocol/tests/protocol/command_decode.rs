@@ -370,11 +370,12 @@ fn routes_follow_the_tables_keys() {
             // Blocking commands are handled on the connection's shard first.
             let is_blocking = spec.flags.contains(BLOCKING) && !spec.keys.is_empty();
             let expected = spec.routes_by_key && spec.only_key(args).is_some();
-            // So is RESTORE, which is audited there.
-            let is_audited = matches!(command, Command::Restore { .. });
+            // So are RESTORE, which is audited there, and MOVE, which may need a second slot.
+            let is_decoded_first =
+                matches!(command, Command::Restore { .. } | Command::Move { .. });
             assert_eq!(
                 expected,
-                routed_by_key && !is_blocking && !is_audited,
+                routed_by_key && !is_blocking && !is_decoded_first,
                 "{}",
                 spec.full_name
             );

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use velodrome_control::status::{Location, MAJORITY_LOSS, NodeStatus, ReplicaLocation, Status};
+use velodrome_ring::growth::STANDBY_CURE;
 
+use crate::colocate::Colocate;
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::create::Backup;
 use crate::data::backup::restore::Restore;
@@ -45,7 +47,12 @@ enum Action {
     /// Show the nodes, their health, and rebalancing progress
     Status,
     /// Show the primary and the replicas of a key
-    Locate { key: String },
+    Locate {
+        key: String,
+        /// The database of the key
+        #[arg(long, default_value_t = 0)]
+        db: u64,
+    },
     /// Move a node's primary roles to other nodes, for example before restarting it
     Failover { node: String },
     /// Migrate all data off a node, then remove it from the cluster
@@ -73,6 +80,8 @@ enum Action {
         #[arg(value_parser = ["together", "spread"])]
         mode: String,
     },
+    /// Choose the databases whose keys share one slot, such as those of job queues, and move their keys
+    Colocate(Colocate),
     /// Change the replication factor: the number of nodes that store each key
     Replicas { count: String },
     /// Show the cluster-wide settings, and those in which nodes differ
@@ -104,11 +113,12 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         }
         Action::Restore(restore) => return restore.run(node).map(done),
         Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
-        Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
+        Action::Locate { key, .. } => vec!["CLUSTER", "LOCATE", key],
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
         Action::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
         Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
         Action::Scale(scale) => return scale.run(node).map(done),
+        Action::Colocate(colocate) => return colocate.run(node).map(done),
         Action::PreStop(pre_stop) => return pre_stop.run(node).map(done),
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
         Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
@@ -124,6 +134,9 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         && let Some(reason) = lost_majority(&mut connection, node)?
     {
         confirm_forget(node, reason)?;
+    }
+    if let Action::Locate { db: db @ 1.., .. } = action {
+        connection.select(*db)?;
     }
     let reply = connection.call(&args)?;
     Ok(match action {
@@ -225,7 +238,7 @@ fn status(status: &Status) -> String {
         let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
         rows.push([
             format!("{}{marker}", node.name),
-            node.state.clone(),
+            if node.is_standby && node.state == "up" { "standby" } else { &node.state }.to_owned(),
             node.cores.to_string(),
             percent(node.primaries),
             percent(node.replicas),
@@ -242,6 +255,15 @@ fn status(status: &Status) -> String {
     text.push('\n');
     if let Some(name) = &status.primary {
         text.push_str(&format!("Primaries are together, on node {name}.\n"));
+    }
+    if let Some(reason) = &status.standby_reason {
+        text.push_str(&format!("{reason} {STANDBY_CURE}\n"));
+    }
+    for (db, name) in status.colocated.iter().filter_map(|(db, it)| Some((db, it.as_ref()?))) {
+        text.push_str(&format!("Database {db} is colocated, on node {name}.\n"));
+    }
+    for db in &status.closed {
+        text.push_str(&format!("Requests for database {db} wait while its keys move.\n"));
     }
     for node in status.nodes.iter().filter(|node| node.state != "down") {
         if let Some(problem) = node.sync_problem() {
@@ -351,7 +373,7 @@ mod tests {
         );
         decoded.nodes[0].state = "down".into();
         assert_eq!(restart_blocker(&decoded).unwrap(), "node n1 is down");
-        let text = location(&serde_json::from_str(&replies::locate(&cluster, b"a")).unwrap());
+        let text = location(&serde_json::from_str(&replies::locate(&cluster, 0, b"a")).unwrap());
         assert!(text.starts_with("a is in slot 15495.\n"), "{text}");
         assert!(text.contains("n1    primary  up     10.0.0.1:6379  3\n"), "{text}");
     }

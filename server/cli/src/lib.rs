@@ -3,6 +3,7 @@
 mod api_key;
 mod busy_primary;
 mod cluster;
+mod colocate;
 mod connection;
 mod data;
 mod doctor;

@@ -8,7 +8,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::flags::NodeFlags;
-use velodrome_ring::settings::{KEEP_DATABASES, Settings, UNCLEAN_FAILOVER, Values};
+use velodrome_ring::settings::{
+    COLOCATE_DATABASES, KEEP_DATABASES, Settings, UNCLEAN_FAILOVER, Values,
+};
 
 use super::setting::Setting;
 use super::{Config, redis_names, settings};
@@ -56,6 +58,7 @@ const CLUSTER_WIDE: &[(&str, Sharing)] = &[
     ("default-ttl", Sharing::OnceSet),
     ("value-len-max", Sharing::OnceSet),
     ("stream-node-max-entries", Sharing::OnceSet),
+    (COLOCATE_DATABASES, Sharing::Always),
     (KEEP_DATABASES, Sharing::Always),
     ("keep-memory-max", Sharing::Always),
     (UNCLEAN_FAILOVER, Sharing::Always),

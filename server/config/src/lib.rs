@@ -175,6 +175,8 @@ pub struct Config {
     pub eviction: velodrome_engine::Policy,
     /// The databases whose keys are never evicted.
     pub keep_databases: DatabaseSet,
+    /// The databases in which keys without a hash tag share a slot.
+    pub colocate_databases: DatabaseSet,
     /// Their memory limit; see `kept_bytes_max`.
     pub keep_memory: MemoryLimit,
     /// The compression codec.
@@ -301,6 +303,7 @@ impl Default for Config {
             max_items: None,
             eviction: velodrome_engine::Policy::Lru,
             keep_databases: DatabaseSet::NONE,
+            colocate_databases: DatabaseSet::NONE,
             keep_memory: kept::LIMIT_DEFAULT,
             compression: CompressionChoice::None,
             compression_level: None,

@@ -27,6 +27,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("requirepass", Mutable("requirepass")),
     ("proto-max-bulk-len", Mutable("value-len-max")),
     ("max-items", Mutable("max-items")),
+    ("colocate-databases", Mutable("colocate-databases")),
     ("keep-databases", Mutable("keep-databases")),
     ("keep-memory-max", Mutable("keep-memory-max")),
     ("unclean-failover", Mutable("unclean-failover")),
@@ -207,7 +208,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             }
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
             // Their values may look like integers without being ones.
-            ("keep-databases" | "keep-memory-max", _) => {
+            ("colocate-databases" | "keep-databases" | "keep-memory-max", _) => {
                 (settings::named(known).set)(&mut next, value)
             }
             (_, Mutable(setting)) => {
@@ -243,6 +244,9 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     if let Some(reason) = kept::invalid_databases(&next) {
         return Err(failed("keep-databases", &reason));
+    }
+    if let Some(reason) = rules::missing_colocated_database(&next) {
+        return Err(failed("colocate-databases", &reason));
     }
     // A lower `maxmemory` is not refused: it lowers that limit too.
     if next.keep_memory != config.keep_memory

@@ -157,6 +157,14 @@ pub fn invalid_compression_level(config: &Config) -> Option<String> {
     })
 }
 
+pub(crate) fn missing_colocated_database(config: &Config) -> Option<String> {
+    let count = config.databases;
+    let db = config.colocate_databases.iter().find(|db| *db >= count)?;
+    Some(format!(
+        "colocate-databases: there is no database {db}: name one below {count}, or raise databases"
+    ))
+}
+
 /// The append-only log and snapshots require a data directory.
 pub fn missing_data_dir(config: &Config) -> Option<String> {
     let name = if config.appendonly { "appendonly" } else { "save" };
@@ -180,6 +188,7 @@ pub fn violations(config: &Config) -> Vec<String> {
         missing_certificate(config),
         invalid_compression_level(config),
         kept::invalid_databases(config),
+        missing_colocated_database(config),
         kept::limit_above_max_memory(config),
         kept::limit_without_unit(config),
         missing_data_dir(config),

@@ -330,7 +330,7 @@ const CLIENTS: [Setting; 21] = [
     ),
 ];
 
-const MEMORY: [Setting; 10] = [
+const MEMORY: [Setting; 11] = [
     Setting::new(
         "max-memory",
         "SIZE",
@@ -362,6 +362,14 @@ const MEMORY: [Setting; 10] = [
         field!(eviction, choice::policy, |it| Policy::name(it).into()),
     )
     .aliases(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
+    Setting::new(
+        "colocate-databases",
+        "LIST",
+        "Databases whose keys without a hash tag share one slot, such as 1 for job queues. Their \
+         transactions stay fast on any number of nodes, but each has only one shard and one node's memory",
+        field!(colocate_databases, kept::parse_databases, kept::show_databases),
+    )
+    .kind(Kind::List),
     Setting::new(
         "keep-databases",
         "LIST",

@@ -72,7 +72,10 @@ pub(crate) async fn follow_clients(local: &LocalNode, context: &RaftContext) {
         let cluster = context.machine.cluster();
         let Some(primary) = cluster.sole_primary() else { continue };
         let is_placed = Progress::of(&cluster) == Progress::default();
-        let is_in_sync = |node| local.vitals().state_of(&cluster, node) == SyncState::InSync;
+        let is_in_sync = |node| {
+            !cluster.is_standby(node)
+                && local.vitals().state_of(&cluster, node) == SyncState::InSync
+        };
         let candidates = cluster
             .nodes
             .iter()

@@ -241,6 +241,9 @@ async fn create_cluster(
         let flags = Change::Flags(context.member, local.config.flags.clone());
         context.write(local, flags.into()).await.map_err(failed)?;
     }
+    if others.iter().all(|features| features.contains(Features::GROWTH)) {
+        context.write(local, Change::Busy(Default::default()).into()).await.map_err(failed)?;
+    }
     let users = Change::Users(local.config.users.get().to_cluster());
     context.write(local, users.into()).await.map_err(failed)?;
     for change in local.config.scripts.get().lessons() {

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use velodrome_access::users::Edit;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Cluster, Primaries};
+use velodrome_ring::colocation::Relocated;
 use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::{Member, Proposal};
@@ -65,6 +66,8 @@ pub struct Receipt {
 pub enum ControlRequest {
     /// Commit these proposals, each for one group. Best-effort: the shard resends them.
     Propose(Vec<(u16, Proposal)>),
+    /// Open the closed databases. Best-effort too.
+    Relocated(Relocated),
     /// A link to another node has closed: reopen it.
     LinkLost {
         /// The other node.

@@ -63,8 +63,11 @@ impl Features {
     /// Nodes exchange their vitals (`vitals.rs`), and shards understand `Message::Accesses` and
     /// `Message::Fsync`.
     pub const VITALS: Features = Features(1 << 37);
+    /// The Raft log may contain `Change::Busy` and `Change::Relocated`, `Request::CrossGroup` is
+    /// understood, and an operation may name its slot.
+    pub const GROWTH: Features = Features(1 << 38);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 38) - 1);
+    pub const SUPPORTED: Features = Features((1 << 39) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -1,6 +1,8 @@
 //! The Raft leader's duties: admitting nodes, marking nodes down, and committing
 //! the planner's changes.
 
+use crate::growth;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,6 +128,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
             () = maintain_groups(&local, &context) => {}
             () = balance::balance_load(&local, &context) => {}
             () = balance::follow_clients(&local, &context) => {}
+            () = growth::report_busy(&local, &context) => {}
             () = weights::maintain(&local, &context) => {}
             () = allow_shared_log(&local, &context) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}

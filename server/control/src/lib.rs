@@ -43,6 +43,7 @@ mod election;
 mod event;
 pub mod features;
 mod gossip;
+mod growth;
 mod handshake;
 mod journal;
 mod leader;
@@ -179,6 +180,9 @@ pub trait Shards: Send + Sync {
 
     /// Each group's CPU time on this node since startup, in microseconds.
     fn costs_us(&self) -> Vec<u64>;
+
+    /// By database: the writing transactions across groups that this node has run.
+    fn cross_group_writes(&self) -> Vec<u64>;
 
     /// This node's metrics, in an encoding that every release can read.
     fn metrics(&self) -> Vec<u8>;
@@ -509,6 +513,7 @@ async fn serve(
                 // Dropping is safe: shards resend lost proposals.
                 ControlRequest::Propose(batch) => _ = proposals.try_send(batch),
                 ControlRequest::LinkLost { peer, link } => links.lost(peer, link),
+                ControlRequest::Relocated(report) => _ = tokio::spawn(growth::open(local.clone(), report)),
             },
         }
     }

@@ -57,6 +57,8 @@ pub(crate) enum Request {
     Vitals(Member, Vitals),
     /// Sent by a node whose Raft log hangs, to query a cluster state of a later revision.
     Committed { after: u64 },
+    /// Asks for the writing transactions across groups.
+    CrossGroup,
 }
 
 /// A message of the Raft protocol.
@@ -120,6 +122,8 @@ pub(crate) enum Response {
     Vitals(Option<(Member, Vitals)>),
     /// Response to `Request::Committed`, in the encoding of a Raft snapshot.
     Committed(Option<Vec<u8>>),
+    /// Response to `Request::CrossGroup`: their number since startup, by database.
+    CrossGroup(NodeId, Vec<u64>),
 }
 
 /// Sends a length-prefixed message. `id` correlates a response with its request.

@@ -150,6 +150,9 @@ async fn handle_request(
         Request::Committed { after } => {
             Response::Committed(local.context().and_then(|it| it.machine.encode_if_after(after)))
         }
+        Request::CrossGroup => {
+            Response::CrossGroup(local.node(), local.shards.cross_group_writes())
+        }
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {
             local.shards.record_metrics(sender, metrics);
@@ -172,6 +175,7 @@ fn missing_feature(local: &LocalNode, features: Features) -> Option<&'static str
         (cluster.indexes.is_some(), Features::SEARCH, "search indexes"),
         (cluster.logs.is_some(), Features::SHARED_LOG, "a shared replication log"),
         (cluster.flags.is_some(), Features::FLAGS, "settings that follow flags"),
+        (cluster.growth.is_some(), Features::GROWTH, "standbys and colocated databases"),
     ];
     let missing = uses.into_iter().find(|(is_used, it, _)| *is_used && !features.contains(*it));
     missing.map(|(.., name)| name)

@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep};
 use velodrome_config::cluster_wide::{self, OverriddenFlag, Sharing};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Change, Cluster, NodeState};
+use velodrome_ring::growth::STANDBY_CURE;
 use velodrome_ring::limits::COPIES_MAX;
-use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER, Values};
+use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit, UNCLEAN_FAILOVER, Values};
 
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
@@ -120,6 +121,9 @@ pub(crate) async fn configure(
     if values.contains_key(UNCLEAN_FAILOVER) {
         check_unclean_failover(&cluster).map_err(|it| format!("CONFIG SET failed - {it}"))?;
     }
+    if values.contains_key(COLOCATE_DATABASES) && cluster.growth.is_none() {
+        return Err(format!("CONFIG SET failed - {NEEDS_UPGRADE}"));
+    }
     match find_obstacle(local, &cluster).await {
         Some(obstacle @ Obstacle::Older(_)) => {
             tracing::warn!("CONFIG SET changes only this node, because {obstacle}");
@@ -191,7 +195,15 @@ pub(crate) async fn set_replicas(
         ..3 => ". With fewer than 3, a node that is down makes its keys unavailable",
         _ => "",
     };
-    Ok(format!("the replication factor is {replicas}, and the keys are being migrated{caveat}"))
+    let standbys = context
+        .machine
+        .cluster()
+        .standby_reason()
+        .map(|it| format!("\n{it} {STANDBY_CURE}"))
+        .unwrap_or_default();
+    Ok(format!(
+        "the replication factor is {replicas}, and the keys are being migrated{caveat}{standbys}"
+    ))
 }
 
 /// CONFIG REWRITE: this node saves all its settings. With `is_cluster_wide`, the others save those that

@@ -175,6 +175,7 @@ impl State {
             &cluster.indexes,
             &cluster.logs,
             &cluster.flags,
+            (cluster.growth, cluster.colocation),
         ))
     }
 
@@ -195,7 +196,9 @@ impl State {
         (cluster.primaries, cluster.settings) = (primaries, settings);
         let (indexes, rest) = read_optional(rest)?;
         let (logs, rest) = read_optional(rest)?;
-        (cluster.indexes, cluster.logs, cluster.flags) = (indexes, logs, read_optional(rest)?.0);
+        let (flags, rest) = read_optional(rest)?;
+        (cluster.indexes, cluster.logs, cluster.flags) = (indexes, logs, flags);
+        (cluster.growth, cluster.colocation) = read_optional(rest)?.0;
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -9,6 +9,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{
     Change, Cluster, GROUP_COUNT, Group, NodeState, Primaries, group_of,
 };
+use velodrome_ring::colocation::database_slot;
 use velodrome_ring::planner::Progress;
 use velodrome_ring::replication::Configuration;
 use velodrome_ring::vitals::{ClusterVitals, SyncState, Vitals};
@@ -41,6 +42,14 @@ pub struct Status {
     pub primaries: Primaries,
     /// The name of the primary of all groups, while primaries are together.
     pub primary: Option<String>,
+    /// Why some nodes are standbys.
+    pub standby_reason: Option<String>,
+    /// The colocated databases, each with the name of its primary.
+    #[serde(default)]
+    pub colocated: BTreeMap<u8, Option<String>>,
+    /// The databases whose requests wait while their keys move.
+    #[serde(default)]
+    pub closed: Vec<u8>,
     /// All members, by name.
     pub nodes: Vec<NodeStatus>,
 }
@@ -73,6 +82,9 @@ pub struct NodeStatus {
     pub is_leader: bool,
     /// Whether it is a Raft voter.
     pub is_voter: bool,
+    /// Whether it only forwards requests, until it replaces a lost replica.
+    #[serde(default)]
+    pub is_standby: bool,
     /// Groups that the node is primary of.
     pub primaries: usize,
     /// Groups that it has a replica of, including primaries.
@@ -228,6 +240,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             lag_ms: raft.vitals.lag_of(cluster, member).age_ms,
             is_leader: raft.leader == Some(member.node),
             is_voter: raft.voters.contains(&member.node),
+            is_standby: cluster.is_standby(member.node),
             primaries: count(&|group| group.primary == Some(member)),
             replicas: cluster.groups.iter().filter(has_data).count(),
             learning: count(&|group| group.new_member() == Some(member)),
@@ -238,6 +251,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
     let mut nodes: Vec<NodeStatus> = nodes.collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     let progress = Progress::of(cluster);
+    let primary_of = |db| name(cluster.primary(database_slot(db))?.node);
     json(&Status {
         id: format!("{:032x}", cluster.id),
         revision: cluster.revision,
@@ -251,13 +265,16 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         groups_moving: progress.moving,
         primaries: cluster.primaries.unwrap_or_default(),
         primary: cluster.sole_primary().map(|info| info.name.clone()),
+        standby_reason: cluster.standby_reason(),
+        colocated: cluster.colocation.colocated().iter().map(|db| (db, primary_of(db))).collect(),
+        closed: cluster.colocation.closed().iter().collect(),
         nodes,
     })
 }
 
 /// The location of a key, as JSON.
-pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
-    let slot = velodrome_ring::slot(key);
+pub fn locate(cluster: &Cluster, db: u8, key: &[u8]) -> String {
+    let slot = cluster.colocation.slots(db).of(key);
     let group = cluster.group(slot);
     let location_of = |node: NodeId| {
         let state = cluster.nodes.get(&node)?;

@@ -107,6 +107,10 @@ impl Shards for MockShards {
         None
     }
 
+    fn cross_group_writes(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
     fn costs_us(&self) -> Vec<u64> {
         let mut costs_us = vec![0; GROUP_COUNT];
         if let Some((groups, since)) = self.busy.get() {

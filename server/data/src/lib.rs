@@ -93,6 +93,7 @@ use velodrome_protocol::command::{
     Command, CommandError, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
 };
 use velodrome_protocol::resp::Encoder;
+use velodrome_ring::colocation::Slots;
 
 /// Client flags that HTTP gives to values that are JSON, and to strings that look like numbers.
 pub const IS_JSON: u32 = u32::from_be_bytes(*b"JSON");
@@ -114,6 +115,11 @@ pub trait CommandEffects: Effects {
 
     /// Reports a flush that has found no keys, and so has no effects.
     fn flushed_nothing(&mut self) {}
+
+    /// The slots of a database's keys.
+    fn slots(&self, _db: u8) -> Slots {
+        Slots::default()
+    }
 
     /// The settings of packed types.
     fn packed_settings(&self) -> PackedSettings {
@@ -141,7 +147,7 @@ pub fn run(
         Route::Key(bytes) => {
             let key = match hashed_key.filter(|key| std::ptr::eq(key.bytes, bytes)) {
                 Some(key) => *key,
-                None => engine.hasher().key(db, velodrome_ring::slot(bytes), bytes),
+                None => hash_key(engine, db, bytes),
             };
             Some(on_key(engine, command, &key, ctx, out))
         }

@@ -218,7 +218,7 @@ impl ItemTransfer {
 
 /// Computes a key's slot and hash for lookups in the engine.
 pub fn hash_key<'a>(engine: &Engine<impl CommandEffects>, db: u8, bytes: &'a [u8]) -> Key<'a> {
-    engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
+    engine.hasher().key(db, engine.effects().slots(db).of(bytes), bytes)
 }
 
 /// RENAME.
@@ -284,7 +284,24 @@ pub(crate) async fn copy(
     Ok(())
 }
 
-/// MOVE: moves a key to another database. Returns whether it did.
+/// MOVE, if the key has another slot in the other database.
+pub(crate) async fn move_across(
+    keyspace: &mut impl Keyspace,
+    key: &[u8],
+    db: i64,
+) -> Result<i64, Failure> {
+    let db = keyspace.context().database(db).ok_or(NO_DATABASE)?;
+    let reads = [
+        Operation::new(keyspace.db(), key, Action::FetchToMove),
+        Operation::new(db, key, Action::Exists),
+    ];
+    let [source, destinations] = keyspace.apply_all(reads).await?;
+    let (Some(item), 0) = (source.into_item()?, destinations.into_number()?) else { return Ok(0) };
+    keyspace.apply_all([Operation::new(db, key, Action::Put(item))]).await?;
+    keyspace.apply_one(key, Action::Remove).await.map(|_| 1)
+}
+
+/// MOVE within a slot. Returns whether the key has moved.
 pub(crate) fn move_to(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

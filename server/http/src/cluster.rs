@@ -65,7 +65,7 @@ pub(crate) fn down_nodes(app: &AppState) -> Vec<String> {
 
 /// A key's primary; `None` during a failover.
 pub(crate) fn primary_of<'a>(cluster: &'a Cluster, key: &[u8]) -> Option<&'a NodeInfo> {
-    Some(&cluster.nodes.get(&cluster.primary(velodrome_ring::slot(key))?.node)?.info)
+    Some(&cluster.nodes.get(&cluster.primary(cluster.colocation.slots(0).of(key))?.node)?.info)
 }
 
 /// The URL of a key's primary; empty during a failover.

@@ -351,7 +351,7 @@ async fn describe(
         // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
         encoding: text(Some(format)),
-        slot: velodrome_ring::slot(name),
+        slot: app.cluster().colocation.slots(0).of(name),
         version: text(Some(version)),
         key,
     }))

@@ -33,6 +33,8 @@ pub struct Observation {
     pub recently_unclean_groups: usize,
     /// The members' flags that the cluster's settings override.
     pub overridden_flags: Vec<OverriddenFlag>,
+    /// Why some nodes are standbys.
+    pub standby_reason: Option<String>,
     /// The network paths to the other nodes that are up.
     pub paths: Vec<NetworkPath>,
     /// The version of each node that is up, by name; `None` for a release before 0.2.0.

@@ -187,6 +187,10 @@ fn takes_declared_keys(arguments: &[Value<'_>], is_open: bool) -> bool {
         }
         _ => false,
     };
+    // A key may have another slot in another database.
     spec.name == "time"
-        || spec.touches_keys() && !spec.keys.is_empty() && spec.keys.iter().all(is_declared)
+        || !matches!(spec.name, "move" | "copy")
+            && spec.touches_keys()
+            && !spec.keys.is_empty()
+            && spec.keys.iter().all(is_declared)
 }

@@ -422,7 +422,9 @@ pub(crate) fn cluster(
         ClusterCommand::Status => {
             out.bulk_str(&status::status(&view.cluster, view.me, &RaftStatus::default()));
         }
-        ClusterCommand::Locate { key } => out.bulk_str(&status::locate(&view.cluster, key)),
+        ClusterCommand::Locate { key } => {
+            out.bulk_str(&status::locate(&view.cluster, session.db(), key))
+        }
         ClusterCommand::Settings => {
             let nodes =
                 [(shard.env.node_state.name.clone(), cluster_wide::compared(config))].into();

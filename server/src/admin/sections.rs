@@ -447,7 +447,7 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
     }
     // Exporters reject a `db` line with more fields, and some tools take any line for a database.
     let kept_databases = context.shard.env.config.keep_databases;
-    if kept_databases.is_empty() {
+    if kept_databases.is_empty() && context.shard.env.config.colocate_databases.is_empty() {
         return;
     }
     let sizes = (0_u8..).zip(context.sum.database_bytes).zip(context.sum.database_evicted);

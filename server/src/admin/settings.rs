@@ -94,6 +94,11 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
                       and --appendonly";
         return Err(failure("appendonly", reason));
     }
+    if config.colocate_databases != before.colocate_databases && !config.is_clustered() {
+        let reason =
+            "a standalone node moves its keys when it starts: restart it with --colocate-databases";
+        return Err(failure("colocate-databases", reason));
+    }
     if config.requirepass != before.requirepass && config.is_clustered() {
         let reason =
             "all nodes of a cluster have the same users: ACL SETUSER default resetpass >PASSWORD";

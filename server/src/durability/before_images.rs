@@ -23,6 +23,7 @@ const FLUSHED: &str = "ERR a database was flushed or swapped";
 const TOO_MANY_CHANGES: &str = "ERR keys changed faster than their old values were fetched: \
                                 raise client-memory-max, or back up at a quieter time";
 const TOO_MANY_EXPORTS: &str = "ERR too many exports ran at the same time";
+const RELOCATED: &str = "ERR colocate-databases has changed during the export";
 const IDLE: &str = "ERR the export was stalled for too long";
 const MOVED: &str = "ERR keys have failed over or migrated";
 const NOT_RUNNING: &str = "ERR the export has not begun on a shard that is now a primary";
@@ -142,6 +143,10 @@ impl Exports {
     /// Aborts the exports whose clients seem to have gone.
     pub(crate) fn abort_idle(&mut self, now_ms: u64) {
         self.abort_if(IDLE, |it| now_ms.saturating_sub(it.fetched_ms) > EXPORT_IDLE_MS_MAX);
+    }
+
+    pub(crate) fn abort_for_relocation(&mut self) {
+        self.abort_if(RELOCATED, |_| true);
     }
 
     fn abort_if(&mut self, reason: &'static str, must_abort: impl Fn(&BeforeImages) -> bool) {

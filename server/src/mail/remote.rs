@@ -8,12 +8,14 @@ use postcard::ser_flavors::Flavor;
 use velodrome_data::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_protocol::command::{Route, Spec};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_ring::colocation::{Colocation, Slots, move_of};
 use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::replication::Message as ReplicationMessage;
 
 use crate::mail::batch::{
-    BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
+    BatchEntry, Caller, ForwardedRequest, LockRequest, Message, MessageBatch, NO_SLOT, OpKind,
+    TransactionBatch,
 };
 use crate::mail::distributed::{LockShards, RemoteStep};
 use crate::mail::groups::SHARED_LOG;
@@ -50,14 +52,14 @@ impl MessageBatch {
 
     /// Decodes a batch that the remote shard at address `from` sent to local shard `to`. Returns
     /// `None` if it is malformed.
-    pub(crate) fn read(bytes: &[u8], from: u16, to: u16) -> Option<Self> {
+    pub(crate) fn read(bytes: &[u8], from: u16, to: u16, colocation: &Colocation) -> Option<Self> {
         let mut batch: Self = postcard::from_bytes(bytes).ok()?;
-        batch.validate(from, to).then_some(batch)
+        batch.validate(from, to, colocation).then_some(batch)
     }
 
     /// Checks every invariant that the receiver relies on, and restores the fields that are not
     /// transmitted. Returns whether the batch is valid.
-    fn validate(&mut self, from: u16, to: u16) -> bool {
+    fn validate(&mut self, from: u16, to: u16, colocation: &Colocation) -> bool {
         let (mut requests, mut replies, mut last_end) = (0, 0, 0);
         let mut valid = self.args.is_valid();
         for entry in &mut self.entries {
@@ -70,8 +72,11 @@ impl MessageBatch {
             valid = valid
                 && match entry {
                     BatchEntry::Requests(run) => {
+                        let own = self.requests.iter_mut().skip(requests).take(run.count as usize);
                         requests += run.count as usize;
-                        run.count > 0 && validate_caller(&mut run.caller, from)
+                        let slots = colocation.slots(run.caller.db);
+                        run.count > 0 && validate_caller(&mut run.caller, from) && { own }
+                            .all(|it| validate_request(it, &self.args, slots))
                     }
                     BatchEntry::Replies { count, .. } => {
                         let spans = self.reply_spans.iter().skip(replies).take(*count as usize);
@@ -82,22 +87,14 @@ impl MessageBatch {
                         let after = tail.as_ref().map_or(0, |tail| u32::from(tail.trailing_len));
                         advance_to(*end) && end.abs_diff(start) >= after
                     }
-                    BatchEntry::Message(message) => validate_message(message, from, to),
+                    BatchEntry::Message(message) => {
+                        validate_message(message, from, to)
+                            && operations_of(message)
+                                .is_none_or(|it| validate_transaction_batch(it, from, colocation))
+                    }
                 };
         }
-        let counted = requests == self.requests.len() && replies == self.reply_spans.len();
-        let args = &self.args;
-        valid
-            && counted
-            && self.requests.iter_mut().all(|request| {
-                let Some(args) = args.try_get(request.args) else { return false };
-                let plain =
-                    Spec::lookup_valid(args).map(|it| (it, slot_of(it, args).unwrap_or(NO_SLOT)));
-                let found = plain.or_else(|| packed_exec::recognise(args));
-                (request.spec, request.slot) =
-                    found.map_or((None, NO_SLOT), |it| (Some(it.0), it.1));
-                true
-            })
+        valid && requests == self.requests.len() && replies == self.reply_spans.len()
     }
 
     /// Ends a batch for core `to` with the cores of its requests, if any is another one.
@@ -174,6 +171,16 @@ fn operations_of(message: &mut Message) -> Option<&mut TransactionBatch> {
         Message::Run { batch, .. } | Message::RemoteStep(RemoteStep { batch, .. }) => Some(batch),
         _ => None,
     }
+}
+
+/// Validates a request from another node, and finds its command and its slot.
+fn validate_request(request: &mut ForwardedRequest, args: &ArgumentBuffer, slots: Slots) -> bool {
+    let Some(args) = args.try_get(request.args) else { return false };
+    let plain =
+        Spec::lookup_valid(args).map(|it| (it, slot_of(it, args, slots).unwrap_or(NO_SLOT)));
+    let found = plain.or_else(|| packed_exec::recognise(args));
+    (request.spec, request.slot) = found.map_or((None, NO_SLOT), |it| (Some(it.0), it.1));
+    true
 }
 
 /// Validates a message from another node. Shard addresses are local to a node, so its transaction
@@ -262,21 +269,26 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::QuotaGrant(_)
         | Message::MemoryRequest => return false,
     }
-    operations_of(message).is_none_or(|batch| validate_transaction_batch(batch, from))
+    true
 }
 
 /// Validates a transaction's operations from another node, and recomputes their slots.
-fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
+fn validate_transaction_batch(
+    batch: &mut TransactionBatch,
+    from: u16,
+    colocation: &Colocation,
+) -> bool {
     let TransactionBatch { args, ops, .. } = batch;
     args.is_valid()
         && ops.iter_mut().all(|op| {
             let Some(args) = args.try_get(op.request.args) else { return false };
+            let (db, slots) = (op.request.caller.db, colocation.slots(op.request.caller.db));
             let slot = match op.kind {
                 OpKind::Run | OpKind::RunUncounted | OpKind::Trial => {
-                    Spec::of(args).ok().and_then(|spec| slot_of(spec, args))
+                    Spec::of(args).ok().and_then(|spec| slot_of(spec, args, slots))
                 }
                 OpKind::Fetch | OpKind::FetchToMove | OpKind::Put(_) | OpKind::Remove => {
-                    Some(velodrome_ring::slot(args.get(0)))
+                    Some(named_slot(db, args).unwrap_or_else(|| slots.of(args.get(0))))
                 }
                 OpKind::CheckPrimary(_) => None,
             };
@@ -285,15 +297,21 @@ fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
         })
 }
 
-/// The slot by which the sender routed a request. `None` if it has no key or invalid arguments.
+/// The slot in the third argument of an operation, if it is one of the two that its key can have.
+pub(crate) fn named_slot(db: u8, args: Args<'_>) -> Option<u16> {
+    let slot = u16::from_le_bytes(args.try_get(2)?.try_into().ok()?);
+    move_of(db, args.get(0), true).filter(|it| [it.0, it.1].contains(&slot)).map(|_| slot)
+}
+
+/// The slot by which a request is routed. `None` if it has no key or invalid arguments.
 #[inline]
-fn slot_of(spec: &Spec, args: Args<'_>) -> Option<u16> {
+pub(crate) fn slot_of(spec: &Spec, args: Args<'_>, slots: Slots) -> Option<u16> {
     if let Some(key) = spec.only_key(args) {
-        return Some(velodrome_ring::slot(key));
+        return Some(slots.of(key));
     }
     match spec.decode(args).ok()?.route() {
-        Route::Key(key) => Some(velodrome_ring::slot(key)),
-        Route::Keys(keys) => Some(velodrome_ring::slot(keys.key(0))),
+        Route::Key(key) => Some(slots.of(key)),
+        Route::Keys(keys) => Some(slots.of(keys.key(0))),
         Route::Slot(slot) => Some(slot),
         Route::Connection | Route::AllShards | Route::Transaction => None,
     }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP};
+use velodrome_ring::colocation::{Colocation, Slots};
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Mode;
 
@@ -36,6 +37,7 @@ const DEPARTED_ADDRESSES_MAX: usize = 16_384;
 pub(crate) struct Routes {
     /// The cluster state that it was derived from; `None` on a standalone node.
     pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) colocation: Colocation,
     /// Number of local shards.
     shards: u16,
     addresses: Box<[u16; SLOT_COUNT]>,
@@ -76,6 +78,7 @@ impl Routes {
         }
         Self {
             cluster: None,
+            colocation: Colocation::default(),
             shards,
             run_starts: run_starts(&addresses, 1),
             addresses,
@@ -156,6 +159,7 @@ impl Routes {
         Self {
             are_together: cluster.is_together(),
             has_own_slots: cluster.is_primary(me),
+            colocation: cluster.colocation,
             cluster: Some(cluster),
             shards,
             addresses,
@@ -172,6 +176,18 @@ impl Routes {
 
     pub(crate) fn has_own_slots(&self) -> bool {
         self.has_own_slots
+    }
+
+    /// The slots of a database's keys.
+    #[inline]
+    pub(crate) fn slots(&self, db: u8) -> Slots {
+        self.colocation.slots(db)
+    }
+
+    /// The address of the shard that serves a key.
+    #[inline]
+    pub(crate) fn shard_of_key(&self, db: u8, key: &[u8]) -> u16 {
+        self.shard_of(self.slots(db).of(key))
     }
 
     /// The address of the shard that serves a slot.

@@ -12,6 +12,7 @@ use velodrome_monitoring::sample::MetricsReading;
 use velodrome_process::capacity;
 use velodrome_process::clock::Clock;
 use velodrome_ring::NodeId;
+use velodrome_ring::colocation::Colocation;
 use velodrome_tuning::{Host, Plan};
 
 use crate::durability::aof::Aof;
@@ -109,7 +110,11 @@ impl NodeContext {
         // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
         let (secrets, routes) = match config.is_clustered() {
             true => (config.cluster_secrets().hash_seed(), Routes::unserved(shards as u16)),
-            false => ([random_u64()?, random_u64()?], Routes::standalone(shards as u16)),
+            false => {
+                let mut routes = Routes::standalone(shards as u16);
+                routes.colocation = Colocation::of(config.colocate_databases.iter().collect());
+                ([random_u64()?, random_u64()?], routes)
+            }
         };
         let control_cpu = plan.pinned.then_some(plan.control_cpu);
         Ok(Self {

@@ -176,6 +176,13 @@ impl Node {
         }
         loading.in_progress.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
+        if loading.is_relocating.load(Ordering::Acquire) {
+            tracing::info!("moving keys, because colocate-databases has changed");
+            mailboxes.wake_all();
+        }
+        while loading.is_relocating.load(Ordering::Acquire) && !is_stopped() {
+            std::thread::sleep(METRICS_WAIT);
+        }
         if let (Some(path), Some(data_dir), Some(snapshots)) =
             (redis_file, &data_dir, &node_state.snapshots)
         {
@@ -332,6 +339,10 @@ impl control::Shards for NodeContext {
     }
 
     /// The time spent on each replication group, in microseconds.
+    fn cross_group_writes(&self) -> Vec<u64> {
+        self.node_state.cross_group_writes.iter().map(|it| it.load(Ordering::Relaxed)).collect()
+    }
+
     fn costs_us(&self) -> Vec<u64> {
         self.node_state.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
     }
@@ -612,6 +623,9 @@ fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(),
     let value_len_max = turn.shard.env.config.value_len_max;
     set_value_len_max(&mut turn.shard, value_len_max)?;
     turn.shard.publish();
+    if !is_clustered {
+        turn.shard.find_displaced_keys();
+    }
     let engine = turn.shard.store.engine_mut();
     if !is_clustered {
         if let Some(records) = &mut engine.effects_mut().aof_records {

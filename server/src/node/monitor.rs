@@ -131,6 +131,7 @@ impl MonitorThread {
             lacks_leader: is_member && lacks_leader,
             unclean_failovers: control.unclean_failovers,
             recently_unclean_groups: control.recently_unclean_groups,
+            standby_reason: cluster.standby_reason(),
             overridden_flags: cluster_wide::overridden(cluster),
             paths: paths.collect(),
             versions,

@@ -11,7 +11,7 @@ use velodrome_control::status::JOIN_WAIT_MS_MAX;
 use velodrome_data as data;
 use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
-use velodrome_ring::slot;
+use velodrome_ring::colocation::Slots;
 
 use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
 use crate::limits::LARGE_WRITE_BYTES;
@@ -24,6 +24,7 @@ use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::parsed::LocatedKey;
+use crate::transaction::job::uses_closed;
 
 /// What becomes of a client's request.
 pub(super) enum Verdict {
@@ -151,7 +152,8 @@ impl Shard {
             session.delay();
             return true;
         }
-        let waits = !keeps_write_order(session, spec, args, key);
+        let waits =
+            !keeps_write_order(session, spec, args, key, self.env.routes.slots(session.db()));
         if waits {
             session.wait_for_replies();
         }
@@ -204,6 +206,7 @@ impl Shard {
         let is_early = self.env.routes.awaits_cluster() && needs_cluster(spec, command);
         let needs_user = !spec.flags.contains(flags::NO_AUTH);
         let (profile, throttle) = (session.profile(), session.profile().throttle.as_ref());
+        let closed = self.env.routes.colocation.closed();
         let knows_busy = !(profile.is_http || profile.is_memcached);
         Some(if is_early && self.env.ctx.now_ms < profile.connected_ms + JOIN_WAIT_MS_MAX {
             Verdict::Waits
@@ -229,7 +232,9 @@ impl Shard {
             refused(data::OUT_OF_MEMORY)
         } else if let Some(verdict) = self.node_obstacle(spec, command.ok(), within, knows_busy) {
             verdict
-        } else if throttle.is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms)) {
+        } else if !queues && command.is_ok_and(|it| uses_closed(closed, session.db(), spec, it))
+            || throttle.is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms))
+        {
             Verdict::Waits
         } else {
             Verdict::Refused(Some(spec), self.rate_limit_error(session, spec)?)
@@ -286,7 +291,9 @@ impl Shard {
             None
         } else {
             let command = spec.decode(packed_exec::command_of(spec, args)).ok();
-            let within = (command == Some(Command::Exec)).then(|| self.unpack(args)).flatten();
+            let within = (command == Some(Command::Exec))
+                .then(|| self.unpack(request.caller.db, args))
+                .flatten();
             let knows_busy = !matches!(request.caller.proto, Proto::Memcached(_))
                 && client_of(request, clients).is_none_or(|it| !it.is_http);
             self.node_obstacle(spec, command.as_ref(), within.as_deref(), knows_busy)
@@ -327,6 +334,7 @@ impl Shard {
             || self.store.aof_backpressure() != Backpressure::Admit
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()
+            || !self.env.routes.colocation.closed().is_empty()
             || self.env.node_state.busy_scripts.is_any_busy();
     }
 
@@ -381,12 +389,13 @@ fn keeps_write_order(
     spec: &'static Spec,
     args: Args<'_>,
     key: Option<&LocatedKey<'_>>,
+    slots: Slots,
 ) -> bool {
     if session.replies().is_empty() {
         session.pipeline_mut().write_order.reset();
     }
     let only_slot = || {
-        let mut slots = spec.keys_in(args).map(|(key, _)| slot(key));
+        let mut slots = spec.keys_in(args).map(|(key, _)| slots.of(key));
         slots.next().filter(|first| slots.all(|slot| slot == *first))
     };
     let is_queued = session.queued().is_some() && spec.name != "exec";

@@ -10,7 +10,6 @@
 
 use velodrome_protocol::command::{Command, Route, ScriptRef, Spec, flags};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::slot;
 use velodrome_transactions::Call;
 
 use crate::limits::BARRIER_BYTES_MAX;
@@ -20,20 +19,22 @@ use crate::mail::routes::NO_ADDRESS;
 use crate::request::plan::exceeds_step;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
-use crate::transaction::job::{keys_of, runs_on_any_node, sorts_by_other_slots};
+use crate::transaction::job::{keys_of, runs_on_any_node, slots_of, uses_other_slots};
 
 impl Shard {
     /// Whether a forwarded command is more than a step in one store and one replication group.
-    pub(crate) fn is_barrier(&self, spec: &Spec, command: &Command<'_>) -> bool {
+    pub(crate) fn is_barrier(&self, db: u8, spec: &Spec, command: &Command<'_>) -> bool {
+        let slots = self.env.routes.slots(db);
         makes_calls(spec)
             || self.env.routes.is_clustered()
                 && match command.route() {
                     Route::Keys(keys) if command.block_ms().is_none() => {
-                        exceeds_step(command, keys)
+                        exceeds_step(command, keys, slots)
                             || spec.flags.contains(flags::WRITE)
-                                && self.spans_groups(keys_of(command).map(slot))
-                            || self.only_shard_of(keys).is_none()
+                                && self.spans_groups(slots_of(command, slots))
+                            || self.only_shard_of(db, keys).is_none()
                     }
+                    Route::Key(_) => uses_other_slots(command, slots),
                     route => route == Route::AllShards && runs_on_any_node(command),
                 }
     }
@@ -42,12 +43,14 @@ impl Shard {
     /// node must run it.
     pub(super) fn forward_whole(&mut self, session: &mut Session, call: &Call<'_>) -> bool {
         let Call { spec, ref command, args, .. } = *call;
-        let slots = keys_of(command).map(slot);
-        let Some((to, slot)) = self.other_primary(session, spec, slots, call.is_script()) else {
+        let slots = self.env.routes.slots(session.db());
+        let Some((to, slot)) =
+            self.other_primary(session, spec, slots_of(command, slots), call.is_script())
+        else {
             return false;
         };
-        let is_sent = self.is_barrier(spec, command)
-            && (self.env.routes.are_together() || !sorts_by_other_slots(command))
+        let is_sent = self.is_barrier(session.db(), spec, command)
+            && (self.env.routes.are_together() || !uses_other_slots(command, slots))
             && (call.is_script() || args.total_len_max() <= BARRIER_BYTES_MAX)
             && self.has_script_of(command);
         if is_sent && self.may_send_barrier(session, to) {

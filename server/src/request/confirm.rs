@@ -23,6 +23,8 @@ pub(crate) struct Dependency {
     log: Option<(u16, u16)>,
     /// It may have seen what no quorum has.
     is_doubtful: bool,
+    /// The bits that are set in some of its slots, and those that are clear in some.
+    slot_bits: (u16, u16),
 }
 
 impl Dependency {
@@ -32,6 +34,10 @@ impl Dependency {
 
     pub(super) fn is_doubtful(self) -> bool {
         self.is_doubtful
+    }
+
+    fn spans_groups(self) -> bool {
+        group_of(self.slot_bits.0 & self.slot_bits.1) != 0
     }
 }
 
@@ -64,9 +70,12 @@ impl Shard {
             return Ok(());
         }
         let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot));
-        if !store.may_use(&mut self.env, caller, slot, mode) {
+        if !store.may_use(&mut self.env, caller, slot, mode)
+            || self.env.routes.colocation.closed().contains(caller.db)
+        {
             return Err(Obstacle::Other);
         }
+        dependency.slot_bits = (dependency.slot_bits.0 | slot, dependency.slot_bits.1 | !slot);
         let is_sure = caller.consistency.is_none()
             && (store.is_settled(&self.env, slot) || Bug::UnconfirmedRead.is_planted());
         dependency.is_doubtful |= !is_sure;
@@ -97,6 +106,9 @@ impl Shard {
         }
         if !has_logged && !dependency.exists() {
             return None;
+        }
+        if dependency.spans_groups() && !only_reads {
+            self.env.cross_group_writes[usize::from(caller.db)] += 1;
         }
         let slot = dependency.log.map(|(_, slot)| slot);
         let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(group_of);

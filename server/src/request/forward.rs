@@ -4,6 +4,7 @@ use velodrome_config::Consistency;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentRange};
+use velodrome_ring::colocation::database_slot;
 
 use crate::admin;
 use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
@@ -20,7 +21,7 @@ impl Shard {
     /// Finds the shard of a key.
     #[inline(always)]
     pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
-        let slot = velodrome_ring::slot(bytes);
+        let slot = self.env.routes.slots(db).of(bytes);
         LocatedKey { bytes, slot, core: self.env.routes.shard_of(slot), db, local_key: None }
     }
 
@@ -36,12 +37,11 @@ impl Shard {
     }
 
     /// The shard that has all these keys, if there is one.
-    pub(crate) fn only_shard_of(&self, keys: Keys<'_>) -> Option<u16> {
+    pub(crate) fn only_shard_of(&self, db: u8, keys: Keys<'_>) -> Option<u16> {
         if self.env.routes.has_one_shard() {
             return Some(self.env.id);
         }
-        let mut cores =
-            keys.iter().map(|(key, _)| self.env.routes.shard_of(velodrome_ring::slot(key)));
+        let mut cores = keys.iter().map(|(key, _)| self.env.routes.shard_of_key(db, key));
         let first = cores.next()?;
         cores.all(|core| core == first).then_some(first)
     }
@@ -171,7 +171,9 @@ impl Shard {
     pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: u16) -> Option<String> {
         let (routes, options) = (&self.env.routes, session.options());
         let is_elsewhere = options.scope != Scope::Cluster
-            && routes.shard_of(slot) != NO_ADDRESS
+// Its client computes another slot for the key, and would be sent back.
+&& !(routes.slots(session.db()).is_colocated() && slot == database_slot(session.db()))
+&& routes.shard_of(slot) != NO_ADDRESS
             && !routes.is_local(routes.shard_of(slot))
             && !(options.reads_replicas
                 && routes.are_together()

@@ -58,7 +58,7 @@ use crate::session::wire::Wire;
 use crate::session::{Options, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
-use crate::transaction::job::{keys_of, mode_of};
+use crate::transaction::job::{keys_of, mode_of, slots_of};
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly
@@ -72,6 +72,8 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
+        // A SELECT may have run since the key was located.
+        let key = key.filter(|key| key.db == session.db());
         match self.admit(session, spec, args, key) {
             Verdict::Runs(spec) => {
                 let is_shown = self.shows_on_arrival(session, spec, args);
@@ -161,7 +163,7 @@ impl Shard {
             self.audit(&client, spec, call.source);
         }
         if key.is_none() && self.env.routes.are_together() && !session.must_retry() {
-            self.count_if_cross_slot(keys_of(&call.command).map(velodrome_ring::slot));
+            self.count_if_cross_slot(slots_of(&call.command, self.env.routes.slots(session.db())));
         }
         match outcome {
             Outcome::Ran if session.profile().is_http && is_about_node(&call.command) => {
@@ -231,7 +233,7 @@ impl Shard {
         let hashed;
         let key = match &located.local_key {
             Some(key) if store.engine().hasher().is_in(key, session.db()) => key,
-            // Its store was busy, or a SELECT or SWAPDB has run, since the batch was prepared.
+            // Its store was busy, or a SWAPDB has run, since the batch was prepared.
             _ => {
                 hashed = store.engine().hasher().key(session.db(), slot, bytes);
                 &hashed

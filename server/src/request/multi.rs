@@ -7,7 +7,7 @@
 use velodrome_data as data;
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::slot;
+use velodrome_ring::colocation::Slots;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode, Reply};
 
@@ -23,7 +23,7 @@ use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::worker::lost_replies::{LOST_RESULT, close_for_lost_result};
-use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node};
+use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node, uses_other_slots};
 use crate::transaction::runtime::direct::Origin;
 use crate::transaction::side_effects::SideEffects;
 
@@ -59,7 +59,7 @@ impl Shard {
             Command::Exec => return self.exec(session, call, wire),
             Command::Watch { keys } => {
                 session.count_watched(keys.iter().map(|(key, _)| key));
-                session.watch(places_of(keys, &self.env.routes));
+                session.watch(places_of(session.db(), keys, &self.env.routes));
                 return self.transact(session, call, wire);
             }
             _ => {
@@ -87,6 +87,7 @@ impl Shard {
             session.delay();
             return false;
         }
+        let slots = self.env.routes.slots(session.db());
         let queued = session.queued_mut().as_mut().expect("it is within MULTI");
         // A command without a reply would leave a gap in EXEC's array.
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
@@ -105,7 +106,7 @@ impl Shard {
         }
         let range = queued.args.push_received(args);
         queued.add(spec, range);
-        classify(queued, command);
+        classify(queued, command, slots);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
@@ -147,7 +148,7 @@ impl Shard {
             return Outcome::Ran;
         }
         queued.keeps_position =
-            self.pipelines_exec(session, &queued) && self.is_self_contained(&queued);
+            self.pipelines_exec(session, &queued) && self.is_self_contained(&queued, session.db());
         let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
@@ -163,7 +164,7 @@ impl Shard {
         if !(self.env.allowed_routes.direct
             && !(writes && self.store.replication().spans_logs(queued.slots()))
             && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
-            && self.is_self_contained(queued))
+            && self.is_self_contained(queued, caller.db))
         {
             return Err(Obstacle::Other);
         }
@@ -197,10 +198,10 @@ impl Shard {
 
     /// Whether a transaction is short, needs only its own slots, and has nothing to undo.
     #[inline]
-    fn is_self_contained(&self, queued: &MultiQueue) -> bool {
+    fn is_self_contained(&self, queued: &MultiQueue, db: u8) -> bool {
         // Only a coordinator can undo the moving of data between shards.
         let moves_data = |command: Command<'_>| {
-            matches!(command.route(), Route::Keys(keys) if self.only_shard_of(keys).is_none())
+            matches!(command.route(), Route::Keys(keys) if self.only_shard_of(db, keys).is_none())
                 && !data::is_bulk(&command)
         };
         queued.is_short()
@@ -214,7 +215,7 @@ impl Shard {
     fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
         for command in decoded(queued).filter(data::may_amplify) {
-            let shard = self.env.routes.shard_of(slot(keys_of(&command).next()?));
+            let shard = self.env.routes.shard_of_key(db, keys_of(&command).next()?);
             let engine = self.acquired_store(shard).engine();
             sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
         }
@@ -227,7 +228,7 @@ impl Shard {
         decoded(queued).filter(data::may_be_long).any(|command| {
             let first = keys_of(&command).next();
             first.is_some_and(|key| {
-                self.is_long_in(self.env.routes.shard_of(slot(key)), &command, db)
+                self.is_long_in(self.env.routes.shard_of_key(db, key), &command, db)
             })
         })
     }
@@ -267,7 +268,7 @@ impl Shard {
         origin: &Origin<'_>,
         wire: &impl Wire,
     ) -> Result<(Reply, Option<Deferral>), Obstacle> {
-        let queued = self.unpack(call.args).ok_or(Obstacle::Other)?;
+        let queued = self.unpack(origin.caller.db, call.args).ok_or(Obstacle::Other)?;
         let watched: Vec<_> = packed_exec::watched(call.args).collect();
         let acquired = self.acquire_for_exec((&queued, &watched), &origin.caller)?;
         if !self.end_watch_at_once(&watched, origin.caller.client) {
@@ -285,13 +286,13 @@ impl Shard {
     }
 
     /// The commands of a packed `EXEC`.
-    pub(super) fn unpack(&mut self, packed: Args<'_>) -> Option<Box<MultiQueue>> {
+    pub(super) fn unpack(&mut self, db: u8, packed: Args<'_>) -> Option<Box<MultiQueue>> {
         let mut queued = self.worker.clients_mut().spare_queue.take().unwrap_or_default();
         queued.exec_name = packed.get(0).try_into().ok()?;
         packed_exec::unpack(packed, |spec, args| {
             let range = queued.args.push(args.iter());
             queued.add(spec, range);
-            classify(&mut queued, spec.decode(args).as_ref().ok());
+            classify(&mut queued, spec.decode(args).as_ref().ok(), self.env.routes.slots(db));
         })?;
         Some(queued).filter(|it| !it.needs_own_node)
     }
@@ -326,18 +327,21 @@ impl Shard {
 
 /// Notes what a queued command needs. `None` stands for one with an error in its arguments.
 #[inline(always)]
-fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>) {
+fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>, slots: Slots) {
     match command.map(|command| (command, command.route())) {
         None => queued.needs_coordinator = true,
         Some((Command::Eval { keys, .. }, _)) => {
-            keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+            keys.iter().for_each(|(key, _)| queued.touch(slots.of(key)));
             queued.needs_coordinator = true;
         }
-        Some((_, Route::Key(key))) => queued.touch(slot(key)),
+        Some((command, Route::Key(key))) => {
+            queued.touch(slots.of(key));
+            queued.needs_coordinator |= uses_other_slots(command, slots);
+        }
         Some((command, Route::Keys(keys))) => {
-            keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+            keys.iter().for_each(|(key, _)| queued.touch(slots.of(key)));
             queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
-            queued.needs_coordinator |= exceeds_step(command, keys);
+            queued.needs_coordinator |= exceeds_step(command, keys, slots);
         }
         Some((command, _)) => {
             queued.needs_coordinator = true;

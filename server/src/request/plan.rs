@@ -8,7 +8,7 @@ use velodrome_data as data;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
-use velodrome_ring::slot;
+use velodrome_ring::colocation::Slots;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode};
 
@@ -23,7 +23,7 @@ use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::job::{
-    cluster_wide_count, keys_of, locks_of, mode_of, sorts_by_other_slots,
+    cluster_wide_count, keys_of, locks_of, mode_of, slots_of, uses_other_slots,
 };
 
 /// How a request runs.
@@ -56,13 +56,15 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
     ) -> Plan {
         let Call { spec, ref command, args, .. } = *call;
-        if call.is_script() || self.may_unblock(session.proto(), call) {
+        let slots = self.env.routes.slots(session.db());
+        if call.is_script() || self.may_unblock(session.proto(), call, slots) {
             return Plan::Transaction;
         }
         if command.block_ms().is_some() {
             return self.plan_pop(session, call);
         }
         match command.route() {
+            Route::Key(_) if uses_other_slots(command, slots) => Plan::Transaction,
             Route::Key(_) => self.plan_key(session, spec, args, key.expect("it was located")),
             Route::Keys(keys) => self.plan_keys(session, call, keys),
             Route::Slot(slot) => Plan::Forward { shard: self.env.routes.shard_of(slot), slot },
@@ -70,7 +72,7 @@ impl Shard {
             // goes for settings on other nodes.
             Route::AllShards
                 if !session.replies().is_empty()
-                    && (locks_of(spec, command).is_empty()
+                    && (locks_of(spec, command, slots).is_empty()
                         || cluster_wide_count(command, &session.caller(), &self.env.routes)
                             > 0) =>
             {
@@ -130,15 +132,16 @@ impl Shard {
     /// Plans a command on several keys.
     fn plan_keys(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> Plan {
         let Call { spec, ref command, .. } = *call;
-        if exceeds_step(command, keys) {
+        let slots = self.env.routes.slots(session.db());
+        if exceeds_step(command, keys, slots) {
             return Plan::Transaction;
         }
         let spans_groups =
-            spec.flags.contains(flags::WRITE) && self.spans_groups(keys_of(command).map(slot));
-        if spans_groups && self.store.replication().spans_logs(keys_of(command).map(slot)) {
+            spec.flags.contains(flags::WRITE) && self.spans_groups(slots_of(command, slots));
+        if spans_groups && self.store.replication().spans_logs(slots_of(command, slots)) {
             return Plan::Transaction;
         }
-        let only = self.only_shard_of(keys);
+        let only = self.only_shard_of(session.db(), keys);
         if only.is_some_and(|shard| self.decompresses_much(session.db(), command, shard)) {
             return Plan::Transaction;
         }
@@ -151,7 +154,7 @@ impl Shard {
             (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
             _ if spans_groups => Plan::Transaction,
             (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
-                Plan::Forward { shard, slot: slot(keys.key(0)) }
+                Plan::Forward { shard, slot: slots.of(keys.key(0)) }
             }
             _ => Plan::Transaction,
         }
@@ -164,14 +167,15 @@ impl Shard {
         call: &Call<'_>,
         keys: Keys<'_>,
     ) -> Result<Stores, Obstacle> {
-        let slots = keys_of(&call.command).map(slot);
-        if exceeds_step(&call.command, keys)
-            || self.may_unblock(caller.proto, call)
-            || call.spec.flags.contains(flags::WRITE) && self.store.replication().spans_logs(slots)
+        let slots = self.env.routes.slots(caller.db);
+        if exceeds_step(&call.command, keys, slots)
+            || self.may_unblock(caller.proto, call, slots)
+            || call.spec.flags.contains(flags::WRITE)
+                && self.store.replication().spans_logs(slots_of(&call.command, slots))
         {
             return Err(Obstacle::Other);
         }
-        self.acquire_for_step(caller, call, keys, self.only_shard_of(keys))
+        self.acquire_for_step(caller, call, keys, self.only_shard_of(caller.db, keys))
     }
 
     /// Acquires the stores of a command that is short and has nothing to undo. `only` is the shard
@@ -191,14 +195,15 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        let mode = mode_of(spec);
+        let (mode, slots) = (mode_of(spec), self.env.routes.slots(caller.db));
         let mut stores = match only {
             Some(shard)
-                if self.acquire_store(shard).is_ok() && self.stamp_if_idle(shard, keys, mode) =>
+                if self.acquire_store(shard).is_ok()
+                    && self.stamp_if_idle(shard, keys, slots, mode) =>
             {
                 Stores::of(shard)
             }
-            _ => Stores::new(only, self.acquire_slots(keys, mode)?),
+            _ => Stores::new(only, self.acquire_slots(keys, slots, mode)?),
         };
         let (all, db) = (stores.all, Some(caller.db));
         if writes && { all }.any(|it| self.acquired_store(it).is_tight(db, written_bytes as u64))
@@ -209,32 +214,37 @@ impl Shard {
         }
         if self.store.is_replicated() {
             for (key, _) in keys.iter() {
-                self.depend_on(&mut stores.dependency, caller, slot(key), mode)?;
+                self.depend_on(&mut stores.dependency, caller, slots.of(key), mode)?;
             }
         }
         Ok(stores)
     }
 
     /// Acquires the stores of keys whose slots are unlocked, and stamps those.
-    fn acquire_slots(&mut self, keys: Keys<'_>, mode: Mode) -> Result<ShardSet, Obstacle> {
-        let (mut slots, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
-        for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
-            *entry = slot(key);
+    fn acquire_slots(
+        &mut self,
+        keys: Keys<'_>,
+        slots: Slots,
+        mode: Mode,
+    ) -> Result<ShardSet, Obstacle> {
+        let (mut all, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
+        for (entry, (key, _)) in all.iter_mut().zip(keys.iter()) {
+            *entry = slots.of(key);
             shards.insert(self.acquire_store_of(*entry, mode)?);
         }
-        let used = slots[..keys.len()].iter().map(|slot| (*slot, false));
+        let used = all[..keys.len()].iter().map(|slot| (*slot, false));
         self.store.replication().prefetch(&self.env, used, |_| None);
         // Each loan may have advanced the position.
-        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
+        all[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
         Ok(shards)
     }
 
     /// Stamps the slots of keys in one store, unless that has locks.
-    fn stamp_if_idle(&mut self, shard: u16, keys: Keys<'_>, mode: Mode) -> bool {
+    fn stamp_if_idle(&mut self, shard: u16, keys: Keys<'_>, slots: Slots, mode: Mode) -> bool {
         let position = self.env.mail.order.current();
         let locks = &mut self.acquired_store(shard).participants().locks;
         if locks.is_idle() {
-            keys.iter().for_each(|(key, _)| locks.record(slot(key), mode, position));
+            keys.iter().for_each(|(key, _)| locks.record(slots.of(key), mode, position));
         }
         locks.is_idle()
     }
@@ -242,22 +252,24 @@ impl Shard {
     /// Plans a blocking command. If one of its keys has something to consume, it runs like its
     /// non-blocking form, whereas a transaction would copy pages for its undo log.
     pub(super) fn plan_pop(&mut self, session: &Session, call: &Call<'_>) -> Plan {
+        let slots = self.env.routes.slots(session.db());
         let keys = data::blocking_keys(&call.command).filter(|keys| {
             self.is_in_order(session)
                 && keys.len() <= KEYS_PER_OP_MAX
-                && !self.store.replication().spans_logs(keys.iter().map(|it| slot(it.0)))
+                && !self.store.replication().spans_logs(keys.iter().map(|it| slots.of(it.0)))
         });
         let caller = &session.caller();
         // Each loan may advance the clock, so all come before the keys are read.
-        let acquire = |keys| self.acquire_for_step(caller, call, keys, self.only_shard_of(keys));
+        let acquire =
+            |keys| self.acquire_for_step(caller, call, keys, self.only_shard_of(caller.db, keys));
         let Some(Ok(stores)) = keys.map(acquire) else { return Plan::Transaction };
         let ctx = self.env.context_of(caller);
         // Only the command knows what to make of an empty stream, or of a key of another type.
         let mut blocks =
             !(stores.dependency.is_doubtful() || matches!(call.command, Command::ReadStreams(_)));
         for (key, condition) in data::wait_conditions(&call.command) {
-            let engine = self.acquired_store(self.env.routes.shard_of(slot(key))).engine();
-            let key = engine.hasher().key(session.db(), slot(key), key);
+            let engine = self.acquired_store(self.env.routes.shard_of(slots.of(key))).engine();
+            let key = engine.hasher().key(session.db(), slots.of(key), key);
             if condition.is_consuming() && condition.available(engine, &key, &ctx) > 0 {
                 return Plan::Step(stores);
             }
@@ -303,11 +315,11 @@ impl Shard {
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.
-    fn may_unblock(&self, proto: Proto, call: &Call<'_>) -> bool {
+    fn may_unblock(&self, proto: Proto, call: &Call<'_>, slots: Slots) -> bool {
         self.has_awaited_slots
             && call.spec.flags.contains(flags::WRITE)
             && !matches!(proto, Proto::Memcached(_))
-            && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))
+            && keys_of(&call.command).any(|key| self.is_awaited_slot(slots.of(key)))
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.
@@ -337,8 +349,8 @@ impl Shard {
 
 /// Whether a command has too many keys for one step, or uses further ones.
 #[inline]
-pub(super) fn exceeds_step(command: &Command<'_>, keys: Keys<'_>) -> bool {
-    keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command)
+pub(super) fn exceeds_step(command: &Command<'_>, keys: Keys<'_>, slots: Slots) -> bool {
+    keys.len() > KEYS_PER_OP_MAX || uses_other_slots(command, slots)
 }
 
 /// Whether a command never has anything to undo, although it may write to several stores.

@@ -239,7 +239,7 @@ impl Shard {
         wire: &impl Wire,
     ) {
         let id = self.env.id;
-        if let Some(measured) = self.measure(id, timed, (spec, args), wire)
+        if let Some(measured) = self.measure(id, session.db(), timed, (spec, args), wire)
             && self.env.thresholds.are_reached(measured, args)
         {
             self.record_if_notable((id, &session.client(id).identity), spec, measured, args);
@@ -251,6 +251,7 @@ impl Shard {
     fn measure(
         &mut self,
         to: u16,
+        db: u8,
         timed: Option<TimingSample>,
         (spec, args): (&'static Spec, Args<'_>),
         wire: &impl Wire,
@@ -277,7 +278,7 @@ impl Shard {
             && let Some((key, _)) = spec.keys_in(args).next()
         {
             let ns = (took_ns + REQUEST_NS) * u64::from(weight);
-            self.add_group_time(velodrome_ring::slot(key), ns);
+            self.add_group_time(self.env.routes.slots(db).of(key), ns);
         }
         Some(Measured { took_ns, reply_bytes })
     }
@@ -481,7 +482,7 @@ impl Shard {
         if (timed.is_some()
             || self.env.metrics.reply_bytes > self.env.thresholds_of(from).reply_bytes)
             && let args = packed_exec::command_of(spec, args)
-            && let Some(measured) = self.measure(from, timed, (spec, args), wire)
+            && let Some(measured) = self.measure(from, request.caller.db, timed, (spec, args), wire)
         {
             let client = Identity::anonymous(request.reply_place().0, request.caller.client);
             self.record_if_notable((from, &client), spec, measured, args);

@@ -24,6 +24,7 @@ use crate::shard::loans::Obstacle;
 use crate::shard::store::replies::Confirms;
 use crate::transaction::job::{Job, Work, is_usually_short, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
+use crate::transaction::relocation::is_displaced;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
 
@@ -49,7 +50,7 @@ impl Shard {
         let locks = &mut self.store.participants().locks;
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
-        } else if self.is_barrier(spec, command) {
+        } else if self.is_barrier(request.caller.db, spec, command) {
             let call = Call::of_client(spec, command, args);
             return self.serve_transaction((from, clients), request, &call, wire);
         } else if !self.lock_request(from, request, (spec, command), args, wire) {
@@ -223,7 +224,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> bool {
         let position = self.env.mail.order.current();
-        let wanted = locks_of(spec, command);
+        let wanted = locks_of(spec, command, self.env.routes.slots(request.caller.db));
         let locks = &self.store.participants().locks;
         let is_unlocked = locks.admits(&wanted, |filter| filter.allows(spec, command));
         // In a cluster, an earlier request that waits for its locks may yet have to be retried.
@@ -258,6 +259,9 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) -> bool {
+        if is_displaced(&self.env.routes, request, spec, args) {
+            return false;
+        }
         let is_multi_key =
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
         let needs_transaction = is_multi_key
@@ -294,7 +298,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let work = match call.command {
-            Command::Exec => self.unpack(call.args).map(|queued| Work::Exec {
+            Command::Exec => self.unpack(request.caller.db, call.args).map(|queued| Work::Exec {
                 queued,
                 watched: packed_exec::watched(call.args).collect(),
             }),
@@ -351,7 +355,9 @@ impl Shard {
         args: Args<'_>,
         key: Option<&Key<'_>>,
     ) {
-        if self.worker.forwarding().must_queue(from, request) {
+        if self.worker.forwarding().must_queue(from, request)
+            || is_displaced(&self.env.routes, request, spec, args)
+        {
             return self.worker.queue_retry(&mut self.env, from, request, spec, args);
         }
         let is_final = key.is_some()

@@ -7,7 +7,6 @@ use velodrome_data::{self as data, ExecContext, Failure, Operation, Output, Zero
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 
 use crate::limits::DIRECT_SEND_BYTES_MIN;
@@ -233,7 +232,7 @@ impl Shard {
         for shard in shards {
             let engine = loans.store(store, shard).engine_mut();
             if !engine.effects().exports.is_empty() {
-                let is_here = |key: &[u8]| env.routes.shard_of(slot(key)) == shard;
+                let is_here = |key: &[u8]| env.routes.shard_of_key(step.db, key) == shard;
                 save_keys_if(engine, (step.spec, step.command), step.db, step.ctx, &is_here);
             }
         }
@@ -245,7 +244,7 @@ impl Shard {
         for shard in shards {
             let store = loans.store(store, shard);
             store.publish_events(env);
-            let is_here = |key: &&[u8]| has_one || env.routes.shard_of(slot(key)) == shard;
+            let is_here = |key: &&[u8]| has_one || env.routes.shard_of_key(step.db, key) == shard;
             let keys = keys_of(step.command).filter(is_here);
             let client_shard = address_of_client(caller.client).unwrap_or(env.id);
             store.observe(env, client_shard, caller, step.spec, Some(step.command), keys);
@@ -284,7 +283,13 @@ pub(crate) fn apply(
     let lacks_memory = |result: &Result<_, Failure>| {
         result.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
     };
-    Ok(store.run_journaled(env, participant, writes, run, lacks_memory))
+    let events_len = participant.journal().events.len();
+    let output = store.run_journaled(env, participant, writes, run, lacks_memory);
+    if op.spec.is_none() {
+        // `SWAPDB` and colocation move keys without keyspace notifications.
+        participant.journal_mut().events.truncate(events_len);
+    }
+    Ok(output)
 }
 
 /// Answers a GET straight from the value's record. Returns false if that does not pay.

@@ -5,7 +5,6 @@
 //! or for a script that has not begun, on the shard of its keys.
 
 use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route};
-use velodrome_ring::slot;
 use velodrome_transactions::Call;
 
 use crate::admin;
@@ -13,7 +12,7 @@ use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{is_usually_short, keys_of};
+use crate::transaction::job::{is_usually_short, keys_of, slots_of};
 use crate::transaction::runtime::direct::{Interrupted, Origin};
 use crate::transaction::table::Start;
 
@@ -97,7 +96,7 @@ impl Shard {
             session.wait_for_replies();
             return false;
         }
-        let mut slots = keys_of(&call.command).map(slot);
+        let mut slots = slots_of(&call.command, self.env.routes.slots(session.db()));
         if let Some(first) = slots.next()
             && let Some(text) = self.redirection(session, call.spec, first)
             && slots.all(|slot| self.env.routes.shard_of(slot) == self.env.routes.shard_of(first))
@@ -111,10 +110,11 @@ impl Shard {
     /// Sends a script to the shard of this node that has its keys, or a cluster client to their node.
     /// Returns false if this shard must coordinate it.
     fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
-        let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
+        let slots = self.env.routes.slots(session.db());
+        let Some(first) = keys.iter().next().map(|(key, _)| slots.of(key)) else { return false };
         let routes = &self.env.routes;
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
-        let mut shards = keys.iter().map(|(key, _)| routes.shard_of(slot(key)));
+        let mut shards = keys.iter().map(|(key, _)| routes.shard_of(slots.of(key)));
         if !routes.is_local(home) {
             let moved = self.redirection(session, call.spec, first);
             let moved = moved.filter(|_| shards.all(|it| routes.on_same_node(home, it)));

@@ -5,7 +5,6 @@
 //! (`transaction/runtime/blocked.rs`).
 
 use velodrome_protocol::resp::ArgumentRange;
-use velodrome_ring::slot;
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
 use crate::limits::UNBLOCKING_STEPS_MAX;
@@ -40,7 +39,7 @@ impl Shard {
     /// Serves a key's longest-waiting client, or finds that the key serves none. `None` if that takes
     /// a transaction.
     fn unblock_first(&mut self, key: &DbKey, wire: &mut impl Wire) -> Option<()> {
-        let slot = slot(&key.1);
+        let slot = self.env.routes.slots(key.0).of(&key.1);
         let shard = self.env.routes.shard_of(slot);
         (shard == self.env.id || self.loans.get(shard).is_some()).then_some(())?;
         self.acquire_store_of(slot, Mode::Exclusive).ok()?;

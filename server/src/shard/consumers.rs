@@ -6,6 +6,7 @@
 use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
+use velodrome_ring::colocation::{Colocation, Slots};
 use velodrome_search::Indexes;
 use velodrome_transactions::Mode;
 
@@ -75,6 +76,8 @@ pub(crate) struct Consumers {
     pub(crate) memcached: MemcachedStats,
     cardinalities: Cardinalities,
     pub(crate) packed_settings: PackedSettings,
+    /// As in the routes of its shard.
+    pub(crate) colocation: Colocation,
     /// This shard's handle to the node's memory pool.
     pub(crate) memory: PoolHandle,
 }
@@ -152,6 +155,11 @@ impl CommandEffects for Consumers {
     #[inline]
     fn counts(&mut self) -> &mut MemcachedStats {
         &mut self.memcached
+    }
+
+    #[inline]
+    fn slots(&self, db: u8) -> Slots {
+        self.colocation.slots(db)
     }
 
     fn cardinalities(&mut self) -> Option<&mut Cardinalities> {

@@ -8,6 +8,7 @@ use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
+use velodrome_engine::DATABASES_MAX;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
 use velodrome_metrics::hot_keys::Moment;
@@ -69,6 +70,8 @@ pub(crate) struct Env {
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
+    /// By database: the writing transactions across groups that have yet to be published.
+    pub(crate) cross_group_writes: [u64; DATABASES_MAX],
     pub(crate) thresholds: Thresholds,
     pub(crate) allowed_routes: AllowedRoutes,
 }
@@ -114,6 +117,7 @@ impl Env {
             cluster_settings: Settings::default(),
             serves_until_ms: u64::MAX,
             metrics: Metrics::default(),
+            cross_group_writes: [0; _],
             thresholds: Thresholds::default(),
             allowed_routes: AllowedRoutes { borrow, direct: allows("direct") },
             config,

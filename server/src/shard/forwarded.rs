@@ -180,7 +180,7 @@ impl Shard {
         if !spec.routes_by_key
             || self.restricted
             || self.worker.forwarding().has_queues()
-            || !has_one_key && self.is_barrier(spec, command)
+            || !has_one_key && self.is_barrier(db, spec, command)
             || self.acquire_store(home).is_err()
             || self.is_long_in(home, command, db)
         {

@@ -1,6 +1,7 @@
 //! What a shard publishes about itself.
 
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::command::find;
@@ -32,6 +33,10 @@ impl Shard {
 
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
+        let counts = std::mem::take(&mut self.env.cross_group_writes);
+        for (sum, count) in self.env.node_state.cross_group_writes.iter().zip(counts) {
+            sum.fetch_add(count, Relaxed);
+        }
         let (clients, transactions) = (self.worker.clients(), self.worker.transactions());
         let (consumers, metrics) = (self.store.consumers(), &self.env.metrics);
         let sessions = |matches: fn(&Session) -> bool| {

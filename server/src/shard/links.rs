@@ -158,8 +158,8 @@ impl Shard {
             return Some(());
         };
         let from = route_peer.addresses.clone().nth(usize::from(from))?;
-        let mut batch =
-            MessageBatch::read(bytes, from, to).filter(|_| self.env.routes.is_local(to))?;
+        let mut batch = MessageBatch::read(bytes, from, to, &self.env.routes.colocation)
+            .filter(|_| self.env.routes.is_local(to))?;
         if !batch.take_cores(self.env.node_state.shard_count()) {
             return None;
         }

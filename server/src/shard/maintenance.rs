@@ -55,6 +55,7 @@ impl Shard {
             || !self.env.links.all.is_empty()
             || self.env.log.awaits_fsync()
             || self.worker.has_retries()
+            || !self.databases_to_relocate().is_empty()
             || self.worker.transactions().are_under_way()
             || !self.store.is_published(&self.env)
     }
@@ -76,6 +77,7 @@ impl Shard {
         self.end_overdue_rounds();
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
+        self.relocate(wire);
         self.store.forget_overdue_records(&mut self.env);
         if self.env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
             self.worker.transactions_mut().abort_long_scripts(self.env.ctx.now_ms);

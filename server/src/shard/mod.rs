@@ -163,7 +163,10 @@ impl Shard {
             self.worker.drain_pipelines();
             self.env.mail.delayed.mark_moved();
         }
-        self.env.routes = routes;
+        let before = std::mem::replace(&mut self.env.routes, routes).colocation;
+        if before != self.env.routes.colocation {
+            self.follow_colocation(before);
+        }
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.retry_requests(&mut self.env);
         self.worker.retry_waits(&self.env, true);

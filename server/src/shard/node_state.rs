@@ -13,12 +13,14 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_control::registry::{IndexRegistry, ScriptStore};
 use velodrome_control::status;
+use velodrome_engine::DATABASES_MAX;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
 use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
+use velodrome_ring::colocation::Colocation;
 use velodrome_ring::planner::is_settled;
 use velodrome_ring::replication::{BacklogPool, Member};
 use velodrome_ring::vitals::{ClusterVitals, Lag};
@@ -148,6 +150,8 @@ pub(crate) struct NodeState {
     log_ids: [AtomicU64; 3],
     /// In a cluster, the time spent executing requests, by the group of their first key.
     pub(crate) group_ns: Box<[AtomicU64]>,
+    /// In a cluster, the writing transactions across groups, by database.
+    pub(crate) cross_group_writes: [AtomicU64; DATABASES_MAX],
 }
 
 impl NodeState {
@@ -246,7 +250,10 @@ impl NodeState {
     /// there is no quorum to commit that.
     pub(crate) fn cluster(&self, config: &Config) -> Arc<Cluster> {
         let reported = self.cluster.lock().reported.clone();
-        let standalone = || Arc::new(Cluster::alone(self.info(config, "127.0.0.1")));
+        let standalone = || {
+            let colocation = Colocation::of(config.colocate_databases.iter().collect());
+            Arc::new(Cluster { colocation, ..Cluster::alone(self.info(config, "127.0.0.1")) })
+        };
         reported.unwrap_or_else(|| self.standalone.get_or_init(standalone).clone())
     }
 
@@ -355,7 +362,9 @@ impl NodeState {
 
     /// Whether clients cannot use the data yet.
     pub(crate) fn is_loading(&self) -> bool {
-        self.is_replaying() || self.loading.is_importing.load(Ordering::Acquire)
+        self.is_replaying()
+            || self.loading.is_importing.load(Ordering::Acquire)
+            || self.loading.is_relocating.load(Ordering::Acquire)
     }
 
     /// Whether a shard has not loaded its own data yet.
@@ -464,6 +473,8 @@ pub(crate) struct Loading {
     pub(crate) in_progress: AtomicBool,
     /// The node is importing Redis's files. Its shards work as usual, but only for the importer.
     pub(crate) is_importing: AtomicBool,
+    /// A standalone node is moving keys to the slots that `colocate-databases` gives them.
+    pub(crate) is_relocating: AtomicBool,
     /// Bytes read so far.
     pub(crate) bytes: AtomicU64,
 }

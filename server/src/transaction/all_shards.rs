@@ -9,8 +9,8 @@ use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
 };
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
+use velodrome_ring::colocation::Slots;
 use velodrome_ring::indexes::IndexEdit;
-use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
@@ -23,9 +23,10 @@ use crate::transaction::combine::{combine, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand, View};
 use crate::transaction::job::{
     cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
-    needs_all_primaries, runs_on_any_node, scope_of,
+    needs_all_primaries, runs_on_any_node, scope_of, uses_other_slots,
 };
 use crate::transaction::plan::Isolation;
+use crate::transaction::relocation;
 use crate::transaction::sweep::CURSOR_MASK;
 use crate::transaction::wait::Wait;
 use crate::transaction::{primaries, search};
@@ -44,6 +45,11 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     if !matches!(call.command, Command::Watch { .. }) {
         attempt.rounds.lock().await;
+    }
+    if let Command::SwapDb { dbs } = call.command
+        && uses_other_slots(&call.command, attempt.slots())
+    {
+        return Box::pin(relocation::swap(attempt, dbs, reply)).await;
     }
     let is_local = call.command.route() != Route::AllShards;
 
@@ -71,7 +77,8 @@ pub(super) async fn run(
     match &call.command {
         Command::Watch { keys } => {
             for (key, _) in keys.iter() {
-                let place = (attempt.rounds.view().routes.shard_of(slot(key)), slot(key));
+                let slot = attempt.slots().of(key);
+                let place = (attempt.rounds.view().routes.shard_of(slot), slot);
                 attempt.rounds.add_command(place, attempt.origin, [b"WATCH", key].into_iter());
             }
             attempt.rounds.expect_last_round();
@@ -218,7 +225,7 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };
     let caller = Caller { proto, ..attempt.origin.caller };
     let scope = scope_of(&call.command, call.source, &caller);
-    let locks = locks_of(call.spec, &call.command);
+    let locks = locks_of(call.spec, &call.command, attempt.slots());
     let mut shards = match attempt.rounds.isolation() {
         Isolation::Node if !locks.is_empty() && scope != Scope::Core => {
             attempt.rounds.lockable_shards()
@@ -300,7 +307,7 @@ async fn scan(
         let pages = ask_runs(attempt, call, &runs, lacking).await?;
         let mut next = last.from;
         for (page, run) in pages.iter().zip(&runs) {
-            next = take_page(Encoded(page), run, &mut keys, &mut count);
+            next = take_page(Encoded(page), run, attempt.slots(), &mut keys, &mut count);
             if next != Cursor::at(run.end) {
                 break;
             }
@@ -358,14 +365,20 @@ async fn ask_runs(
 }
 
 /// Appends the keys that a shard has found in its run, and returns where to go on.
-fn take_page(page: Encoded<'_>, run: &Run, keys: &mut Vec<u8>, count: &mut usize) -> Cursor {
+fn take_page(
+    page: Encoded<'_>,
+    run: &Run,
+    slots: Slots,
+    keys: &mut Vec<u8>,
+    count: &mut usize,
+) -> Cursor {
     let mut page = page.elements();
     let cursor = page.next().and_then(|cursor| cursor.text().parse::<u64>().ok()).unwrap_or(0);
     let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
     let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
     for key in page.next().unwrap_or(Encoded(b"")).elements() {
         // A shard with other routes may end its run at a later slot.
-        if Cursor::at(slot(key.bulk()).into()) < next {
+        if Cursor::at(slots.of(key.bulk()).into()) < next {
             keys.extend_from_slice(key.0);
             *count += 1;
         }

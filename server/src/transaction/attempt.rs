@@ -13,8 +13,8 @@ use velodrome_data::{
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
+use velodrome_ring::colocation::Slots;
 use velodrome_ring::indexes::IndexDefinitions;
-use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Transaction};
 
@@ -24,7 +24,7 @@ use crate::mail::client::Client;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, ExchangeHandle, LocalCommand, LongScript};
 use crate::transaction::job::{
-    Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots, writes_to,
+    Job, locks_of, locks_of_blocked, mode_of, uses_other_slots, writes_to,
 };
 use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::reply_size::HeldBytes;
@@ -167,6 +167,11 @@ impl Attempt {
         exchange.now_ns.saturating_sub(began_ns)
     }
 
+    /// The slots of the selected database.
+    pub(super) fn slots(&self) -> Slots {
+        self.rounds.view().routes.slots(self.origin.caller.db)
+    }
+
     fn shard_of(&self, slot: u16) -> u16 {
         self.rounds.view().routes.shard_of(slot)
     }
@@ -186,10 +191,10 @@ impl Attempt {
     fn add_call(&mut self, call: &Call<'_>) {
         self.origin.spec = Some(call.spec);
         let place = match call.command.route() {
-            Route::Key(key) => self.owner(slot(key), mode_of(call.spec)),
+            Route::Key(key) => self.owner(self.slots().of(key), mode_of(call.spec)),
             _ => {
-                let locks = locks_of(call.spec, &call.command);
-                let first = first_slot(&call.command).expect("it has one owner");
+                let locks = locks_of(call.spec, &call.command, self.slots());
+                let first = first_slot(&call.command, self.slots()).expect("it has one owner");
                 let place = self.owner(first, Mode::Shared);
                 self.rounds.require(&locks);
                 if call.spec.flags.contains(flags::WRITE) {
@@ -226,10 +231,10 @@ impl Attempt {
 }
 
 /// The slot by which a command on keys is routed.
-fn first_slot(command: &Command<'_>) -> Option<u16> {
+fn first_slot(command: &Command<'_>, slots: Slots) -> Option<u16> {
     match command.route() {
-        Route::Key(key) => Some(slot(key)),
-        Route::Keys(keys) => Some(slot(keys.key(0))),
+        Route::Key(key) => Some(slots.of(key)),
+        Route::Keys(keys) => Some(slots.of(keys.key(0))),
         Route::Slot(slot) => Some(slot),
         Route::Connection | Route::AllShards | Route::Transaction => None,
     }
@@ -271,7 +276,10 @@ impl Keyspace for Attempt {
         let before = self.exchange.get().reply_size.held();
         let mut outcome = Ok(());
         for operation in operations {
-            let place = self.owner(slot(&operation.key), Mode::of(operation.writes()));
+            let slot = operation
+                .slot
+                .unwrap_or_else(|| self.slots().select(operation.db).of(&operation.key));
+            let place = self.owner(slot, Mode::of(operation.writes()));
             let caller = Caller { db: operation.db, ..self.origin.caller };
             let task = Task::Apply(operation.into_owned());
             self.rounds.add_task(place, Origin { caller, ..self.origin }, task);
@@ -322,7 +330,8 @@ impl Transaction for Attempt {
             return (view.is_starved && takes_memory()).then_some(OUT_OF_MEMORY);
         }
         let is_kept_full = writes_to(view.full_databases, self.origin.caller.db, spec, args);
-        let mut shards = spec.keys_in(args).map(|(key, _)| self.shard_of(slot(key))).peekable();
+        let mut shards =
+            spec.keys_in(args).map(|(key, _)| self.shard_of(self.slots().of(key))).peekable();
         let keyless = shards.peek().is_none().then_some(view.shard);
         let mut local = shards.chain(keyless).filter(|shard| view.routes.is_local(*shard));
         match is_kept_full {
@@ -340,24 +349,27 @@ impl Transaction for Attempt {
     }
 
     fn has_one_owner(&self, command: &Command<'_>) -> bool {
+        let slots = self.slots();
         let is_here = |slot| self.rounds.view().routes.is_local(self.shard_of(slot));
         match command.route() {
-            _ if matches!(command, Command::Eval { .. }) => false,
+            _ if matches!(command, Command::Eval { .. }) || uses_other_slots(command, slots) => {
+                false
+            }
             // Only a coordinator can pause while it merges or sorts.
             _ if velodrome_data::merges_or_sorts(command)
-                && first_slot(command).is_some_and(is_here) =>
+                && first_slot(command, slots).is_some_and(is_here) =>
             {
                 false
             }
             Route::Key(_) | Route::Slot(_) => true,
-            Route::Keys(keys) if !sorts_by_other_slots(command) => {
-                let first = self.shard_of(slot(keys.key(0)));
+            Route::Keys(keys) => {
+                let first = self.shard_of(self.slots().of(keys.key(0)));
                 // A long bulk command is cut into pieces, so that other clients run in between.
                 let is_long = keys.len() > KEYS_PER_OP_MAX && velodrome_data::is_bulk(command);
                 let is_read_by_value = matches!(command, Command::MGet { .. });
                 !is_long
                     && !is_read_by_value
-                    && keys.iter().all(|(key, _)| self.shard_of(slot(key)) == first)
+                    && keys.iter().all(|(key, _)| self.shard_of(self.slots().of(key)) == first)
             }
             _ => false,
         }
@@ -500,12 +512,14 @@ impl Attempt {
             let has_progress = std::mem::take(&mut self.serving.has_progress);
             let current = self.serving.current.take().filter(|it| it.1 && has_progress);
             let key = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front())?;
-            if !self.rounds.view().routes.is_local(self.shard_of(slot(&key.1))) {
+            let (routes, slot) =
+                (&self.rounds.view().routes, self.slots().select(key.0).of(&key.1));
+            if !routes.is_local(self.shard_of(slot)) || routes.colocation.closed().contains(key.0) {
                 // It has moved, and its waiters register again.
                 continue;
             }
             // A key that was only evicted or found expired is not locked yet.
-            let place = self.owner(slot(&key.1), Mode::Exclusive);
+            let place = self.owner(slot, Mode::Exclusive);
             let task = Task::FindReady { key: key.clone(), skipped: self.serving.finished.clone() };
             self.rounds.add_task(place, self.origin, task);
             self.run_round().await;
@@ -527,7 +541,7 @@ impl Attempt {
         }
         let mut parted = HashSet::new();
         for Parked(client) in &clients {
-            let locks = locks_of_blocked(client);
+            let locks = locks_of_blocked(client, &self.rounds.view().routes);
             let is_in_reach =
                 |shard| self.rounds.may_lock(shard) && self.rounds.view().reaches(shard);
             if !locks.slots().iter().all(|(slot, _)| is_in_reach(self.shard_of(*slot))) {

@@ -7,7 +7,6 @@ use velodrome_data::{EachKey, Failure, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Encoded, Encoder};
-use velodrome_ring::slot;
 use velodrome_transactions::Mode;
 
 use crate::limits::KEYS_PER_OP_MAX;
@@ -127,7 +126,7 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
     let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().into()];
     let mut unserved = Dealt::default();
     let add = |index: usize| {
-        let place = attempt.owner(slot(keys.key(index)), mode);
+        let place = attempt.owner(attempt.slots().of(keys.key(index)), mode);
         let bytes = keys.value(index).map_or(0, <[u8]>::len);
         // A slot without a primary has no address, and aborts the round.
         let dealt = shards.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
@@ -193,7 +192,7 @@ async fn read_values(attempt: &mut Attempt, keys: Keys<'_>, mut pieces: Vec<Piec
                     found.push(Values { indices, bytes, value })
                 }
                 _ => pieces.extend(indices.into_iter().map(|index| Piece {
-                    place: (place.0, slot(keys.key(index as usize))),
+                    place: (place.0, attempt.slots().of(keys.key(index as usize))),
                     indices: vec![index],
                     value_bytes: 0,
                 })),

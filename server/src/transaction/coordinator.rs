@@ -28,6 +28,7 @@ use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, Wa
 use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
 use crate::transaction::participant::Journal;
 use crate::transaction::plan::{Isolation, Locking, plan};
+use crate::transaction::relocation;
 use crate::transaction::rounds::Rounds;
 use crate::transaction::side_effects::SideEffects;
 use crate::transaction::wait::Wait;
@@ -225,7 +226,12 @@ impl Coordinator {
                 Abort::Unserved | Abort::NodeLost => {
                     let exchange = self.exchange.get();
                     let until_ms = exchange.now_ms + exchange.view.retry_timeout_ms;
-                    if exchange.now_ms >= *deadline_ms.get_or_insert(until_ms) || job.blocks() {
+                    // Requests wait for as long as their database is closed.
+                    deadline_ms.take_if(|_| {
+                        exchange.view.routes.colocation.closed().contains(job.caller.db)
+                    });
+                    if exchange.now_ms >= *deadline_ms.get_or_insert(until_ms) || job.is_repeated()
+                    {
                         return error(unserved_error(job));
                     }
                     // Keys that were learnt may have moved to another node.
@@ -258,7 +264,8 @@ impl Coordinator {
         rollback: Rollback,
         continuation: Option<Box<Continuation>>,
     ) -> Result<Outcome, Abort> {
-        let mut declared = job.declared().await;
+        let slots = self.exchange.get().view.routes.slots(job.caller.db);
+        let mut declared = job.declared(slots).await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.exchange.get().view)?;
         let mut rounds = Rounds::new(self.exchange.clone(), self.id, plan, job.watcher(), rollback);
         if learnt.is_empty() && !job.keeps_position() {
@@ -401,6 +408,7 @@ impl Coordinator {
 
     /// Sends what must reach the participants before they release their locks.
     fn announce(&self, attempt: &mut Attempt, outcome: &Outcome) {
+        attempt.side_effects.is_cross_group_write = attempt.rounds.is_cross_group_write();
         self.exchange.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
         if let Outcome::Parked(parked) = outcome
             && self.exchange.get().may_park
@@ -412,7 +420,7 @@ impl Coordinator {
 
     fn unblock_served(&self, attempt: &Attempt) {
         for (Parked(client), _) in &attempt.serving.served {
-            let locks = locks_of_blocked(client);
+            let locks = locks_of_blocked(client, &attempt.rounds.view().routes);
             for shard in attempt.rounds.view().routes.shards_of(locks.slots()) {
                 let unblock = Message::Unblock { client: client.caller.client };
                 self.exchange.push(Action::Send(shard, unblock));
@@ -461,6 +469,9 @@ async fn run_commands(
             }
         }
         Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
+        Work::Relocate(databases) => {
+            Box::pin(relocation::run(attempt, *databases, &mut reply)).await
+        }
         Work::Resolve(_) => unreachable!("it has no commands of its own"),
     }
     (reply, None)

@@ -6,13 +6,14 @@ use smallvec::{SmallVec, smallvec};
 use velodrome_collections::steps;
 use velodrome_config::cluster_wide;
 use velodrome_data as data;
-use velodrome_engine::{DatabaseSet, SLOT_COUNT};
+use velodrome_engine::{DATABASES_MAX, DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
     Route, ScriptCommand, SearchCommand, Spec, flags,
 };
 use velodrome_protocol::resp::Args;
-use velodrome_ring::slot;
+use velodrome_ring::Databases;
+use velodrome_ring::colocation::Slots;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
 use crate::limits::KEYS_PER_OP_MAX;
@@ -45,6 +46,8 @@ pub(crate) enum Work {
     Serve(Vec<DbKey>),
     /// Finishes another transaction's atomic commit.
     Resolve(Box<Resolution>),
+    /// Moves the keys of these databases to the slots that they should have.
+    Relocate(Databases),
 }
 
 /// An atomic commit that is not finished, and what is known of it.
@@ -74,7 +77,7 @@ pub(crate) struct Declared {
 
 impl Job {
     /// The locks that the job takes at its start.
-    pub(crate) async fn declared(&self) -> Declared {
+    pub(crate) async fn declared(&self, mut slots: Slots) -> Declared {
         let mut declared = Declared::default();
         match &self.work {
             Work::Command { spec, args } => {
@@ -85,34 +88,42 @@ impl Job {
                     // This turn has already made a pass over the arguments.
                     steps::pause_if_long(keys.len()).await;
                     if let Some((filter, keys)) = KeyFilter::for_command(&command).await {
-                        return Declared::of_many_keys(filter, keys, mode_of(spec)).await;
+                        return Declared::of_many_keys(filter, keys, slots, mode_of(spec)).await;
                     }
                 }
-                declared.locks = locks_of(spec, &command);
+                declared.locks = locks_of(spec, &command, slots);
                 declared.note(&command);
             }
             Work::Exec { queued, watched } => {
-                let mut slots: Vec<_> = watched.iter().map(|it| (it.1, Mode::Shared)).collect();
+                let mut all: Vec<_> = watched.iter().map(|it| (it.1, Mode::Shared)).collect();
                 let mut whole = None;
                 for (spec, args) in queued.calls() {
                     let Ok(command) = spec.decode(args) else {
                         declared.locks_first = true;
                         continue;
                     };
-                    let locks = locks_of(spec, &command);
-                    slots.extend_from_slice(locks.slots());
+                    if let Command::Select { db } = command
+                        && let Some(db) = database(db)
+                    {
+                        slots = slots.select(db);
+                    }
+                    let locks = locks_of(spec, &command, slots);
+                    all.extend_from_slice(locks.slots());
                     let irrevocable = is_irrevocable(&command).then_some(Mode::Exclusive);
                     whole = whole.max(locks.whole_mode()).max(irrevocable);
                     declared.note(&command);
                 }
-                declared.locks = slots.into_iter().collect();
+                declared.locks = all.into_iter().collect();
                 whole.into_iter().for_each(|mode| declared.locks.merge(&LockSet::whole(mode)));
                 declared.locks_first |= queued.commands.is_empty();
             }
             Work::Serve(keys) => {
-                declared.locks = keys.iter().map(|(_, key)| (slot(key), Mode::Exclusive)).collect();
+                declared.locks = keys
+                    .iter()
+                    .map(|(db, key)| (slots.select(*db).of(key), Mode::Exclusive))
+                    .collect();
             }
-            Work::Resolve(_) => {}
+            Work::Resolve(_) | Work::Relocate(_) => {}
         }
         declared
     }
@@ -122,7 +133,7 @@ impl Job {
         match self.work {
             Work::Command { spec, .. } => Some(spec),
             Work::Exec { .. } => velodrome_protocol::command::find(b"exec"),
-            Work::Serve(_) | Work::Resolve(_) => None,
+            Work::Serve(_) | Work::Resolve(_) | Work::Relocate(_) => None,
         }
     }
 
@@ -137,7 +148,7 @@ impl Job {
         match &self.work {
             Work::Command { spec, .. } => spec.flags.contains(flags::WRITE),
             Work::Exec { queued, .. } => queued.flags.contains(flags::WRITE),
-            Work::Serve(_) | Work::Resolve(_) => true,
+            Work::Serve(_) | Work::Resolve(_) | Work::Relocate(_) => true,
         }
     }
 
@@ -145,6 +156,11 @@ impl Job {
     pub(crate) fn blocks(&self) -> bool {
         matches!(&self.work, Work::Command { spec, .. } if spec.flags.contains(flags::BLOCKING))
             && self.command().is_some_and(|(_, command)| command.block_ms().is_some())
+    }
+
+    /// Whether the job is begun again if it fails, and so need not wait for unserved keys.
+    pub(super) fn is_repeated(&self) -> bool {
+        self.blocks() || matches!(self.work, Work::Relocate(_))
     }
 
     /// Whether the job is a command that treats each key by itself, so that it works across nodes.
@@ -195,10 +211,10 @@ impl Job {
 
 impl Declared {
     /// Finds the slots of a large `MGET`, `MSET` or `DEL`, and fills its filter, in steps.
-    async fn of_many_keys(mut filter: KeyFilter, keys: Keys<'_>, mode: Mode) -> Self {
+    async fn of_many_keys(mut filter: KeyFilter, keys: Keys<'_>, slots: Slots, mode: Mode) -> Self {
         let mut is_used = vec![false; SLOT_COUNT];
         let add = |(key, _)| {
-            is_used[usize::from(slot(key))] = true;
+            is_used[usize::from(slots.of(key))] = true;
             filter.insert(key);
         };
         steps::for_each(keys.len(), keys.iter(), add).await;
@@ -221,19 +237,22 @@ pub(crate) fn mode_of(spec: &Spec) -> Mode {
 }
 
 /// The locks that a command needs, on whichever shards its keys are.
-pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
-    let all = |keys: &Keys<'_>, mode| keys.iter().map(|(key, _)| (slot(key), mode)).collect();
+pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>, slots: Slots) -> LockSet {
+    let all = |keys: &Keys<'_>, mode| keys.iter().map(|(key, _)| (slots.of(key), mode)).collect();
     match (command, command.route()) {
         (Command::Eval { keys, .. }, _) => all(keys, mode_of(spec)),
         (Command::Watch { keys }, _) => all(keys, Mode::Shared),
         (Command::Scan(_), _) => LockSet::whole(Mode::Shared),
-        (_, Route::Key(key)) => LockSet::one(slot(key), mode_of(spec)),
+        _ if let Some(target) = slot_in_other_database(command, slots) => {
+            slots_of(command, slots).chain([target]).map(|slot| (slot, Mode::Exclusive)).collect()
+        }
+        (_, Route::Key(key)) => LockSet::one(slots.of(key), mode_of(spec)),
         (_, Route::Slot(slot)) => LockSet::one(slot, Mode::Shared),
         (_, Route::Keys(keys)) => {
             let written = data::written_keys(command);
-            let lock = |at| (slot(keys.key(at)), Mode::of(written.contains(&at)));
+            let lock = |at| (slots.of(keys.key(at)), Mode::of(written.contains(&at)));
             let mut locks: LockSet = (0..keys.len()).map(lock).collect();
-            if sorts_by_other_slots(command) {
+            if uses_other_slots(command, slots) {
                 locks.merge(&LockSet::whole(Mode::Shared));
             }
             locks
@@ -267,14 +286,15 @@ pub(crate) fn is_usually_short(command: &Command<'_>) -> bool {
 }
 
 /// The locks that it takes to serve a blocked client.
-pub(super) fn locks_of_blocked(client: &BlockedCommand) -> LockSet {
+pub(super) fn locks_of_blocked(client: &BlockedCommand, routes: &Routes) -> LockSet {
     let (spec, command) = client.decode();
-    locks_of(spec, &command)
+    locks_of(spec, &command, routes.slots(client.caller.db))
 }
 
 /// The shard and the slot of each key.
-pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
-    keys.iter().map(|(key, _)| slot(key)).map(|slot| (routes.shard_of(slot), slot)).collect()
+pub(crate) fn places_of(db: u8, keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
+    let slots = routes.slots(db);
+    keys.iter().map(|(key, _)| slots.of(key)).map(|slot| (routes.shard_of(slot), slot)).collect()
 }
 
 /// The keys by which a command is routed.
@@ -290,20 +310,69 @@ pub(crate) fn keys_of<'a>(
     })
 }
 
+/// The slots of those keys.
+#[inline]
+pub(crate) fn slots_of<'a>(
+    command: &Command<'a>,
+    slots: Slots,
+) -> impl Iterator<Item = u16> + Clone + use<'a> {
+    keys_of(command).map(move |key| slots.of(key))
+}
+
 /// The slots of a command's keys. With one key, that is `known`.
-pub(crate) fn slots_in(command: &Command<'_>, known: u16) -> SmallVec<[u16; 8]> {
+pub(crate) fn slots_in(command: &Command<'_>, known: u16, slots: Slots) -> SmallVec<[u16; 8]> {
     match command.route() {
         Route::Key(_) => smallvec![known],
-        Route::Keys(keys) => keys.iter().map(|(key, _)| slot(key)).collect(),
+        Route::Keys(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
         Route::Slot(slot) => smallvec![slot],
         _ => SmallVec::new(),
     }
 }
 
-/// Whether a command is a `SORT` that reads keys outside the slot of the key that it sorts.
-pub(crate) fn sorts_by_other_slots(command: &Command<'_>) -> bool {
-    let Command::Sort { keys, sort } = command else { return false };
-    data::sort_reads_other_slots(sort, slot(keys.key(keys.len() - 1)))
+/// Whether a command needs a coordinator because it uses more slots than those of its keys.
+#[inline]
+pub(crate) fn uses_other_slots(command: &Command<'_>, slots: Slots) -> bool {
+    match command {
+        Command::Sort { keys, sort } => {
+            data::sort_reads_other_slots(sort, slots.of(keys.key(keys.len() - 1)))
+        }
+        Command::Move { .. } | Command::Copy { .. } => {
+            slot_in_other_database(command, slots).is_some()
+        }
+        Command::SwapDb { dbs } => {
+            matches!(dbs.map(database), [Some(one), Some(other)] if slots.select(one).differ_in(other))
+        }
+        _ => false,
+    }
+}
+
+/// The slot to which `MOVE` or `COPY` writes, if the two databases differ in their slots.
+fn slot_in_other_database(command: &Command<'_>, slots: Slots) -> Option<u16> {
+    let (Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) = *command else {
+        return None;
+    };
+    let db = database(db).filter(|db| slots.differ_in(*db))?;
+    Some(slots.select(db).of(keys_of(command).last()?))
+}
+
+fn database(number: i64) -> Option<u8> {
+    u8::try_from(number).ok().filter(|db| usize::from(*db) < DATABASES_MAX)
+}
+
+/// Whether a command must wait for a closed database. `db` is the selected one.
+pub(crate) fn uses_closed(closed: Databases, db: u8, spec: &Spec, command: &Command<'_>) -> bool {
+    match command {
+        Command::FlushAll { .. }
+        | Command::SwapDb { .. }
+        | Command::Export(ExportCommand::Begin { .. })
+        | Command::Memcached(MemcachedCommand::Flush { .. }) => !closed.is_empty(),
+        Command::Search(_) => closed.contains(0),
+        Command::Exec | Command::Watch { .. } => closed.contains(db),
+        _ => {
+            spec.touches_keys()
+                && (closed.contains(db) || closed.contains(data::written_database(command, db)))
+        }
+    }
 }
 
 /// Whether a command needs neither its connection nor its client's node. A flush stays there, because

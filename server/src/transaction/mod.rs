@@ -48,6 +48,7 @@ pub(crate) mod job;
 pub(crate) mod participant;
 pub(crate) mod plan;
 mod primaries;
+pub(crate) mod relocation;
 pub(crate) mod reply_size;
 mod rounds;
 pub(crate) mod runtime;

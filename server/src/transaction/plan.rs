@@ -42,6 +42,9 @@ pub(super) fn plan(
     view: &View,
 ) -> Result<(Isolation, LockSet), Abort> {
     let (routes, mut locks) = (&view.routes, std::mem::take(&mut declared.locks));
+    if let Work::Relocate(_) = job.work {
+        return Ok((Isolation::PerShard, locks));
+    }
     let command = job.command().map(|(_, command)| command);
     if let Some(command) = command.as_ref().filter(|it| it.route() == Route::AllShards) {
         let scope = scope_of(command, Source::Client, &job.caller);

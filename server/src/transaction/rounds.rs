@@ -147,6 +147,13 @@ impl Rounds {
         self.locks.whole_mode().is_none() && groups[0] == groups[1]
     }
 
+    /// Whether it has written, and has locked slots of several groups.
+    pub(super) fn is_cross_group_write(&self) -> bool {
+        matches!(self.isolation, Isolation::Cluster(_))
+            && self.has_written
+            && !self.is_in_one_group()
+    }
+
     fn has_remote_participants(&self) -> bool {
         self.exchange.get().participants.iter().any(|it| !self.view.routes.is_local(it.shard))
     }

@@ -5,7 +5,6 @@ use std::iter;
 use velodrome_data::Failure;
 use velodrome_protocol::command::{Command, SearchCommand, find};
 use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
-use velodrome_ring::slot;
 use velodrome_search::{Query, Schema, fingerprint, keys_to_delete, write_info, write_results};
 use velodrome_transactions::{Call, Reply, Transaction};
 
@@ -131,7 +130,8 @@ async fn delete_documents<'a>(
             let (has_more, keys) = keys_to_delete(part);
             is_last &= !has_more;
             for key in keys {
-                let place = (attempt.rounds.view().routes.shard_of(slot(key)), slot(key));
+                let slot = attempt.slots().select(0).of(key);
+                let place = (attempt.rounds.view().routes.shard_of(slot), slot);
                 attempt.rounds.add_command(place, origin, iter::once(&b"DEL"[..]).chain([key]));
             }
         }

@@ -28,6 +28,8 @@ pub(crate) struct SideEffects {
     pub(crate) timings: SmallVec<[(&'static Spec, u64, u32); 2]>,
     /// `None` while there are none, as in most transactions.
     pub(crate) rare: Option<Box<RareEffects>>,
+    /// A coordinator has written, and used keys of several groups.
+    pub(crate) is_cross_group_write: bool,
 }
 
 #[derive(Debug, Default)]

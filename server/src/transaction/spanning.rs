@@ -6,7 +6,6 @@
 use velodrome_metrics::hot_transactions::HotTransactions;
 use velodrome_protocol::command::{Command, ScriptRef};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
-use velodrome_ring::slot;
 use velodrome_scripts::sha1_of;
 
 use crate::mail::routes::Routes;
@@ -29,7 +28,7 @@ pub(super) fn count(
         return;
     }
     let Some((name, keys)) = describe(job) else { return };
-    let shard_of = |key: &[u8]| routes.shard_of(slot(key));
+    let shard_of = |key: &[u8]| routes.shard_of_key(job.caller.db, key);
     // A script may write keys that it has not declared.
     let written =
         resolution.commit.groups.iter().map(|it| routes.shard_of(it * SLOTS_PER_GROUP as u16));

@@ -39,9 +39,10 @@ impl Spelling {
                 Task::Apply(operation) => {
                     let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
                     request.caller.no_touch |= !operation.touches();
+                    let slot = operation.slot.map(|slot| slot.to_le_bytes().to_vec());
                     let (wire, decoder) = operation.into_wire();
                     self.decoders.push((exchange.get().index_of(part), decoder));
-                    let named = || vec![key.clone(), name.into()];
+                    let named = || [key, name.into()].into_iter().chain(slot).collect();
                     let (kind, words) = match wire {
                         WireOperation::Fetch => (OpKind::Fetch, named()),
                         WireOperation::Put(item) => (OpKind::Put(item), named()),

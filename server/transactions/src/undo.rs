@@ -48,6 +48,7 @@ pub struct Undo {
 #[derive(Debug)]
 struct Entry {
     db: u8,
+    slot: u16,
     key: Range<usize>,
     before: Before,
 }
@@ -76,18 +77,21 @@ impl Undo {
 
     /// Saves a key before any change to it. Only the first time counts.
     pub fn save_key(&mut self, engine: &Engine<impl CommandEffects>, db: u8, key: &[u8]) {
-        let save = |values: &mut _| engine.save_item(&hash_key(engine, db, key), values);
         match self.find(db, key) {
-            None => {
-                let before = save(&mut self.values).map_or(Before::Absent, Before::Item);
-                self.push(db, key, before);
-            }
+            None => self.save_new(engine, &hash_key(engine, db, key)),
             Some(index) => {
                 if let Before::Edited(at) = self.entries[index].before {
-                    self.edited[at].result.get_or_insert_with(|| save(&mut self.values));
+                    let save = || engine.save_item(&hash_key(engine, db, key), &mut self.values);
+                    self.edited[at].result.get_or_insert_with(save);
                 }
             }
         }
+    }
+
+    /// Saves a key that the transaction has not changed yet.
+    pub fn save_new(&mut self, engine: &Engine<impl CommandEffects>, key: &Key<'_>) {
+        let before = engine.save_item(key, &mut self.values).map_or(Before::Absent, Before::Item);
+        self.push(key, before);
     }
 
     /// Saves what a write command may change, before it runs.
@@ -166,7 +170,7 @@ impl Undo {
     ) -> Result<(), EngineError> {
         let mut result = Ok(());
         for entry in self.entries.iter().rev() {
-            let key = hash_key(engine, entry.db, &self.bytes[entry.key.clone()]);
+            let key = engine.hasher().key(entry.db, entry.slot, &self.bytes[entry.key.clone()]);
             let restored = match &entry.before {
                 Before::Absent => engine.restore(&key, None, now_ms),
                 Before::Item(saved) => engine.restore_saved(&key, saved, &self.values, now_ms),
@@ -211,14 +215,15 @@ impl Undo {
         key: &[u8],
         ranges: Ranges,
     ) {
+        let hashed = hash_key(engine, db, key);
         // At time 0, nothing has expired.
-        let item = engine.peek(&hash_key(engine, db, key), 0);
+        let item = engine.peek(&hashed, 0);
         let Some(item @ Item { value: ValueRef::Large(value), .. }) = item else {
             return self.save_key(engine, db, key);
         };
         let index = self.find(db, key).unwrap_or_else(|| {
             self.edited.push(EditedString::of(&item));
-            self.push(db, key, Before::Edited(self.edited.len() - 1))
+            self.push(&hashed, Before::Edited(self.edited.len() - 1))
         });
         let Before::Edited(at) = self.entries[index].before else { return };
         let edited = &mut self.edited[at];
@@ -240,9 +245,9 @@ impl Undo {
     }
 
     /// Adds an entry and returns its index.
-    fn push(&mut self, db: u8, key: &[u8], before: Before) -> usize {
+    fn push(&mut self, key: &Key<'_>, before: Before) -> usize {
         let Self { entries, bytes, index, hasher, .. } = self;
-        entries.push(Entry { db, key: append(bytes, key), before });
+        entries.push(Entry { db: key.db, slot: key.slot, key: append(bytes, key.bytes), before });
         if entries.len() > LINEAR_KEYS_MAX {
             for (at, Entry { db, key, .. }) in entries.iter().enumerate().skip(index.len()) {
                 let hash = hasher.hash_one((*db, &bytes[key.clone()]));

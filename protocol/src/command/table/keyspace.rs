@@ -222,6 +222,7 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("1.0.0", "Moves a key to another database")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
+    .not_routed_by_key()
     .args(&[KEY, Arg::integer("db")]),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
         .doc("1.0.0", "Returns all keys that match a glob pattern")

@@ -8,7 +8,6 @@ use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
 use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write, is_string_tag};
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
-use velodrome_ring::slot;
 
 use super::{
     EachKey, Engines, Failure, FastPaths, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys,
@@ -66,7 +65,8 @@ impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
         mut receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         operations.try_for_each(|it| {
-            receive(it.apply(self.engines.of_mut(slot(&it.key)), self.ctx, self.proto)?)
+            let slot = self.engines.any().effects().slots(it.db).of(&it.key);
+            receive(it.apply(self.engines.of_mut(slot), self.ctx, self.proto)?)
         })
     }
 }
@@ -106,9 +106,9 @@ impl<E: Engines> FastPaths for LocalKeyspace<'_, E> {
     }
 
     async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        assert!(std::ptr::eq(self.engines.of(slot(from)), self.engines.of(slot(to))));
-        let (engine, now_ms) = (self.engines.of_mut(slot(from)), self.ctx.now_ms);
-        let (from, to) = (hash_key(engine, self.db, from), hash_key(engine, self.db, to));
+        let [from, to] = [from, to].map(|key| hash_key(self.engines.any(), self.db, key));
+        assert!(std::ptr::eq(self.engines.of(from.slot), self.engines.of(to.slot)));
+        let (engine, now_ms) = (self.engines.of_mut(from.slot), self.ctx.now_ms);
         // A missing source is reported before an invalid destination.
         if engine.peek(&from, now_ms).is_none() {
             return Ok(false);
@@ -180,8 +180,9 @@ fn write_all(
     db: u8,
     ctx: &ExecContext,
 ) -> Result<(), Failure> {
+    let slots = engines.any().effects().slots(db);
     for (key, value) in pairs.iter() {
-        let (slot, value_len) = (slot(key), value.map_or(0, <[u8]>::len));
+        let (slot, value_len) = (slots.of(key), value.map_or(0, <[u8]>::len));
         let engine = engines.of(slot);
         engine.prefetch_version(slot);
         let fits = engine.check(key.len(), value_len);
@@ -219,12 +220,13 @@ fn for_each_key<E: Engines>(
     db: u8,
     mut run: impl FnMut(&mut Engine<E::Effects>, &Key<'_>, Option<&[u8]>),
 ) {
+    let slots = engines.any().effects().slots(db);
     let mut batch = [engines.any().hasher().key(db, 0, b""); PREFETCH_BATCH_LEN];
     for first in (0..keys.len()).step_by(PREFETCH_BATCH_LEN) {
         let batch = &mut batch[..PREFETCH_BATCH_LEN.min(keys.len() - first)];
         for (entry, index) in batch.iter_mut().zip(first..) {
             let bytes = keys.key(index);
-            *entry = engines.any().hasher().key(db, slot(bytes), bytes);
+            *entry = engines.any().hasher().key(db, slots.of(bytes), bytes);
         }
         engines.prefetch(batch.iter());
         for (key, index) in batch.iter().zip(first..) {

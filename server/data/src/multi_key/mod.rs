@@ -55,6 +55,7 @@ pub async fn run_on_keys(
         }
         Command::Rename { keys, nx: false } => transfer::rename(keyspace, keys, out).await,
         Command::Rename { keys, nx: true } => transfer::rename_nx(keyspace, keys, out).await,
+        Command::Move { key, db } => transfer::move_across(keyspace, key, *db).await.map(count),
         Command::Copy { keys, db, replace } => {
             transfer::copy(keyspace, keys, *db, *replace, out).await
         }

@@ -26,6 +26,8 @@ pub struct Operation<'a> {
     pub db: u8,
     /// The key.
     pub key: Cow<'a, [u8]>,
+    /// Its slot, while it moves between two.
+    pub slot: Option<u16>,
     /// What to do with it.
     pub action: Action<'a>,
 }
@@ -135,14 +137,20 @@ pub enum Output {
 }
 
 impl<'a> Operation<'a> {
-    pub(crate) fn new(db: u8, key: impl Into<Cow<'a, [u8]>>, action: Action<'a>) -> Self {
-        Self { db, key: key.into(), action }
+    /// An operation on a key in its usual slot.
+    pub fn new(db: u8, key: impl Into<Cow<'a, [u8]>>, action: Action<'a>) -> Self {
+        Self { db, key: key.into(), slot: None, action }
     }
 
     /// Copies the borrowed operands, so that it can be sent to another shard.
     #[must_use]
     pub fn into_owned(self) -> Operation<'static> {
-        Operation { db: self.db, key: owned(self.key), action: self.action.into_owned() }
+        Operation {
+            db: self.db,
+            key: owned(self.key),
+            slot: self.slot,
+            action: self.action.into_owned(),
+        }
     }
 
     /// Whether it may change its key.
@@ -249,7 +257,10 @@ impl<'a> Operation<'a> {
         ctx: &ExecContext,
         proto: Proto,
     ) -> Result<Output, Failure> {
-        let key = &hash_key(engine, self.db, &self.key);
+        let key = &match self.slot {
+            Some(slot) => engine.hasher().key(self.db, slot, &self.key),
+            None => hash_key(engine, self.db, &self.key),
+        };
         // Redis looks a stream up twice, and counts both. For XREADGROUP, the check is the first.
         if matches!(&self.action, Action::ReadStream(query) if !query.has_group()) {
             read(engine, key, ctx);
@@ -362,7 +373,8 @@ impl Output {
         }
     }
 
-    pub(crate) fn into_item(self) -> Result<Option<ItemTransfer>, Failure> {
+    /// The item that a fetch has found.
+    pub fn into_item(self) -> Result<Option<ItemTransfer>, Failure> {
         if let Self::Item(item) = self { Ok(item) } else { Err(self.mismatch()) }
     }
 

@@ -123,6 +123,10 @@ pub(super) fn unclean_failover(second: &Second<'_>, _: &Trends) -> Option<String
     })
 }
 
+pub(super) fn standby(second: &Second<'_>, _: &Trends) -> Option<String> {
+    second.observation.standby_reason.clone()
+}
+
 pub(super) fn flag_overridden(second: &Second<'_>, _: &Trends) -> Option<String> {
     let flags: Vec<_> =
         second.observation.overridden_flags.iter().map(ToString::to_string).collect();

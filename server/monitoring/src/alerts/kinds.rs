@@ -4,6 +4,7 @@
 //! `velodrome_alert_firing` then have it. The test below asks for its Prometheus rule and its line in the manual.
 
 use velodrome_config::Thresholds;
+use velodrome_ring::growth::STANDBY_CURE;
 
 use super::Severity::{Critical, Warning};
 use super::checks::{self, Level, Trends};
@@ -146,6 +147,13 @@ pub static KINDS: &[Kind] = &[
         check: Check::Fault(checks::unclean_failover, Delay::Seconds(0)),
         cure: "Reload or check the data that must not be lost. To prevent this, use three replicas \
                with --appendonly, and leave --unclean-failover at auto.",
+    },
+    Kind {
+        name: "node-standby",
+        severity: Warning,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::standby, Delay::Seconds(0)),
+        cure: STANDBY_CURE,
     },
     Kind {
         name: "under-replicated",

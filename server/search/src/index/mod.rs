@@ -90,7 +90,7 @@ impl Indexes {
             Change::ExpirySet { .. } | Change::Patched { .. } | Change::Swapped { .. } => return,
         };
         for index in indexes.filter(|index| index.schema().covers(key)) {
-            match index.find(key) {
+            match index.find(effect.slot, key) {
                 None if tag == Some(index.schema().tag()) => index.insert(effect.slot, key),
                 None => {}
                 Some(number) if is_uncommitted || tag == Some(index.schema().tag()) => {

@@ -116,8 +116,10 @@ impl Index {
         self.entries.bytes() + self.key_bytes + sets + columns
     }
 
-    pub(super) fn find(&self, key: &[u8]) -> Option<Number> {
-        self.keys.candidates(key, 0).find(|number| *self.entries[*number].key == *key)
+    pub(super) fn find(&self, slot: u16, key: &[u8]) -> Option<Number> {
+        // While its database is being colocated, a key is in two slots.
+        let is_match = |entry: &Entry| entry.slot == slot && *entry.key == *key;
+        self.keys.candidates(key, 0).find(|number| is_match(&self.entries[*number]))
     }
 
     /// Adds a dirty document for a key that has none.
@@ -302,7 +304,8 @@ impl Index {
         work.add(CLAUSE_NS);
         let next = source.list((slot, from), &mut |key, tag| {
             work.add(LOOKUP_NS);
-            if tag == self.schema.tag() && self.schema.covers(key) && self.find(key).is_none() {
+            if tag == self.schema.tag() && self.schema.covers(key) && self.find(slot, key).is_none()
+            {
                 match source.may_grow {
                     true => self.insert(slot, key),
                     false => outcome = Err(Obstacle::NoMemory),

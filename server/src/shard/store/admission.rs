@@ -77,8 +77,9 @@ impl Store {
         if !self.replication.is_enabled() {
             return Ok(());
         }
+        let slots = env.routes.slots(request.caller.db);
         if let Route::Key(key) = command.route() {
-            debug_assert_eq!(request.slot, velodrome_ring::slot(key), "{}", spec.full_name);
+            debug_assert_eq!(request.slot, slots.of(key), "{}", spec.full_name);
         }
         if !spec.flags.contains(flags::WRITE) {
             let consistency = request.caller.consistency;
@@ -93,14 +94,14 @@ impl Store {
             };
             let served = match command.route() {
                 Route::Key(_) => serves(request.slot),
-                Route::Keys(keys) => keys.iter().all(|(key, _)| serves(velodrome_ring::slot(key))),
+                Route::Keys(keys) => keys.iter().all(|(key, _)| serves(slots.of(key))),
                 Route::Slot(slot) => serves(slot),
                 _ => true,
             };
             return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
         let level = env.level_of(&request.caller);
-        let slots = slots_in(command, request.slot);
+        let slots = slots_in(command, request.slot, slots);
         if slots.iter().any(|slot| self.ledger().is_in_doubt(*slot)) {
             return Err(Unavailable::Retry);
         }

@@ -1,9 +1,8 @@
 //! Tells blocked clients, tracking clients and subscribers of changes to keys.
 
 use velodrome_config::Consistency;
-use velodrome_data::{ExecContext, wait_conditions};
+use velodrome_data::{ExecContext, hash_key, wait_conditions};
 use velodrome_protocol::command::Topic;
-use velodrome_ring::slot;
 
 use crate::mail::batch::{BlockRequest, Caller, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
@@ -35,7 +34,8 @@ impl Store {
     /// Registers a client of this node with those of its keys that this shard owns.
     pub(crate) fn add_local_waiter(&mut self, env: &Env, parked: &Parked) {
         let conditions = wait_conditions(&parked.0.decode().1).into_iter();
-        let own = conditions.filter(|(key, _)| env.routes.shard_of(slot(key)) == self.id);
+        let own = conditions
+            .filter(|(key, _)| env.routes.shard_of_key(parked.0.caller.db, key) == self.id);
         let queues = own.map(|(key, it)| ((parked.0.caller.db, key.into()), it)).collect();
         self.engine.effects_mut().waiters.add(&Waiter::Local(parked.clone()), queues);
         self.engine.effects_mut().refresh_listeners();
@@ -60,7 +60,7 @@ impl Store {
 
     /// For each condition that clients wait for on a key, how many of them it can serve.
     pub(crate) fn available(&self, key: &DbKey, ctx: &ExecContext) -> impl Iterator<Item = u64> {
-        let hashed = self.engine.hasher().key(key.0, slot(&key.1), &key.1);
+        let hashed = hash_key(&self.engine, key.0, &key.1);
         let conditions = self.engine.effects().waiters.conditions(key);
         conditions.map(move |it| it.available(&self.engine, &hashed, ctx))
     }

@@ -90,6 +90,7 @@ pub(crate) struct Store {
 impl Store {
     pub(super) fn new(env: &Env, mut engine: Engine) -> Self {
         engine.effects_mut().events.classes = env.config.keyspace_events;
+        engine.effects_mut().colocation = env.routes.colocation;
         engine.effects_mut().packed_settings = packed::settings(env);
         engine.effects_mut().refresh_listeners();
         let mut store = Self {

@@ -8,7 +8,6 @@ use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::group_of;
-use velodrome_ring::slot;
 
 use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
@@ -105,7 +104,9 @@ impl Store {
             admitted.map_err(Stop::Unavailable)?;
             self.note_reads(env, &op.request.caller, &[op.request.slot], &mut participant.doubtful);
         }
-        if operation.writes() {
+        if let Some(slot) = operation.slot.filter(|_| operation.writes()) {
+            participant.undo.save_new(&self.engine, &self.engine.hasher().key(*db, slot, key));
+        } else if operation.writes() {
             participant.undo.save_key(&self.engine, *db, key);
             let now_ms = participant.now_ms.unwrap_or(env.ctx.now_ms);
             exports::save_key(&mut self.engine, *db, key, &ExecContext { now_ms, ..env.ctx });
@@ -230,7 +231,7 @@ impl Store {
         bytes: &[u8],
         now_ms: u64,
     ) -> bool {
-        let key = self.engine.hasher().key(caller.db, slot(bytes), bytes);
+        let key = data::hash_key(&self.engine, caller.db, bytes);
         let found = self.engine.peek(&key, now_ms).map(|item| item.expires_at_ms);
         let watch = &mut self.engine.effects_mut().watch;
         let bytes_max = env.client_budget.table_bytes_max(watch.memory_bytes());
@@ -323,7 +324,7 @@ impl Store {
         let reads = spec.flags.contains(flags::READONLY)
             || matches!(spec.name, "getex" | "getdel" | "getset");
         for key in keys {
-            let hashed = self.engine.hasher().key(db, velodrome_ring::slot(key), key);
+            let hashed = data::hash_key(&self.engine, db, key);
             if self.engine.peek(&hashed, env.ctx.now_ms).is_none() {
                 self.engine.effects_mut().events.add_absent(key);
                 if reads {

@@ -10,7 +10,6 @@ use velodrome_monitoring::names::printable;
 use velodrome_monitoring::queues::{
     Consumer, ConsumerGroup, EVICTION_CURE, Queue, eviction_problem,
 };
-use velodrome_ring::slot;
 
 use super::Store;
 use crate::shard::env::Env;
@@ -25,7 +24,9 @@ impl Store {
         let effects = self.engine.effects();
         let keys: BTreeSet<_> = effects.queues.keys().chain(effects.waiters.keys()).collect();
         let mut ranked = BTreeSet::new();
-        for (db, key) in keys.into_iter().filter(|(_, key)| self.owns(env, slot(key))) {
+        for (db, key) in
+            keys.into_iter().filter(|(db, key)| self.owns(env, env.routes.slots(*db).of(key)))
+        {
             let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
             let empty_list = awaits_list.then_some(Backlog { len: 0, groups: None });
             let Some(backlog) = self.backlog(env, db, key, 1).or(empty_list) else { continue };
@@ -80,7 +81,7 @@ impl Store {
     }
 
     fn backlog(&self, env: &Env, db: u8, key: &[u8], listed_max: usize) -> Option<Backlog> {
-        let key = self.engine.hasher().key(db, slot(key), key);
+        let key = self.engine.hasher().key(db, env.routes.slots(db).of(key), key);
         data::backlog(&self.engine, &key, listed_max, &env.ctx)
     }
 }

@@ -81,7 +81,12 @@ impl Store {
         if self.records_changes {
             let receipt = self.replicate_request(env, &request.caller, |it, env| {
                 let mut groups = Groups::new();
-                it.note_reads(env, &request.caller, &slots_in(command, request.slot), &mut groups);
+                it.note_reads(
+                    env,
+                    &request.caller,
+                    &slots_in(command, request.slot, env.routes.slots(request.caller.db)),
+                    &mut groups,
+                );
                 groups
             });
             return self.reply_after(env, &receipt, to, request, start, tail);

@@ -22,17 +22,22 @@ use velodrome_transactions::Reply;
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{Request, Ticket, makes_calls};
+use crate::mail::remote::slot_of;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::shard::worker::lost_replies::is_lost;
 use crate::tracking::Invalidation;
 use crate::transaction::coordinator::UNSERVED;
+use crate::transaction::relocation::is_displaced;
 
 /// The index in the connection ids of forwarded batches.
 const BATCH_CONN_INDEX: u32 = u32::MAX - 1;
 /// The index under which the previous release forwards the requests of all clients.
 const SHARED_CONN_INDEX: u32 = u32::MAX;
+/// The slot of the queue for a connection's requests whose keys are changing slots. Its later requests
+/// join that queue too, and all leave it one by one.
+const ANY_SLOT: u16 = u16::MAX;
 
 /// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
@@ -114,8 +119,15 @@ impl Forwarding {
     #[inline]
     pub(crate) fn must_queue(&self, from: u16, request: &Request) -> bool {
         !self.queues.is_empty()
-            && self.queues.contains_key(&QueueKey::of(from, request))
+            && self.queue_of(from, request).is_some()
             && !Bug::OvertakenRetry.is_planted()
+    }
+
+    fn queue_of(&self, from: u16, request: &Request) -> Option<QueueKey> {
+        let key = QueueKey::of(from, request);
+        [key, QueueKey { slot: ANY_SLOT, ..key }]
+            .into_iter()
+            .find(|it| self.queues.contains_key(it))
     }
 
     pub(crate) fn has_queues(&self) -> bool {
@@ -164,8 +176,16 @@ impl Worker {
             }
             _ => env.ctx.now_ms + env.node_state.retry_timeout_ms(),
         };
-        let args = ArgumentBuffer::of(args);
-        let queue = self.forwarding.queues.entry(QueueKey::of(from, &request)).or_default();
+        let key = self.forwarding.queue_of(from, &request).unwrap_or_else(|| {
+            let slot = if is_displaced(&env.routes, &request, spec, args) {
+                ANY_SLOT
+            } else {
+                request.slot
+            };
+            QueueKey { slot, ..QueueKey::of(from, &request) }
+        });
+        let (queue, args) =
+            (self.forwarding.queues.entry(key).or_default(), ArgumentBuffer::of(args));
         queue.waiting.push_back(WaitingRequest { until_ms, request, spec, args });
         self.forwarding.waiting_count += 1;
     }
@@ -195,11 +215,19 @@ impl Worker {
     /// Forwards a queue's next batch, unless earlier requests are running or no shard is reachable.
     fn advance_queue(&mut self, env: &mut Env, key: QueueKey) {
         let Some(mut queue) = self.forwarding.queues.remove(&key) else { return };
-        let to = env.routes.shard_of(key.slot);
-        let is_routable = env.routes.is_local(to) || env.reaches(to);
+
         let conn = ConnId::new(self.forwarding.next_id, BATCH_CONN_INDEX);
         let mut may_send = queue.running == 0;
         while may_send && let Some(mut waiting) = queue.waiting.pop_front() {
+            let WaitingRequest { request, spec, args, .. } = &mut waiting;
+            request.slot = slot_of(spec, args.all(), env.routes.slots(request.caller.db))
+                .unwrap_or(request.slot);
+            let to = env.routes.shard_of(request.slot);
+            let is_closed = env.routes.colocation.closed().contains(request.caller.db);
+            let is_routable = !is_closed && (env.routes.is_local(to) || env.reaches(to));
+            if is_closed {
+                queue.served_until_ms = env.ctx.now_ms + env.node_state.retry_timeout_ms();
+            }
             waiting.until_ms = waiting.until_ms.max(queue.served_until_ms);
             if env.ctx.now_ms >= waiting.until_ms {
                 self.refuse_retry(env, key.from, &waiting.request, UNSERVED);
@@ -209,7 +237,7 @@ impl Worker {
             } else {
                 self.forward_request(env, (to, conn), key, &waiting);
                 queue.running += 1;
-                may_send = !waiting.ends_batch();
+                may_send = !waiting.ends_batch() && waiting.request.slot == key.slot;
             }
             self.forwarding.waiting_count -= 1;
         }

@@ -8,6 +8,7 @@
 mod acknowledgements;
 mod backlog;
 mod barriers;
+mod colocation;
 mod data_dir;
 mod direct;
 mod forwarding;
@@ -705,11 +706,14 @@ impl<A: Actor> SimCluster<A> {
         turn_with_loans(&mut node.shards.turns, shard, &mut self.rng);
         let turn = &mut node.shards.turns[shard];
         for request in std::mem::take(&mut turn.shard.env.control_requests) {
-            if let ControlRequest::Propose(commands) = request
-                && has_leader
-            {
+            let change = match request {
+                ControlRequest::Propose(commands) => Change::Groups(commands),
+                ControlRequest::Relocated(report) => Change::Relocated(report),
+                ControlRequest::LinkLost { .. } => continue,
+            };
+            if has_leader {
                 let delay_ms = self.rng.random_range(1..=self.delay_ms_max + 1);
-                self.commits.push_back((now_ms + delay_ms, Change::Groups(commands)));
+                self.commits.push_back((now_ms + delay_ms, change));
             }
         }
     }

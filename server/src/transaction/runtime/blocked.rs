@@ -12,7 +12,7 @@ use velodrome_config::Consistency;
 use velodrome_data::{WaitCondition, wait_conditions};
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::{group_of, slot};
+use velodrome_ring::group_of;
 use velodrome_transactions::Reply;
 
 use crate::cluster::replication::lacks_replica;
@@ -35,6 +35,7 @@ impl Shard {
     /// in a turn may have missed that, and the client does not park before those turns have ended.
     pub(super) fn begin_blocking(
         &mut self,
+        db: u8,
         spec: &Spec,
         command: &Command<'_>,
         ms: u64,
@@ -42,9 +43,10 @@ impl Shard {
         let since_ms = self.env.ctx.now_ms;
         let until_ms = (ms > 0).then(|| since_ms.saturating_add(ms));
         let mut blocking = Blocking { since_ms, until_ms, ..Blocking::default() };
-        if locks_of(spec, command).slots().len() > 1 {
+        let slots = self.env.routes.slots(db);
+        if locks_of(spec, command, slots).slots().len() > 1 {
             blocking.announced =
-                wait_conditions(command).iter().map(|(key, _)| slot(key)).collect();
+                wait_conditions(command).iter().map(|(key, _)| slots.of(key)).collect();
             self.env.node_state.awaited_slots.add(&blocking.announced);
             self.has_awaited_slots = true;
             let mail = &self.env.mail;
@@ -57,6 +59,18 @@ impl Shard {
                 turns.filter(|it| it.0 != self.env.id || has_unordered).collect();
         }
         blocking
+    }
+
+    /// Announces the slots of the blocked clients again, after keys have changed slots.
+    pub(crate) fn repeat_announcements(&mut self) {
+        for id in self.worker.transactions().ids(|it| it.blocking.is_some()) {
+            let job = self.worker.transaction(id).job.clone();
+            let (spec, command) = job.command().expect("only commands block");
+            let fresh = self.begin_blocking(job.caller.db, spec, &command, 0);
+            let blocking = self.worker.transaction(id).blocking.as_mut().expect("it blocks");
+            self.env.node_state.awaited_slots.remove(&blocking.announced);
+            (blocking.announced, blocking.unaware_turns) = (fresh.announced, fresh.unaware_turns);
+        }
     }
 
     /// Decides whether the next attempt of a transaction may park its client.
@@ -82,16 +96,16 @@ impl Shard {
 
     /// Registers a client on the shards of its keys, while those are still locked or acquired.
     pub(super) fn park(&mut self, id: TransactionId, parked: Parked) {
-        let (_, command) = parked.0.decode();
+        let (Caller { client, db, .. }, (_, command)) = (parked.0.caller, parked.0.decode());
         let conditions = wait_conditions(&command);
         let mut shards: SmallVec<[u16; 2]> =
-            conditions.iter().map(|(key, _)| self.env.routes.shard_of(slot(key))).collect();
+            conditions.iter().map(|(key, _)| self.env.routes.shard_of_key(db, key)).collect();
         shards.sort_unstable();
         shards.dedup();
         let transaction = self.worker.transaction(id);
         let Recipient::Client { conn, .. } = transaction.recipient else { return };
         let mut blocking = transaction.blocking.take().expect("only blocking commands park");
-        let Caller { client, db, .. } = parked.0.caller;
+
         let before = blocking.registered.take().map(|(_, shards)| shards).unwrap_or_default();
         for shard in before.into_iter().filter(|it| !shards.contains(it)) {
             self.store.send_unblock(&mut self.env, shard, client);
@@ -111,7 +125,7 @@ impl Shard {
             {
                 let own = conditions
                     .iter()
-                    .filter(|(key, _)| self.env.routes.shard_of(slot(key)) == shard);
+                    .filter(|(key, _)| self.env.routes.shard_of_key(db, key) == shard);
                 let keys = own.map(|(key, it)| (SharedBytes((*key).into()), it.clone())).collect();
                 let since_ms = blocking.since_ms;
                 self.env
@@ -131,7 +145,7 @@ impl Shard {
         let mut keys = self.store.consumers_mut().waiters.take_touched();
         // The waiters of a key that has moved register again on its new shard.
         let is_served = |shard| shard == self.env.id || self.loans.get(shard).is_some();
-        keys.retain(|(_, key)| is_served(self.env.routes.shard_of(slot(key))));
+        keys.retain(|(db, key)| is_served(self.env.routes.shard_of_key(*db, key)));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
             let job = Job::internal(Work::Serve(keys), self.env.id);
@@ -189,7 +203,7 @@ impl Shard {
 
 /// Whether a blocked command has the replicas that its level needs beyond those of the pusher's.
 fn can_reach_level(env: &Env, job: &Job) -> bool {
-    let lacks = |key| lacks_replica(&env.routes, group_of(slot(key)));
+    let lacks = |key| lacks_replica(&env.routes, group_of(env.routes.slots(job.caller.db).of(key)));
     job.caller.consistency.unwrap_or(env.config.consistency) != Consistency::All
         || !job.may_write()
         || job.command().is_none_or(|(_, command)| !keys_of(&command).any(lacks))

@@ -142,7 +142,7 @@ impl Shard {
         let exchange = ExchangeHandle::new(Exchange::new(id, self.view(job.client_shard)));
         let coordinator = Coordinator::new(exchange.clone(), self.worker.host().clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
-            Some(self.begin_blocking(spec, &command, command.block_ms()?))
+            Some(self.begin_blocking(job.caller.db, spec, &command, command.block_ms()?))
         });
         let future: Pin<Box<dyn Future<Output = Reply>>> = match blocking {
             Some(_) => Box::pin(coordinator.block(job.clone(), start == Start::Parked)),
@@ -364,6 +364,8 @@ impl Shard {
             Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
             _ => None,
         };
+        self.env.cross_group_writes[usize::from(job.caller.db)] +=
+            u64::from(side_effects.is_cross_group_write);
         self.commit_side_effects(side_effects, job.client.as_ref(), exec);
     }
 
@@ -716,7 +718,8 @@ impl Shard {
             && let Some((_, Command::Watch { keys })) = transaction.job.command()
         {
             // The keys may have moved, or the client may have ended its watch too early.
-            let watched = places_of(keys, &transaction.exchange.get().view.routes);
+            let watched =
+                places_of(transaction.job.caller.db, keys, &transaction.exchange.get().view.routes);
             match self.worker.session(conn) {
                 Some(session) => session.watch(watched),
                 None => self.end_watch(&watched, transaction.job.caller.client),
@@ -771,6 +774,9 @@ impl Shard {
                 if has_untracked_keys {
                     self.env.send_invalidation(from, Invalidation::All);
                 }
+            }
+            Recipient::Nobody if matches!(job.work, Work::Relocate(_)) => {
+                self.end_relocation(&job, &reply)
             }
             Recipient::Nobody => {}
         }

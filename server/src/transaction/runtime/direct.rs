@@ -15,14 +15,14 @@ use velodrome_access::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{
     EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
-    ZeroCopyValue, written_database,
+    ZeroCopyValue, hash_key, written_database,
 };
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
-use velodrome_ring::slot;
+use velodrome_ring::colocation::Slots;
 use velodrome_scripts::ScriptRun;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{
@@ -48,7 +48,7 @@ use crate::shard::store::maintenance::value_len_of;
 use crate::shard::store::operations::Stop;
 use crate::transaction::coordinator::{Continuation, Host};
 use crate::transaction::job::{
-    is_irrevocable, keys_of, locks_of, mode_of, sorts_by_other_slots, writes_to,
+    is_irrevocable, keys_of, locks_of, mode_of, slots_of, uses_other_slots, writes_to,
 };
 use crate::transaction::participant::Participant;
 use crate::transaction::reply_size::ReplySize;
@@ -164,7 +164,8 @@ impl Shard {
         let interpreter = interpreter.filter(|_| !direct.is_within_write);
         if interpreter.is_some() {
             direct.forget_running_call();
-            keys_of(&call.command).for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
+            let declared = slots_of(&call.command, direct.slots().select(origin.caller.db));
+            declared.for_each(|slot| direct.lock(slot, mode_of(call.spec)));
             if direct.parts.as_ref().is_some_and(Parts::is_empty) {
                 // A first step on another node would bring its own clock.
                 direct.participant(direct.shard.env.id);
@@ -205,14 +206,17 @@ impl Shard {
         let mode = mode_of(call.spec);
         let needs_memory = mode == Mode::Exclusive || call.is_script();
         let db = written_database(&call.command, origin.caller.db);
+        let slots = self.env.routes.slots(origin.caller.db);
         if !self.env.allowed_routes.direct
+            || !self.env.routes.colocation.closed().is_empty()
             || needs_memory && self.store.is_tight(Some(db), 0)
             || mode == Mode::Exclusive
-                && self.store.replication().spans_logs(keys_of(&call.command).map(slot))
+                && self.store.replication().spans_logs(slots_of(&call.command, slots))
         {
             return Err(Obstacle::Other);
         }
-        let mut acquire = |key| self.acquire_for(slot(key), (mode, needs_memory), origin).map(drop);
+        let mut acquire =
+            |key| self.acquire_for(slots.of(key), (mode, needs_memory), origin).map(drop);
         match call.command {
             Command::Eval { keys, .. } | Command::Watch { keys } => {
                 keys.iter().try_for_each(|(key, _)| acquire(key))?;
@@ -220,7 +224,7 @@ impl Shard {
             _ => keys_of(&call.command).try_for_each(acquire)?,
         }
         if let Command::Sort { keys, .. } = &call.command {
-            let source = self.env.routes.shard_of(slot(keys.key(keys.len() - 1)));
+            let source = self.env.routes.shard_of(slots.of(keys.key(keys.len() - 1)));
             if self.is_long_in(source, &call.command, origin.caller.db) {
                 return Err(Obstacle::Other);
             }
@@ -229,7 +233,7 @@ impl Shard {
         // `EXEC` finds out whether watched keys are current.
         if self.store.is_replicated() && !matches!(call.command, Command::Watch { .. }) {
             for key in keys_of(&call.command) {
-                self.depend_on(&mut dependency, &origin.caller, slot(key), mode)?;
+                self.depend_on(&mut dependency, &origin.caller, slots.of(key), mode)?;
             }
         }
         Ok(dependency)
@@ -369,6 +373,10 @@ impl<'s, W: Wire> Direct<'s, W> {
         self.side_effects.rare.iter_mut().for_each(|rare| rare.messages.truncate(messages_len));
     }
 
+    fn slots(&self) -> Slots {
+        self.shard.env.routes.slots(self.caller.db)
+    }
+
     fn wait_for(&mut self, obstacle: Obstacle) -> Waits {
         self.obstacle = obstacle;
         Waits
@@ -447,7 +455,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             return Err(Waits);
         }
         let (mut owner, mut last_slot) = (0, 0);
-        for slot in keys_of(&call.command).map(slot) {
+        for slot in slots_of(&call.command, self.slots()) {
             (owner, last_slot) = (self.enter(slot, mode_of(call.spec))?, slot);
         }
         if self.shard.is_long_in(owner, &call.command, self.caller.db) {
@@ -469,12 +477,12 @@ impl<'s, W: Wire> Direct<'s, W> {
         let (ctx, start, hashed) = (&shard.env.context_of(caller), reply.bytes.len(), &mut None);
         let stores = match call.command.route() {
             Route::Key(bytes) => {
-                let key =
-                    hashed.insert(shard.store.engine().hasher().key(caller.db, slot(bytes), bytes));
+                let key = hashed.insert(hash_key(shard.store.engine(), caller.db, bytes));
                 Stores::of(shard.env.routes.shard_of(key.slot))
             }
             _ => {
-                let owners = keys_of(&call.command).map(|key| shard.env.routes.shard_of(slot(key)));
+                let owners =
+                    keys_of(&call.command).map(|key| shard.env.routes.shard_of_key(caller.db, key));
                 let all: ShardSet = owners.collect();
                 Stores::new({ all }.next().filter(|_| all.count() == 1), all)
             }
@@ -499,7 +507,8 @@ impl<'s, W: Wire> Direct<'s, W> {
         if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
             locks.slots().iter().try_for_each(|(slot, mode)| self.enter(*slot, *mode).map(drop))?;
         }
-        let (slot, writes) = (slot(&operation.key), operation.writes());
+        let (slot, writes) =
+            (self.slots().select(operation.db).of(&operation.key), operation.writes());
         let owner = self.enter(slot, Mode::of(writes))?;
         let spec = self.running.as_ref().map(|call| call.spec);
         let output = self.operate((owner, slot, writes), spec, |shard, participant, op, ctx| {
@@ -544,7 +553,7 @@ impl<'s, W: Wire> Direct<'s, W> {
                 // A coordinator would be too late for these locks, and would restart the script.
                 let changes_all =
                     is_irrevocable(&call.command) && call.command.route() == Route::AllShards;
-                let needed = locks_of(call.spec, &call.command).whole_mode();
+                let needed = locks_of(call.spec, &call.command, self.slots()).whole_mode();
                 if let Some(mode) = needed.max(changes_all.then_some(Mode::Exclusive)) {
                     self.enter_node(mode)?;
                 }
@@ -629,8 +638,10 @@ impl<W: Wire> FastPaths for Direct<'_, W> {
             EachKey::Probe | EachKey::Set(_) => unless_waiting(Err(Waits)).await,
         };
         let mode = Mode::of(name == b"DEL");
-        unless_waiting(keys.iter().try_for_each(|(key, _)| self.enter(slot(key), mode).map(drop)))
-            .await;
+        unless_waiting(
+            keys.iter().try_for_each(|(key, _)| self.enter(self.slots().of(key), mode).map(drop)),
+        )
+        .await;
         let (mut args, mut count) = (ArgumentBuffer::default(), 0);
         for (key, _) in keys.iter() {
             let (range, mut reply) = (args.push([name, key].into_iter()), Reply::default());
@@ -676,10 +687,9 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     fn has_one_owner(&self, command: &Command<'_>) -> bool {
         self.parts.is_none()
             || match command.route() {
+                _ if uses_other_slots(command, self.slots()) => false,
                 Route::Key(_) => true,
-                Route::Keys(keys) => {
-                    !sorts_by_other_slots(command) && self.shard.only_shard_of(keys).is_some()
-                }
+                Route::Keys(keys) => self.shard.only_shard_of(self.caller.db, keys).is_some(),
                 _ => false,
             }
     }
@@ -727,7 +737,7 @@ impl<W: Wire> Transaction for Direct<'_, W> {
         self.running = Some(RunningCall {
             spec: call.spec,
             began_ns: if is_timed { self.wire.now_ns() } else { 0 },
-            unclaimed: is_from_script.then(|| locks_of(call.spec, &call.command)),
+            unclaimed: is_from_script.then(|| locks_of(call.spec, &call.command, self.slots())),
             lookups: self.parts.iter().flatten().map(|(_, part)| part.lookups).collect(),
             messages_len: self.side_effects.rare.as_ref().map_or(0, |rare| rare.messages.len()),
         });

@@ -21,6 +21,7 @@ mod long_command;
 mod operations;
 mod participate;
 mod pipelining;
+mod relocation;
 mod remote;
 mod swap;
 mod watch;

@@ -49,6 +49,9 @@ impl Shard {
         let outcome = match participant.failure {
             Some(_) if may_abort => Err(Stop::Unavailable(Unavailable::Retry)),
             Some(text) => Err(Stop::Failed(text.into())),
+            None if self.is_displaced_op(participant, op, &step.step.args) => {
+                Err(Stop::Unavailable(Unavailable::Retry))
+            }
             None => self.perform(participant, step, wire),
         };
         let failed = |failure: Failure| match is_typed {
@@ -266,7 +269,7 @@ impl Shard {
             let admitted = self.store.may_run(&mut self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
-            let slots = slots_in(command, op.request.slot);
+            let slots = slots_in(command, op.request.slot, self.env.routes.slots(caller.db));
             self.store.note_reads(&self.env, &caller, &slots, &mut participant.doubtful);
         }
         if writes {

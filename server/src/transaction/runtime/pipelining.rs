@@ -13,7 +13,6 @@
 //! while the node has a monitor, which would see later commands before those of the transaction.
 
 use velodrome_protocol::command::{Command, Keys, Spec};
-use velodrome_ring::slot;
 
 use crate::limits::{PIPELINED_REPLIES_MAX, REPLY_COPIED_BYTES_MAX};
 use crate::planted::Bug;
@@ -36,7 +35,10 @@ impl Shard {
         keys: Keys<'_>,
     ) -> bool {
         // Serving a client that is blocked on several slots takes further locks.
-        let may_unblock = || keys.iter().any(|(key, _)| self.is_awaited_slot(slot(key)));
+        let may_unblock = || {
+            keys.iter()
+                .any(|(key, _)| self.is_awaited_slot(self.env.routes.slots(session.db()).of(key)))
+        };
         self.may_run_ahead(session)
             && !may_unblock()
             && (self.worker.host().script_of(script).is_ok_and(|it| it.uses_only_declared_keys)

@@ -16,6 +16,8 @@ use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
 use crate::mail::groups::GroupSet;
+use crate::mail::remote::named_slot;
+use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, Op, OpResult, Rollback, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -47,7 +49,7 @@ impl Shard {
         let position = position.unwrap_or_else(|| self.env.mail.order.advance());
         self.env.mail.order.move_to(position);
         let mut step = PendingStep { commits: true, ..spelt_step(id, batch) };
-        step.step.locks = locks_of_ops(&step.step);
+        step.step.locks = locks_of_ops(&step.step, &self.env.routes);
         self.add_step(id, position, step, wire);
         self.store.participants().register(id);
     }
@@ -210,8 +212,8 @@ pub(super) fn spelt_step(id: TransactionId, batch: TransactionBatch) -> PendingS
 fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard: u16) -> Op {
     let words = args.get(request.args);
     let on_key = |action| {
-        let operation =
-            Operation { db: request.caller.db, key: words.get(0).to_vec().into(), action };
+        let (db, key) = (request.caller.db, words.get(0).to_vec().into());
+        let operation = Operation { db, key, slot: named_slot(db, words), action };
         (words.try_get(1).and_then(find), Task::Apply(operation))
     };
     let counts_lookups = !matches!(kind, OpKind::RunUncounted);
@@ -222,10 +224,10 @@ fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard
         OpKind::Put(item) => on_key(Action::Put(item)),
         OpKind::Remove => on_key(Action::Remove),
         OpKind::Trial => {
-            let key = words.try_get(1).unwrap_or_default().to_vec().into();
+            let key = words.try_get(1).unwrap_or_default().to_vec();
             let action =
                 Action::Packed { request: ArgumentBuffer::of(words), mode: PackedRun::Trial };
-            (Spec::of(words).ok(), Task::Apply(Operation { db: request.caller.db, key, action }))
+            (Spec::of(words).ok(), Task::Apply(Operation::new(request.caller.db, key, action)))
         }
         OpKind::CheckPrimary(epochs) => (None, Task::CheckPrimary(epochs)),
     };
@@ -240,7 +242,7 @@ fn writes(op: &Op) -> bool {
 }
 
 /// The locks that a step's operations need.
-fn locks_of_ops(step: &TransactionStep) -> LockSet {
+fn locks_of_ops(step: &TransactionStep, routes: &Routes) -> LockSet {
     let (mut slots, mut whole) = (Vec::new(), None);
     for op in &step.ops {
         match (&op.task, op.spec) {
@@ -248,7 +250,7 @@ fn locks_of_ops(step: &TransactionStep) -> LockSet {
             (Task::Run, Some(spec))
                 if let Ok(command) = spec.decode(step.args.get(op.request.args)) =>
             {
-                let locks = locks_of(spec, &command);
+                let locks = locks_of(spec, &command, routes.slots(op.request.caller.db));
                 slots.extend_from_slice(locks.slots());
                 whole = whole.max(locks.whole_mode());
             }

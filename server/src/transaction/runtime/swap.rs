@@ -6,7 +6,6 @@
 
 use velodrome_data::{Action, ExecContext, NO_DATABASE, Operation, Output};
 use velodrome_engine::{Cursor, Item, SLOT_COUNT};
-use velodrome_ring::slot;
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::SCAN_STEP_ITEMS_MAX;
@@ -73,7 +72,8 @@ impl Store {
                 let mut cursor = Some(Cursor::at(next.into()));
                 while let Some(from) = cursor.filter(|it| it.slot() == usize::from(next)) {
                     let mut visit = |key: &[u8], _: &Item<'_>, _| {
-                        swap.keys.extend((slot(key) == next).then(|| key.into()));
+                        swap.keys
+                            .extend((env.routes.slots(db).of(key) == next).then(|| key.into()));
                     };
                     cursor =
                         self.engine_mut().scan(db, from, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
@@ -91,11 +91,11 @@ impl Store {
         (key, [one, other]): (&[u8], [u8; 2]),
         ctx: &ExecContext,
     ) -> Result<(), Stop> {
-        let request = Request { slot: slot(key), ..op.request };
+        let request = Request { slot: env.routes.slots(one).of(key), ..op.request };
         let op = Op { request, spec: None, task: Task::Run, ..*op };
-        let events_len = participant.journal().events.len();
+
         let mut apply = |db, action| {
-            let operation = Operation { db, key: key.into(), action };
+            let operation = Operation::new(db, key, action);
             // Half a swap must not commit, so any failure aborts the transaction.
             match step::apply(env, (self, participant), (&op, &operation), (ctx, false)) {
                 Ok(Ok(output)) => Ok(output),
@@ -111,8 +111,6 @@ impl Store {
                 _ => apply(to, Action::Remove)?,
             };
         }
-        // As in Redis, it has no keyspace notifications.
-        participant.journal_mut().events.truncate(events_len);
         Ok(())
     }
 }

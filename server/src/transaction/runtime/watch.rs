@@ -2,7 +2,6 @@
 
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::slot;
 use velodrome_transactions::Mode;
 
 use crate::mail::batch::{Caller, Message};
@@ -16,8 +15,9 @@ impl Shard {
     /// Watches keys in stores that this shard has acquired.
     pub(crate) fn watch(&mut self, caller: &Caller, keys: Keys<'_>, out: &mut Encoder<'_>) {
         let all = keys.iter().all(|(key, _)| {
-            self.stamp(slot(key), Mode::Shared);
-            let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot(key)));
+            let slot = self.env.routes.slots(caller.db).of(key);
+            self.stamp(slot, Mode::Shared);
+            let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot));
             store.start_watching(&self.env, caller, key, self.env.ctx.now_ms)
         });
         if all { out.ok() } else { out.error(WATCHED_MUCH) }

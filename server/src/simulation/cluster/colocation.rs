@@ -1,0 +1,102 @@
+//! Databases that are colocated and spread again, under load and faults.
+
+use std::panic::catch_unwind;
+
+use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit};
+
+use super::transactions::{Teller, audit, open_bank};
+use super::*;
+use crate::planted::{Bug, PLANTED};
+
+const IDLE_KEYS: usize = 30;
+
+/// Every other cluster has append-only logs, and one in three has one primary.
+fn cluster(seed: u64) -> SimCluster<Teller> {
+    let nodes = if seed % 3 == 2 { 3..=3 } else { 3..=5 };
+    // With such a seed, the bank's keys have no hash tags.
+    let mut sim = SimCluster::with_size(6 * seed, seed % 2 == 1, CHUNK_BYTES, nodes, 1..=2);
+    (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
+    if seed % 3 == 2 {
+        sim.bring_primaries_together();
+    }
+    sim.commit(Change::Busy(Default::default()));
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    sim
+}
+
+fn colocate(sim: &mut SimCluster<Teller>, databases: &str) {
+    let value = [(COLOCATE_DATABASES.to_owned(), databases.to_owned())];
+    sim.commit(Change::Settings(SettingsEdit::Set(value.into())));
+}
+
+fn await_opening(sim: &mut SimCluster<Teller>) {
+    sim.run_until("the move", |sim| sim.cluster.colocation.closed().is_empty());
+}
+
+/// Changes the setting several times, also while keys are still moving.
+fn run_bank(seed: u64) {
+    let mut sim = cluster(seed);
+    let keys: Vec<_> = (0..IDLE_KEYS).map(|it| format!("idle:{it}")).collect();
+    let client = sim.connect_to(0);
+    assert_eq!(sim.request(client, &format!("MSET {} 1", keys.join(" 1 "))), "+OK");
+    open_bank(&mut sim, u64::MAX);
+    for (round, databases) in ["0", "", "0", "", "0"].into_iter().enumerate() {
+        sim.advance_time(100);
+        colocate(&mut sim, databases);
+        sim.faults_enabled = round >= 2;
+        let ms = sim.rng.random_range(50..600);
+        sim.advance_time(ms);
+        if round == 4 && sim.aofs.is_some() {
+            sim.power_off_all();
+        }
+        if round != 3 {
+            (sim.faults_enabled, sim.partitions) = (false, Vec::new());
+            await_opening(&mut sim);
+        }
+    }
+    sim.clients.iter_mut().for_each(|(_, client)| client.actor.stop());
+    sim.run_with_faults(200);
+    sim.recover_and_check_replicas();
+    audit(&mut sim);
+    let client = sim.connect_to(0);
+    assert_eq!(sim.request(client, &format!("DEL {}", keys.join(" "))), format!(":{IDLE_KEYS}"));
+    assert_eq!(sim.request(client, "KEYS idle:*"), "*0");
+}
+
+#[test]
+fn no_key_and_no_transfer_is_lost_while_a_database_moves() {
+    each_seed("colocation", 4, run_bank);
+}
+
+#[test]
+fn clients_in_the_middle_of_something_follow_their_keys() {
+    each_seed("colocated clients", 3, |seed| {
+        let mut sim = cluster(seed);
+        let [worker, watcher, queuer, writer] = [0, 1, 2, 1].map(|at| sim.connect_to(at));
+        for databases in ["0", ""] {
+            sim.send(worker, "BRPOP high low 0");
+            assert_eq!(sim.request(watcher, "WATCH absent"), "+OK");
+            assert_eq!(sim.request(queuer, "MULTI\nSET a 1\nDEL a"), "+OK +QUEUED +QUEUED");
+            colocate(&mut sim, databases);
+            while !sim.cluster.colocation.closed().is_empty() {
+                assert_eq!(sim.request(writer, "INCR n\nINCR n\nINCR n\nDEL n"), ":1 :2 :3 :1");
+            }
+            assert_eq!(sim.request(writer, "SET absent 1\nDEL absent\nLPUSH low job"), "+OK :1 :1");
+            assert_eq!(sim.request(watcher, "MULTI\nEXEC"), "+OK *-1");
+            assert_eq!(sim.request(queuer, "EXEC"), "*2 +OK :1");
+            sim.advance_time(500);
+            assert_eq!(sim.replies(worker), "*2 $3 low $3 job");
+        }
+    });
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [Bug::EarlyRelocation, Bug::EarlyOpening] {
+        PLANTED.set(Some(bug));
+        let found = (0..20).find(|seed| catch_unwind(|| run_bank(*seed)).is_err());
+        PLANTED.set(None);
+        println!("{bug:?} is found by seed {found:?}");
+        assert!(found.is_some(), "no seed has found {bug:?}");
+    }
+}

@@ -1,0 +1,286 @@
+//! Moves keys between their own slots and that of their database (`ring/src/colocation.rs`).
+//!
+//! Only this job uses a closed database, so it needs no locks across shards. Each step can be repeated,
+//! by any node and in either direction:
+//!
+//! 1. Every shard confirms that it has closed the database, and that earlier writes are committed.
+//! 2. A page of keys is copied to the new slots, and the copies are synced to disk.
+//! 3. The originals are removed. Logs fail independently, so this must not come earlier.
+//!
+//! Nodes learn of each state at different times, so a shard checks the slot of all that it receives.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use velodrome_config::Consistency;
+use velodrome_data::{Action, Failure, ItemTransfer, Keyspace, NO_DATABASE, Operation, Output};
+use velodrome_engine::{Cursor, is_database_slot};
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::resp::{Args, Encoded, Proto};
+use velodrome_ring::colocation::{database_slot, move_of};
+use velodrome_ring::{Databases, SLOT_COUNT};
+use velodrome_transactions::{LockSet, Mode, Reply};
+
+use crate::mail::batch::{Caller, NO_SLOT, Request, Scope};
+use crate::mail::remote::slot_of;
+use crate::mail::routes::Routes;
+use crate::mail::step::Abort;
+use crate::planted::Bug;
+use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::primaries;
+
+const _: () = assert!(is_database_slot(database_slot(1)));
+
+/// The job's client id has this bit, and its generation in the low half.
+const CLIENT_BIT: u64 = 1 << 47;
+/// The keys between two syncs.
+const PAGE_KEYS: usize = 2048;
+/// A round copies at most this many keys, and aims at this many bytes.
+const ROUND_KEYS_MAX: usize = 256;
+const ROUND_BYTES: usize = 1 << 20;
+const SYNC_TIMEOUT_MS: &str = "5000";
+const SWAP_FAILED: &str =
+    "OOM SWAPDB was rolled back: with a colocated database, it needs free memory for all keys";
+
+/// A key, with the slots that it leaves and enters.
+struct Move {
+    key: Vec<u8>,
+    from: u16,
+    to: u16,
+}
+
+/// On whose behalf the keys of this generation move.
+pub(super) fn caller(generation: u32) -> Caller {
+    let client = CLIENT_BIT | u64::from(generation);
+    Caller {
+        client,
+        consistency: Some(Consistency::Quorum),
+        scope: Scope::Cluster,
+        no_touch: true,
+        ..Caller::internal()
+    }
+}
+
+/// The inverse of [`caller`]; `None` for a client.
+pub(super) fn generation_of(caller: &Caller) -> Option<u32> {
+    (caller.client & CLIENT_BIT != 0).then_some(caller.client as u32)
+}
+
+/// Whether a forwarded request must be retried: its database is closed, or its key has left its slot.
+#[inline]
+pub(crate) fn is_displaced(
+    routes: &Routes,
+    request: &Request,
+    spec: &Spec,
+    args: Args<'_>,
+) -> bool {
+    let db = request.caller.db;
+    routes.colocation.generation() > 0
+        && (routes.colocation.closed().contains(db)
+            || slot_of(spec, args, routes.slots(db)).is_some_and(|slot| slot != request.slot))
+}
+
+/// Moves the keys of these databases. The reply says whether the result is on disk.
+pub(super) async fn run(attempt: &mut Attempt, databases: Databases, reply: &mut Reply) {
+    let moved = async {
+        if !Bug::EarlyRelocation.is_planted() {
+            let shards = attempt.rounds.view().routes.all_shards().to_vec();
+            ask(attempt, &shards, &["DBSIZE"]).await?;
+        }
+        for db in databases.iter() {
+            attempt.origin.caller.db = db;
+            move_database(attempt).await?;
+        }
+        sync(attempt).await
+    };
+    match moved.await {
+        Ok(is_synced) => reply.encoder(Proto::Resp2).integer(is_synced.into()),
+        Err(failure) => reply.encoder(Proto::Resp2).error(&failure),
+    }
+}
+
+async fn move_database(attempt: &mut Attempt) -> Result<(), Failure> {
+    let (db, mut round_keys) = (attempt.db(), 1);
+    let colocates = attempt.rounds.view().routes.colocation.wanted().contains(db);
+    for slots in slots_to_leave(db, colocates) {
+        let mut cursor = Cursor::at(slots.start);
+        while cursor.slot() < slots.end {
+            let (mut page, held) = (Vec::new(), attempt.exchange.get().reply_size.held());
+            while page.len() < PAGE_KEYS && cursor.slot() < slots.end {
+                cursor = scan(attempt, cursor, colocates, &mut page).await?;
+                attempt.exchange.get().reply_size.release_to(held);
+            }
+            let mut rest = &page[..];
+            while !rest.is_empty() {
+                let (round, later) = rest.split_at(round_keys.min(rest.len()));
+                match copy(attempt, round).await {
+                    Ok(bytes) if bytes < ROUND_BYTES => {
+                        (rest, round_keys) = (later, ROUND_KEYS_MAX.min(2 * round_keys))
+                    }
+                    Ok(_) => (rest, round_keys) = (later, round_keys.div_ceil(2)),
+                    // Their values may be too large together.
+                    Err(_) if round.len() > 1 => round_keys = 1,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            if !page.is_empty() {
+                sync(attempt).await?;
+                attempt
+                    .apply(page.iter().map(|it| it.operation(db, it.from, Action::Remove)), |_| {
+                        Ok(())
+                    })
+                    .await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The slots that can have keys which must move.
+pub(crate) fn slots_to_leave(db: u8, colocates: bool) -> [Range<usize>; 2] {
+    let slot = usize::from(database_slot(db));
+    if colocates { [0..slot, slot + 1..SLOT_COUNT] } else { [slot..slot + 1, 0..0] }
+}
+
+/// Adds some keys that have two slots, and returns where to go on.
+async fn scan(
+    attempt: &mut Attempt,
+    from: Cursor,
+    colocates: bool,
+    page: &mut Vec<Move>,
+) -> Result<Cursor, Failure> {
+    let shard = attempt.rounds.view().routes.shard_of(from.slot() as u16);
+    let words = format!("SCAN {} COUNT {ROUND_KEYS_MAX} SLOT {}", from.0, from.slot());
+    attempt.rounds.add_command(
+        (shard, NO_SLOT),
+        attempt.origin,
+        words.split(' ').map(str::as_bytes),
+    );
+    let reply = attempt.collect_replies().await.concat();
+    failure_of(&reply).map_or(Ok(()), Err)?;
+    let mut parts = Encoded(&reply).elements();
+    let next =
+        parts.next().and_then(|it| it.text().parse().ok()).ok_or("ERR a shard sent no cursor")?;
+    for key in parts.flat_map(Encoded::elements).map(Encoded::bulk) {
+        page.extend(move_of(attempt.db(), key, colocates).map(|(from, to)| Move {
+            key: key.to_vec(),
+            from,
+            to,
+        }));
+    }
+    Ok(if next == 0 { Cursor::at(SLOT_COUNT) } else { Cursor(next) })
+}
+
+/// Copies the keys that their new slots lack; one that is there is at least as recent. Returns their bytes.
+async fn copy(attempt: &mut Attempt, moves: &[Move]) -> Result<usize, Failure> {
+    let db = attempt.db();
+    let fetches = moves
+        .iter()
+        .flat_map(|it| [it.from, it.to].map(|slot| it.operation(db, slot, Action::FetchToMove)));
+    let (mut items, mut bytes) = (fetch(attempt, fetches).await?.into_iter(), 0);
+    let puts = moves.iter().filter_map(|it| {
+        let (Some(item), None) = (items.next()?, items.next()?) else { return None };
+        bytes += item.value_len();
+        Some(it.operation(db, it.to, Action::Put(item)))
+    });
+    attempt.apply(puts, |_| Ok(())).await?;
+    Ok(bytes)
+}
+
+async fn fetch(
+    attempt: &mut Attempt,
+    fetches: impl Iterator<Item = Operation<'_>>,
+) -> Result<Vec<Option<ItemTransfer>>, Failure> {
+    let mut items = Vec::new();
+    attempt.apply(fetches, |output: Output| output.into_item().map(|it| items.push(it))).await?;
+    Ok(items)
+}
+
+/// Fails if a primary has changed since the job began. Then waits until a quorum has all changes on
+/// disk, and returns false if some node has no append-only log for that.
+async fn sync(attempt: &mut Attempt) -> Result<bool, Failure> {
+    let routes = attempt.rounds.view().routes.clone();
+    // The one log of a standalone node keeps the order of the steps.
+    let Some(cluster) = &routes.cluster else { return Ok(true) };
+    let shards: Vec<u16> = BTreeSet::from_iter(routes.primaries()).into_iter().collect();
+    let sizes = cluster.groups.iter().map(|it| it.configuration.copies.len()).filter(|it| *it > 0);
+    let others = sizes.min().map_or(0, |replicas| replicas as i64 / 2);
+    let is_synced = |reply: &Vec<u8>| {
+        Encoded(reply).elements().zip([1, others]).all(|(it, min)| it.integer() >= min)
+    };
+    match ask(attempt, &shards, &["WAITAOF", "1", &others.to_string(), SYNC_TIMEOUT_MS]).await {
+        Ok(replies) if replies.iter().all(is_synced) => Ok(true),
+        Ok(_) if cluster.nodes.values().all(|it| it.info.is_durable) => {
+            Err("ERR too few replicas have synced their append-only logs".into())
+        }
+        Err(failure) if !failure.starts_with("ERR WAITAOF") => Err(failure),
+        Ok(_) | Err(_) => Ok(false),
+    }
+}
+
+/// Runs a command on shards that include all primaries.
+async fn ask(
+    attempt: &mut Attempt,
+    shards: &[u16],
+    words: &[&str],
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let caller = attempt.origin.caller;
+    primaries::gather(
+        attempt,
+        shards,
+        (caller, caller.consistency),
+        words.iter().map(|it| it.as_bytes()),
+    )
+    .await
+}
+
+/// `SWAPDB` with a colocated database, whose keys change slots.
+pub(super) async fn swap(
+    attempt: &mut Attempt,
+    dbs: [i64; 2],
+    reply: &mut Reply,
+) -> Result<(), Failure> {
+    let [Some(one), Some(other)] = dbs.map(|db| attempt.context().database(db)) else {
+        return Err(NO_DATABASE.into());
+    };
+    attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
+    let (shards, mut keys) = (attempt.rounds.lockable_shards(), BTreeSet::new());
+    let held = attempt.exchange.get().reply_size.held();
+    attempt.origin.spec = None;
+    for db in [one, other] {
+        let caller = Caller { db, proto: Proto::Resp2, ..attempt.origin.caller };
+        for part in
+            primaries::gather(attempt, &shards, (caller, None), [&b"KEYS"[..], b"*"].into_iter())
+                .await?
+        {
+            keys.extend(Encoded(&part).elements().map(|key| key.bulk().to_vec()));
+        }
+        attempt.exchange.get().reply_size.release_to(held);
+    }
+    for round in Vec::from_iter(keys).chunks(ROUND_KEYS_MAX) {
+        let places = |dbs: [u8; 2]| round.iter().flat_map(move |key| dbs.map(|db| (db, &key[..])));
+        let swapped = async {
+            let items = fetch(
+                attempt,
+                places([one, other]).map(|(db, key)| Operation::new(db, key, Action::FetchToMove)),
+            )
+            .await?;
+            let writes = places([other, one]).zip(items).map(|((db, key), item)| {
+                Operation::new(db, key, item.map_or(Action::Remove, Action::Put))
+            });
+            attempt.apply(writes, |_| Ok(())).await
+        };
+        if swapped.await.is_err() {
+            // Half a swap must not commit.
+            return attempt.exchange.abort(Abort::Refused(SWAP_FAILED)).await;
+        }
+    }
+    reply.encoder(attempt.origin.caller.proto).ok();
+    Ok(())
+}
+
+impl Move {
+    fn operation<'a>(&'a self, db: u8, slot: u16, action: Action<'a>) -> Operation<'a> {
+        Operation { slot: Some(slot), ..Operation::new(db, &self.key[..], action) }
+    }
+}
