@@ -61,6 +61,12 @@ pub(crate) enum Bug {
     EarlyRelocation,
     /// A database opens although the move of its keys was interrupted.
     EarlyOpening,
+    /// A read without locks takes a slot that is locked or unconfirmed.
+    VersionUnderLock,
+    /// It validates a node's values before the other nodes have answered.
+    EarlyValidation,
+    /// It reads the keys that it does not validate before the other nodes have answered.
+    EarlyOwnRead,
 }
 
 #[cfg(test)]

@@ -66,8 +66,10 @@ impl Features {
     /// The Raft log may contain `Change::Busy` and `Change::Relocated`, `Request::CrossGroup` is
     /// understood, and an operation may name its slot.
     pub const GROWTH: Features = Features(1 << 38);
+    /// Shards understand `Message::Read`.
+    pub const READS: Features = Features(1 << 39);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 39) - 1);
+    pub const SUPPORTED: Features = Features((1 << 40) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -23,7 +23,7 @@ use velodrome_transactions::Reply;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
 use crate::mail::client::{Client, Introduction};
-use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
+use crate::mail::distributed::{CommitRequest, LockShards, Read, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::records::{OldReport, Records};
@@ -308,6 +308,8 @@ pub(crate) enum Message {
     Fsync { core: u16, id: u64 },
     /// Reply to [`Message::Fsync`].
     Fsynced { id: u64 },
+    /// Reads keys of any shards of the receiver's node without locks.
+    Read(Read),
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

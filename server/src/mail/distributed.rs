@@ -10,10 +10,11 @@
 
 use serde::{Deserialize, Serialize};
 use velodrome_config::Consistency;
+use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::{LockSet, Mode};
 
-use crate::mail::batch::{Ticket, TransactionBatch, TransactionId};
+use crate::mail::batch::{Caller, Ticket, TransactionBatch, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, Rollback};
@@ -54,6 +55,26 @@ pub(crate) struct LockShards {
     /// By the shard's number on its node.
     pub(crate) locks: Vec<(u16, RemoteLocks)>,
 }
+
+/// One node's part of a read without locks (`transaction/validated_read.rs`). The answer is the version of
+/// its keys as a bulk string, followed by the command's reply; or an error if it takes locks after all.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Read {
+    pub(crate) ticket: Ticket,
+    pub(crate) caller: Caller,
+    /// An `MGET` or `EXISTS`.
+    pub(crate) args: ArgumentBuffer,
+    /// Only the version is wanted.
+    pub(crate) is_validation: bool,
+    /// How often it has waited for a store.
+    #[serde(skip)]
+    pub(crate) retries: usize,
+}
+
+/// The cluster revision, the sum of some keys' slot versions, and how many of the keys exist. Within a
+/// revision, slot versions only grow, so the keys are unchanged for as long as this is. The count shows
+/// a key that has expired without being removed.
+pub(crate) type KeysVersion = [u64; 3];
 
 /// A [`LockSet`] on the wire. `true` stands for an exclusive lock.
 #[derive(Debug, Serialize, Deserialize)]

@@ -212,6 +212,9 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::Probe { transaction }
         | Message::Fetched { transaction, .. } => transaction.shard = to,
         Message::Replication(all) => return all.iter().all(|(_, message)| message.is_sound()),
+        Message::Read(read) => {
+            return read.args.is_valid() && validate_caller(&mut read.caller, from);
+        }
         Message::Client(it) => it.identity.id = remote_client_id(it.identity.id, from),
         Message::Report { client, .. } => *client = local_client_id(*client),
         Message::Records(records) => {

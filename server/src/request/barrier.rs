@@ -19,7 +19,7 @@ use crate::mail::routes::NO_ADDRESS;
 use crate::request::plan::exceeds_step;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
-use crate::transaction::job::{keys_of, runs_on_any_node, slots_of, uses_other_slots};
+use crate::transaction::job::{runs_on_any_node, slots_of, uses_other_slots};
 
 impl Shard {
     /// Whether a forwarded command is more than a step in one store and one replication group.

@@ -58,7 +58,7 @@ use crate::session::wire::Wire;
 use crate::session::{Options, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
-use crate::transaction::job::{keys_of, mode_of, slots_of};
+use crate::transaction::job::{mode_of, slots_of};
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly

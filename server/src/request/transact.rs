@@ -12,7 +12,7 @@ use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{is_usually_short, keys_of, slots_of};
+use crate::transaction::job::{is_usually_short, slots_of};
 use crate::transaction::runtime::direct::{Interrupted, Origin};
 use crate::transaction::table::Start;
 

@@ -31,6 +31,7 @@ use crate::transaction::plan::{Isolation, Locking, plan};
 use crate::transaction::relocation;
 use crate::transaction::rounds::Rounds;
 use crate::transaction::side_effects::SideEffects;
+use crate::transaction::validated_read::ValidatedRead;
 use crate::transaction::wait::Wait;
 
 /// The reply when no node serves a key in time.
@@ -131,6 +132,12 @@ impl Coordinator {
         let is_replicated = self.exchange.get().view.is_replicated;
         if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
             return Box::pin(wait.run(&self.exchange, self.id, job.caller)).await;
+        }
+        if is_replicated
+            && let Some(read) = ValidatedRead::of(&self.exchange, self.id, &job)
+            && let Some(reply) = read.run().await
+        {
+            return reply;
         }
         match self.transact(&job, continuation).await {
             Outcome::Reply(reply) => reply,

@@ -4,7 +4,7 @@
 //! have been filled in.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::rc::Rc;
@@ -232,6 +232,8 @@ pub(crate) struct Exchange {
     pub(crate) is_abandoned: bool,
     /// It has used keys of another node for a tracking client that this shard does not have.
     pub(crate) has_untracked_keys: bool,
+    /// The slots whose hits and misses a read without locks has counted before it failed.
+    pub(super) counted_slots: BTreeSet<u16>,
     /// When the current round ends without the results that are missing.
     pub(super) round_until_ms: Option<u64>,
     /// The atomic commit has lacked a vote, so only a quorum is known to have it.
@@ -276,6 +278,7 @@ impl Exchange {
             written_groups: GroupSet::default(),
             is_abandoned: false,
             has_untracked_keys: false,
+            counted_slots: BTreeSet::new(),
             round_until_ms: None,
             has_inquired: false,
             participants: SmallVec::new(),

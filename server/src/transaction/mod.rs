@@ -58,6 +58,7 @@ mod spanning;
 mod spelling;
 pub(crate) mod sweep;
 pub(crate) mod table;
+mod validated_read;
 pub(crate) mod wait;
 pub(crate) mod waiters;
 pub(crate) mod watch;

@@ -269,6 +269,7 @@ impl Rounds {
         let request = Request { ticket, caller, slot, args };
         let counts_lookups = match &task {
             Task::Apply(operation) => operation.counts_lookups(),
+            _ if self.exchange.get().counted_slots.contains(&slot) => false,
             _ => !spec.is_some_and(|spec| matches!(spec.name, "msetnx" | "msetex")),
         };
         let op = Op { request, spec, client_shard, is_timed, counts_lookups, task };

@@ -434,7 +434,7 @@ impl Shard {
         }
     }
 
-    fn send_for(&mut self, id: TransactionId, to: u16, message: Message, wire: &mut impl Wire) {
+    fn send_for(&mut self, id: TransactionId, mut to: u16, message: Message, wire: &mut impl Wire) {
         let mut message = match message {
             Message::Commit(request)
                 if Some(request.id.coordinator) == self.store.replication().me
@@ -444,6 +444,7 @@ impl Shard {
                 let from = self.env.id;
                 return self.with_store(to, |it| it.accept_commit(from, request, wire));
             }
+            Message::Read(read) if to == self.env.id => return self.serve_own_read(read),
             other => other,
         };
         match &mut message {
@@ -457,6 +458,7 @@ impl Shard {
             Message::Release { blocked, reply } if to == self.env.id => {
                 return self.worker.release(*blocked, reply.take());
             }
+            Message::Read(_) if let Some((end, _)) = self.env.link_end(to) => to = end,
             Message::Run { offset, .. } => *offset = self.env.mail.order.next_offset(),
             _ => {}
         }

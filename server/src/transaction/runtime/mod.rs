@@ -24,4 +24,5 @@ mod pipelining;
 mod relocation;
 mod remote;
 mod swap;
+mod validated_read;
 mod watch;

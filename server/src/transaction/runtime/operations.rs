@@ -278,7 +278,8 @@ impl Shard {
             let ctx = &ExecContext { now_ms, ..self.env.ctx };
             save_written_keys(self.store.engine_mut(), (spec, command), caller.db, ctx);
         }
-        if !self.store.is_observed(&caller) {
+        // A read that counts no miss notifies of none.
+        if !self.store.is_observed(&caller) || !(op.counts_lookups || writes || caller.tracks) {
             return Ok(());
         }
         self.store.participants().activate(participant);

@@ -1,0 +1,189 @@
+//! `MGET` and `EXISTS` on several nodes, without locks.
+//!
+//! ```text
+//!   other nodes   ── read ──►              ── validate ──►
+//!   this node                  ── read ──►
+//! ```
+//!
+//! Each node reads its keys in one step, and returns their version (`runtime/validated_read.rs`). If no
+//! version has changed by the second round, all values were current while this node read its own.
+//! Otherwise the command takes locks. At consistency `one`, nothing is validated.
+
+use std::iter;
+
+use smallvec::SmallVec;
+use velodrome_config::Consistency;
+use velodrome_control::features::Features;
+use velodrome_protocol::command::{Command, Keys, Spec};
+use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder};
+use velodrome_transactions::Reply;
+
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::batch::{Caller, Message, Ticket, TransactionId};
+use crate::mail::distributed::{KeysVersion, Read};
+use crate::mail::step::OpResult;
+use crate::planted::Bug;
+use crate::transaction::exchange::{Action, ExchangeHandle};
+use crate::transaction::job::Job;
+
+/// The length of a version in an answer.
+const VERSION_LEN: usize = "$24\r\n\r\n".len() + size_of::<KeysVersion>();
+/// A longer command takes locks, under which it can pause.
+const KEYS_MAX: usize = 2048;
+
+/// One such command.
+pub(super) struct ValidatedRead<'a> {
+    exchange: &'a ExchangeHandle,
+    id: TransactionId,
+    caller: Caller,
+    spec: &'static Spec,
+    keys: Keys<'a>,
+    pieces: Vec<Piece>,
+    /// For each key, the index of its piece.
+    piece_of: Vec<usize>,
+}
+
+/// Keys that one node reads in a step.
+struct Piece {
+    /// A shard of that node.
+    to: u16,
+    indexes: SmallVec<[u16; 16]>,
+    /// Their version and the reply, once they are read.
+    answer: Vec<u8>,
+}
+
+impl<'a> ValidatedRead<'a> {
+    /// `None` for other jobs, and if the client wants replicas to confirm its reads.
+    pub(super) fn of(
+        exchange: &'a ExchangeHandle,
+        id: TransactionId,
+        job: &'a Job,
+    ) -> Option<Self> {
+        let (spec, Command::MGet { keys } | Command::Exists { keys }) = job.command()? else {
+            return None;
+        };
+        let (view, caller) = (&exchange.get().view, job.caller);
+        if keys.len() > KEYS_MAX
+            || job.client_shard != view.shard
+            || caller.reports_cost
+            || caller.consistency.is_some_and(|level| level != Consistency::One)
+        {
+            return None;
+        }
+        let (mut pieces, mut piece_of) = (Vec::<Piece>::new(), Vec::with_capacity(keys.len()));
+        for (index, (key, _)) in (0..).zip(keys.iter()) {
+            let to = match view.routes.shard_of_key(caller.db, key) {
+                shard if view.routes.is_local(shard) => view.shard,
+                shard => view.routes.peer(shard)?.addresses.start,
+            };
+            let open =
+                pieces.iter().rposition(|it| it.to == to && it.indexes.len() < KEYS_PER_OP_MAX);
+            let at = open.unwrap_or_else(|| {
+                pieces.push(Piece { to, indexes: SmallVec::new(), answer: Vec::new() });
+                pieces.len() - 1
+            });
+            pieces[at].indexes.push(index);
+            piece_of.push(at);
+        }
+        let is_able =
+            |it: &Piece| view.features_of(it.to).is_some_and(|it| it.contains(Features::READS));
+        let applies = pieces.iter().any(|it| it.to != view.shard) && pieces.iter().all(is_able);
+        applies.then_some(Self { exchange, id, caller, spec, keys, pieces, piece_of })
+    }
+
+    /// Returns the reply; `None` if the command needs locks.
+    pub(super) async fn run(mut self) -> Option<Reply> {
+        self.exchange.get().begin_attempt();
+        let (is_valid, exchange) = (self.read().await, self.exchange);
+        if is_valid {
+            return Some(Reply::of(self.caller.proto, |out| self.write(out)));
+        }
+        let slots = exchange.get().view.routes.slots(self.caller.db);
+        let counted =
+            self.pieces.iter().filter(|it| !it.answer.is_empty()).flat_map(|it| &it.indexes);
+        exchange.get().counted_slots =
+            counted.map(|at| slots.of(self.keys.key((*at).into()))).collect();
+        exchange.perform(Action::Restart).await;
+        None
+    }
+
+    async fn read(&mut self) -> bool {
+        let (shard, level) = {
+            let exchange = &mut *self.exchange.get();
+            exchange.began_ns = Some(exchange.now_ns);
+            (exchange.view.shard, exchange.view.level_of(&self.caller))
+        };
+        let own = self.pieces.iter().position(|it| it.to == shard);
+        let is_other = |at| Some(at) != own;
+        if level == Consistency::One || Bug::EarlyOwnRead.is_planted() {
+            return self.round(|_| true, false).await
+                && (level == Consistency::One || self.round(is_other, true).await);
+        }
+        self.round(is_other, false).await
+            && (!Bug::EarlyValidation.is_planted() || self.round(is_other, true).await)
+            && self.round(|at| !is_other(at), false).await
+            && (Bug::EarlyValidation.is_planted() || self.round(is_other, true).await)
+    }
+
+    /// Reads or validates some pieces. Returns whether all have succeeded.
+    async fn round(&mut self, is_asked: impl Fn(usize) -> bool, is_validation: bool) -> bool {
+        let asked = (0..self.pieces.len()).filter(|at| is_asked(*at));
+        self.exchange.get().begin_round();
+        for Piece { to, indexes, .. } in asked.clone().map(|at| &self.pieces[at]) {
+            let (mut exchange, mut args) = (self.exchange.get(), ArgumentBuffer::default());
+            let words = iter::once(self.spec.name.as_bytes())
+                .chain(indexes.iter().map(|at| self.keys.key((*at).into())));
+            args.reserve(1 + indexes.len(), words.clone().map(<[u8]>::len).sum());
+            args.push(words);
+            let ticket =
+                Ticket::TransactionPart { transaction: self.id, part: exchange.add_part() };
+            exchange.send(
+                *to,
+                Message::Read(Read {
+                    ticket,
+                    caller: self.caller,
+                    args,
+                    is_validation,
+                    retries: 0,
+                }),
+            );
+        }
+        if self.exchange.unless_aborted(self.exchange.flush()).await.is_err() {
+            return false;
+        }
+        let mut has_succeeded = true;
+        for (index, at) in asked.enumerate() {
+            match self.exchange.get().take_result(index) {
+                OpResult::Reply { bytes, .. }
+                    if bytes.starts_with(b"$") && bytes.len() >= VERSION_LEN =>
+                {
+                    match is_validation {
+                        true => has_succeeded &= self.pieces[at].answer.starts_with(&bytes),
+                        false => self.pieces[at].answer = bytes,
+                    }
+                }
+                _ => has_succeeded = false,
+            }
+        }
+        has_succeeded
+    }
+
+    fn write(&self, out: &mut Encoder<'_>) {
+        let replies = self.pieces.iter().map(|it| Encoded(&it.answer[VERSION_LEN..]));
+        if let Some(error) = replies.clone().find(|it| it.is_error()) {
+            return out.encoded(error.0);
+        }
+        if self.spec.name == "exists" {
+            return out.integer(replies.map(Encoded::integer).sum());
+        }
+        out.bytes().reserve(self.pieces.iter().map(|it| it.answer.len()).sum());
+        let mut values: SmallVec<[_; 8]> = replies.map(Encoded::elements).collect();
+        out.array(self.keys.len());
+        for at in &self.piece_of {
+            match values[*at].next() {
+                Some(value) => out.encoded(value.0),
+                None => out.null(),
+            }
+        }
+    }
+}
