@@ -60,6 +60,7 @@ pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{
     HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch, prefetch_whole,
+    trim_spare_mappings,
 };
 pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};

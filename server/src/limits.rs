@@ -42,6 +42,9 @@ pub(crate) const ARGUMENTS_PER_BATCH_MAX: usize = 320;
 /// more than the least loaded shard.
 pub(crate) const CPU_AFFINITY_SLACK_CONNECTIONS: usize = 4;
 
+/// The most memory of freed large values that a node keeps for the next ones.
+pub(crate) const SPARE_MAPPINGS_BYTES_MAX: usize = 64 << 20;
+
 /// Receives are throttled for this long after part of a large value arrives.
 pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
 
@@ -337,6 +340,8 @@ pub(crate) const LOG_INBOX_BYTES_MAX: usize = 2 * BACKLOG_POOL_BYTES;
 pub(crate) const ROUND_BYTES_MAX: usize = 512 << 10;
 /// One thread applies a smaller round in all stores. Their owners share a larger one.
 pub(crate) const BORROWED_ROUND_BYTES_MAX: usize = ROUND_BYTES_MAX / 4;
+/// On several CPUs, they also share one with this many effects, which outweigh their wake-ups.
+pub(crate) const PARALLEL_EFFECTS_MIN: usize = 128;
 
 /// How long a request waits for its key to be served again.
 pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;

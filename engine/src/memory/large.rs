@@ -18,8 +18,10 @@ use crate::error::EngineError;
 use crate::limits::{DATABASES_MAX, DISCARDED_COLLECTIONS_MAX, GROWTH_SHARE, STEP_BYTES_MAX};
 use crate::memory::busy::{BusyBytes, BusyMark};
 use crate::memory::defragment::Pass;
+use crate::memory::mapping::copy_to_uncached;
 use crate::memory::mapping::{Mapping, page_len};
 use crate::memory::segments::Address;
+use crate::memory::spare;
 
 /// Bytes of the surrounding request that may stay in a value's mapping.
 const REQUEST_BYTES_KEPT_MAX: usize = 8 << 10;
@@ -39,8 +41,10 @@ pub struct LargeValue {
     /// Offset of the value in the mapping. The start of its request precedes it.
     start: usize,
     len: usize,
-    /// Bytes beyond this offset were never written, so they are zero.
+    /// Bytes beyond this offset were never written.
     written: usize,
+    /// So many bytes of the mapping come from an earlier value. Unwritten ones beyond them are zero.
+    reused: usize,
     /// The records that store it, and the queues in which it waits to be freed. Only its last owner
     /// queues it, because two queues would wait for each other's reference for ever.
     owners: AtomicUsize,
@@ -67,8 +71,17 @@ impl LargeValue {
     fn with_capacity(start: usize, len: usize, capacity: usize) -> Result<Self, EngineError> {
         assert!(start + len <= capacity, "the value fits in its mapping");
         let mapped = pages(capacity);
-        let mapping = Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?;
-        Ok(Self { mapping, start, len, written: 0, owners: AtomicUsize::new(0) })
+        let (mapping, reused) = match spare::take(mapped) {
+            Some(mapping) => {
+                let reused = mapping.len();
+                (mapping, reused)
+            }
+            None => (Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?, 0),
+        };
+        let mut value =
+            Self { mapping, start, len, written: 0, reused, owners: AtomicUsize::new(0) };
+        value.remap(mapped)?;
+        Ok(value)
     }
 
     /// A copy of `bytes` that can grow to `capacity` bytes in place.
@@ -104,8 +117,8 @@ impl LargeValue {
         let (from, capacity) = (self.written, self.mapping.len() - self.written);
         let count = bytes.len().min(capacity);
         // One system call instead of a page fault for each page.
-        self.mapping.populate(from..from + count);
-        self.mapping.bytes_mut()[from..from + count].copy_from_slice(&bytes[..count]);
+        self.mapping.populate(from.max(self.reused)..from + count);
+        copy_to_uncached(&mut self.mapping.bytes_mut()[from..from + count], &bytes[..count]);
         self.written += count;
         count
     }
@@ -125,7 +138,12 @@ impl LargeValue {
     }
 
     fn remap(&mut self, capacity: usize) -> Result<(), EngineError> {
-        self.mapping.resize(pages(capacity)).map_err(|_| out_of_memory(pages(capacity)))
+        let mapped = pages(capacity);
+        if mapped != self.mapping.len() {
+            self.mapping.resize(mapped).map_err(|_| out_of_memory(mapped))?;
+        }
+        self.reused = self.reused.min(mapped);
+        Ok(())
     }
 
     /// Gives up one ownership, unless it is the last. Returns whether it did.
@@ -145,9 +163,10 @@ impl LargeValue {
         if let growth @ 1.. = self.growth_for(len) {
             self.remap(self.mapping.len() + growth)?;
         }
-        let end = self.start + self.len;
-        if self.written > end {
-            self.mapping.bytes_mut()[end..self.written].fill(0);
+        let (end, used) =
+            (self.start + self.len, self.written.max(std::mem::take(&mut self.reused)));
+        if used > end {
+            self.mapping.bytes_mut()[end..used].fill(0);
         }
         self.len = self.len.max(len);
         self.written = self.start + self.len;
@@ -251,7 +270,7 @@ impl LargeRequest {
 
     /// Memory used by the bytes received so far.
     pub fn memory_bytes(&self) -> usize {
-        pages(self.value.written)
+        pages(self.value.written.max(self.value.reused))
     }
 }
 
@@ -637,14 +656,24 @@ impl LargeValues {
             self.account_collection_freed(freed as u64);
             return freed;
         }
-        if self.freeing.is_none() {
-            self.freeing = self.next_to_free();
+        if self.freeing.is_none()
+            && let Some((value, counted)) = self.next_to_free()
+        {
+            let mapped = value.mapped_len();
+            let Some(mapping) = spare::keep(value.mapping) else {
+                return self.account_freed(mapped, counted).min(STEP_BYTES_MAX);
+            };
+            self.freeing = Some((LargeValue { mapping, ..value }, counted));
         }
         let Some((value, counted)) = self.freeing.take() else { return self.free_discarded_step() };
         let (freed_len, rest) = value.shrink(STEP_BYTES_MAX);
-        *(if counted { &mut self.bytes } else { &mut self.pinned_bytes }) -= freed_len as u64;
         self.freeing = rest.map(|value| (value, counted));
-        freed_len
+        self.account_freed(freed_len, counted)
+    }
+
+    fn account_freed(&mut self, len: usize, is_counted: bool) -> usize {
+        *(if is_counted { &mut self.bytes } else { &mut self.pinned_bytes }) -= len as u64;
+        len
     }
 
     fn free_discarded_step(&mut self) -> usize {

@@ -208,6 +208,29 @@ impl Drop for Mapping {
 
 /// Bytes in a cache line.
 pub(crate) const LINE_LEN: usize = 64;
+const PREFETCH_AHEAD_LEN: usize = 4 << 10;
+
+/// Copies bytes to memory that is probably in no CPU cache.
+#[inline(always)]
+pub(crate) fn copy_to_uncached(to: &mut [u8], from: &[u8]) {
+    if from.len() < 2 * PREFETCH_AHEAD_LEN {
+        to.copy_from_slice(from)
+    } else {
+        copy_with_prefetch(to, from)
+    }
+}
+
+/// This takes 8 µs for 64 KiB, where `memcpy` takes 12 and non-temporal stores 15.
+#[inline(never)]
+fn copy_with_prefetch(to: &mut [u8], from: &[u8]) {
+    assert_eq!(to.len(), from.len());
+    let ((lines, rest), (sources, last)) = (to.as_chunks_mut::<LINE_LEN>(), from.as_chunks());
+    for (at, source) in sources.iter().enumerate() {
+        lines.get(at + PREFETCH_AHEAD_LEN / LINE_LEN).into_iter().for_each(prefetch_l2);
+        lines[at] = *source;
+    }
+    rest.copy_from_slice(last);
+}
 
 /// Prefetches the cache line of `target`. This is a hint and reads nothing.
 #[inline(always)]

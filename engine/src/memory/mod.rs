@@ -16,6 +16,7 @@ mod mapping;
 mod page_sizes;
 mod record;
 mod segments;
+mod spare;
 
 pub(crate) use cursor::RecordCursor;
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
@@ -31,3 +32,4 @@ pub(crate) use record::{
     RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, ScheduledExpiry, Shape,
 };
 pub(crate) use segments::{Address, Queue, Segment, Segments, State};
+pub use spare::trim_spare_mappings;

@@ -28,6 +28,7 @@ use core::num::NonZeroU64;
 use crate::change::Version;
 use crate::compression::{PREFIX_LEN, Prefix};
 use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX};
+use crate::memory::mapping::copy_to_uncached;
 
 pub(super) const HEADER_LEN: usize = 16;
 const EXPIRY_LEN: usize = 6;
@@ -287,7 +288,7 @@ impl Header<'_> {
         let content = write_header(bytes, self.version, shape, self.scheduled_expiry, extra_fields);
         let (key, rest) = content.split_at_mut(self.key.len());
         key.copy_from_slice(self.key);
-        rest[..value.len()].copy_from_slice(value);
+        copy_to_uncached(&mut rest[..value.len()], value);
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use velodrome_control::status::WAITING;
 use velodrome_control::{ControlEvent, ControlHandle, ControlRequest, Operation};
+use velodrome_engine::trim_spare_mappings;
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
@@ -74,6 +75,8 @@ pub(crate) struct Turn<W> {
     pub(crate) heap: Option<ShardHeap>,
     /// Connections whose peers have stopped sending. What they have sent still runs.
     half_closed: Vec<(ConnId, CloseReason)>,
+    /// Ticks must go on until they are unmapped.
+    has_spare_mappings: bool,
     tick_set: bool,
     tick_due: bool,
     due_set_ms: u64,
@@ -190,6 +193,7 @@ impl<W: Wire> Turn<W> {
             spin: Spin::default(),
             heap: None,
             half_closed: Vec::new(),
+            has_spare_mappings: false,
             tick_set: false,
             tick_due: false,
             due_set_ms: u64::MAX,
@@ -292,6 +296,11 @@ impl<W: Wire> Turn<W> {
         if self.tick_due {
             (self.tick_set, self.tick_due) = (false, false);
             self.shard.tick(&mut self.wire);
+            self.has_spare_mappings = self.heap.is_some()
+                && trim_spare_mappings(
+                    self.shard.env.ctx.now_ms,
+                    self.shard.env.client_budget.spare_mappings_bytes_max(),
+                );
         }
         self.shard.store.request_memory_if_low(&mut self.shard.env);
         self.close_finished();
@@ -645,7 +654,7 @@ impl<W: Wire> Turn<W> {
             self.due_set_ms = due_ms;
             self.wire.set_alarm(due_ms.saturating_sub(now_ms), DUE);
         }
-        if !self.tick_set && self.shard.wants_ticks() {
+        if !self.tick_set && (self.shard.wants_ticks() || self.has_spare_mappings) {
             self.tick_set = true;
             let in_ms =
                 if self.shard.worker.clients().count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };

@@ -11,7 +11,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::limits::{
     CLIENT_BYTES_REPORTED_MIN, CLIENT_SHARES, INPUT_STALL_BYTES, MULTI_QUEUE_BYTES_MAX,
-    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES,
+    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, SPARE_MAPPINGS_BYTES_MAX,
 };
 
 /// One size class for each power of two. The last has all larger sizes too.
@@ -137,6 +137,11 @@ impl ClientBudget {
     /// The maximum size of a shard's before-images for one export.
     pub(crate) fn export_bytes_max(&self) -> usize {
         self.bytes_max / 2 / self.shards
+    }
+
+    /// The memory that the node may keep for the next large requests: a part of what its clients leave.
+    pub(crate) fn spare_mappings_bytes_max(&self) -> usize {
+        self.spare_bytes(self.node.bytes.load(Relaxed)).min(SPARE_MAPPINGS_BYTES_MAX)
     }
 
     /// The maximum size of a MULTI queue.
