@@ -1,7 +1,7 @@
 //! A shard's access to the node's log.
 //!
-//! A shard collects its changes and the replies that wait for them, and takes the log's mutex a few
-//! times in a turn that writes. Reads take none.
+//! A shard collects its changes and the replies that wait for them, and takes the log's mutex twice in a turn
+//! that writes: to queue its entry, and to collect what has ended. Reads take none.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -16,9 +16,10 @@ use velodrome_sync::ShardSet;
 use crate::cluster::replication::{RangeRequest, ReadStatus};
 use crate::durability::aof::{Aof, Buffer, Mark};
 use crate::limits::ACKS_WAITING_MAX;
+use crate::log::permits::{LEVELS, Permit, Permits};
 use crate::log::round::Task;
 use crate::log::sequencer::{Entry, Item};
-use crate::log::state::{FIRST_ITEM, LEVELS, Log, Notices, Output};
+use crate::log::state::{FIRST_ITEM, Log, Notices, Output};
 use crate::log::waiters::{Condition, Waiter};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::{Change, GroupMessage};
@@ -65,8 +66,8 @@ impl NodeLog {
         let mut log = self.log.lock();
         if log.replica().is_none() {
             log.sequencer().close();
-            log.advance();
         }
+        log.advance();
     }
 }
 
@@ -82,7 +83,8 @@ pub(crate) struct LogHandle {
     items: Vec<Item>,
     waiters: Vec<Waiter>,
     /// The levels at which this thread may write until it next sends.
-    permit: Option<[bool; LEVELS.len()]>,
+    permit: Option<Permit>,
+    permits: Arc<CachePadded<Permits>>,
     /// The change in the number of writers that the log has yet to learn.
     writers: isize,
     /// The replies to this shard's own clients that wait.
@@ -98,8 +100,10 @@ pub(crate) struct LogHandle {
 
 impl LogHandle {
     pub(crate) fn new(shared: Arc<NodeLog>, shard: u16) -> Self {
+        let permits = shared.log.lock().permits();
         Self {
             aof: shared.aof.clone(),
+            permits,
             shared,
             shard,
             open: Entry::default(),
@@ -144,7 +148,8 @@ impl LogHandle {
     #[inline]
     pub(crate) fn prepare(&mut self, now_ms: u64, level: Level) -> Result<(), Refusal> {
         let at = LEVELS.iter().position(|it| *it == level).expect("a write has one of these");
-        if self.permit.is_some_and(|levels| levels[at]) {
+        let is_first = self.permit.is_none();
+        if self.permit.get_or_insert_with(|| self.permits.take(now_ms))[at] {
             return Ok(());
         }
         let mut log = self.shared.log.lock();
@@ -152,9 +157,11 @@ impl LogHandle {
         let prepared = LEVELS.map(|level| log.prepare(level));
         if let Err(refusal) = prepared[at] {
             log.mark_refused(at);
+            // Retries must not hold up the handover that they wait for.
+            self.permits.add_writers(-isize::from(self.permit.take_if(|_| is_first).is_some()));
             return Err(refusal);
         }
-        log.add_writers(self.permit.replace(prepared.map(|it| it.is_ok())).is_none().into());
+        self.permit = Some(prepared.map(|it| it.is_ok()));
         Ok(())
     }
 
@@ -248,12 +255,16 @@ impl LogHandle {
     /// This shard's waiters whose waits are over.
     pub(crate) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
         let ended = self.shared.log.lock().take_ended(self.shard, now_ms);
-        for Waiter { replies, acks, .. } in &ended {
+        self.count_ended(&ended);
+        ended
+    }
+
+    fn count_ended(&mut self, ended: &[Waiter]) {
+        for Waiter { replies, acks, .. } in ended {
             self.local_replies -=
                 replies.iter().filter(|it| it.is_for_client_of(self.shard)).count();
             self.acks -= acks.len();
         }
-        ended
     }
 
     pub(crate) fn local_replies(&self) -> usize {
@@ -297,11 +308,8 @@ impl LogHandle {
     }
 
     fn report_writers(&mut self) {
-        let mut log = self.shared.log.lock();
-        log.add_writers(std::mem::take(&mut self.writers));
-        let has_to_send = log.has_to_send();
-        drop(log);
-        if has_to_send {
+        self.permits.add_writers(std::mem::take(&mut self.writers));
+        if self.shared.log.lock().has_to_send() {
             self.request_send();
         }
     }
@@ -310,17 +318,19 @@ impl LogHandle {
         let mut entry = std::mem::take(&mut self.open);
         assert_eq!(entry.changes.len(), self.slots.len(), "each changed slot gets the number");
         entry.join();
-        let waiters = std::mem::take(&mut self.waiters).into_iter().map(Item::Waiter);
-        let (items, writers) = (std::mem::take(&mut self.items), std::mem::take(&mut self.writers));
-        let (number, is_primary) = self.with(now_ms, |log| {
-            log.add_writers(writers);
-            let number = log.sequencer().next_number();
-            if !entry.is_empty() {
-                log.sequencer().push(Item::Entry { number, entry, missing: 0 });
-            }
-            items.into_iter().chain(waiters).for_each(|item| log.sequencer().push(item));
-            (number, log.replica().is_some_and(|it| it.is_primary()))
-        });
+        let mut log = self.shared.log.lock();
+        self.permits.add_writers(std::mem::take(&mut self.writers));
+        // A primary's sender lets the log go on, once for the entries of all threads.
+        let is_left_to_sender = log.is_primary() && self.items.is_empty();
+        let (number, waiters) =
+            (log.sequencer().next_number(), self.waiters.drain(..).map(Item::Waiter));
+        if !entry.is_empty() {
+            log.sequencer().push(Item::Entry { number, entry, missing: 0 });
+        }
+        self.items.drain(..).chain(waiters).for_each(|item| log.sequencer().push(item));
+        drop(log);
+        let is_primary = is_left_to_sender
+            || self.with(now_ms, |log| log.replica().is_some_and(|it| it.is_primary()));
         let number = if Bug::UnconfirmedSlot.is_planted() { 0 } else { number };
         self.slots.iter().for_each(|slot| self.last_entry(*slot).store(number, Relaxed));
         self.slots.clear();
@@ -362,6 +372,7 @@ impl LogHandle {
         let mut log = shared.log.lock();
         log.see_time(now_ms);
         let submitted = self.aof.as_ref().map(|aof| aof.submitted());
+        log.sequence_queued();
         let result = change(&mut log);
         let (status, notified, assigned) = log.advance();
         // All shards read these, so they are written only when they change.
@@ -387,14 +398,16 @@ impl LogHandle {
         result
     }
 
-    /// What the log has for this shard, apart from tasks and waiters.
-    pub(crate) fn take_notices(&self) -> Notices {
-        self.shared.log.lock().take_notices(self.shard)
+    /// All that the log has for this shard.
+    pub(crate) fn take_notices(&mut self, now_ms: u64) -> Notices {
+        let notices = self.shared.log.lock().take_notices(self.shard, now_ms);
+        self.count_ended(&notices.ended);
+        notices
     }
 
-    /// A store's tasks in the current round.
+    /// A borrowed store's tasks in the current round.
     pub(crate) fn take_tasks(&self, store: u16) -> Vec<Task> {
-        self.shared.log.lock().take_tasks(store, store == self.shard)
+        self.shared.log.lock().take_tasks(store)
     }
 
     /// Makes a shard look for notices and tasks.

@@ -38,6 +38,7 @@
 pub(crate) mod handle;
 pub(crate) mod large_writes;
 mod outbox;
+mod permits;
 mod positions;
 mod read_ahead;
 pub(crate) mod round;

@@ -1,18 +1,19 @@
 //! Rounds: work that the stores do for the shared log, each in its own time.
 
-use std::sync::Arc;
-
 use smallvec::SmallVec;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Standing, Version};
 use velodrome_sync::ShardSet;
 
 use crate::cluster::ledger::Record;
-use crate::limits::BORROWED_ROUND_BYTES_MAX;
+use crate::limits::{BORROWED_ROUND_BYTES_MAX, PARALLEL_EFFECTS_MIN};
 use crate::log::positions::group_at;
 use crate::log::updates::Update;
 use crate::mail::groups::GroupSet;
-use crate::mail::replication::Change;
+use crate::mail::replication::{Change, PartAt};
+
+/// The initial capacity for a store's parts of an entry.
+const PARTS_EXPECTED: usize = 64;
 
 /// What a store does in a round.
 #[derive(Clone, Debug)]
@@ -23,8 +24,8 @@ pub(crate) enum Task {
     Promote(u32),
     /// Rolls back its transactions, and stops being the primary.
     Demote,
-    /// Applies the parts of an entry that are in its groups. The list has the group of each part.
-    Apply(Change, Arc<[u16]>),
+    /// Applies these parts of an entry, each with its group.
+    Apply(Change, Vec<(u16, PartAt)>),
     /// Replaces a range of a group's items.
     Replace { group: u16, after: u64, until: Option<u64>, items: Vec<(Version, Change)> },
 }
@@ -49,8 +50,11 @@ pub(crate) struct Capacity {
     pub(crate) key_len_max: usize,
 }
 
-/// The group of each part of an entry, and all of them.
-pub(super) type Layout = (Arc<[u16]>, GroupSet);
+/// The groups of an entry, and each store's parts.
+pub(super) struct Layout {
+    pub(super) groups: GroupSet,
+    parts: SmallVec<[Vec<(u16, PartAt)>; 4]>,
+}
 
 /// The node's stores, with their tasks in the current round.
 #[derive(Debug, Default)]
@@ -65,6 +69,9 @@ pub(super) struct Stores {
     assigned: ShardSet,
     /// How much the round adds to the data.
     added_bytes: usize,
+    effects: usize,
+    /// The shards run on several CPUs.
+    is_parallel: bool,
 }
 
 impl Stores {
@@ -82,14 +89,21 @@ impl Stores {
         self.by_group.get(usize::from(group)).copied()
     }
 
+    pub(super) fn set_parallel(&mut self, is_parallel: bool) {
+        self.is_parallel = is_parallel;
+    }
+
     pub(super) fn set_capacity(&mut self, store: u16, capacity: Capacity) {
         self.capacities[usize::from(store)] = capacity;
     }
 
     /// Reserves memory for an entry in all its stores, so that none refuses its part.
     pub(super) fn admit(&mut self, entry: &Change) -> Option<Layout> {
-        let (mut groups, mut all) = (SmallVec::<[u16; 256]>::new(), GroupSet::default());
-        for part in entry.parts() {
+        let mut layout = Layout {
+            groups: GroupSet::default(),
+            parts: SmallVec::from_elem(Vec::new(), self.tasks.len()),
+        };
+        for (at, part) in entry.located_parts() {
             let (group, bytes, key_len) = match part.effect() {
                 Some(it) => (group_of(it.slot), it.added_len(), it.key().map_or(0, <[u8]>::len)),
                 None => (Record::decode(part.to_change())?.group(), 0, 0),
@@ -99,15 +113,19 @@ impl Stores {
             let is_storable = bytes == 0 || key_len <= capacity.key_len_max;
             capacity.bytes = capacity.bytes.checked_sub(bytes as u64).filter(|_| is_storable)?;
             self.added_bytes += bytes;
-            groups.push(group);
-            all.add(group);
+            if layout.parts[store].is_empty() {
+                layout.parts[store].reserve(PARTS_EXPECTED);
+            }
+            layout.parts[store].push((group, at));
+            layout.groups.add(group);
         }
-        Some((groups[..].into(), all))
+        Some(layout)
     }
 
-    pub(super) fn assign_entry(&mut self, entry: &Change, (groups, all): &Layout) {
-        for store in all.iter().filter_map(|group| self.of(group)).collect::<ShardSet>() {
-            self.assign(store, Task::Apply(entry.clone(), groups.clone()));
+    pub(super) fn assign_entry(&mut self, entry: &Change, layout: Layout) {
+        for (store, parts) in (0..).zip(layout.parts).filter(|(_, parts)| !parts.is_empty()) {
+            self.effects += parts.len();
+            self.assign(store, Task::Apply(entry.clone(), parts));
         }
     }
 
@@ -147,7 +165,10 @@ impl Stores {
 
     /// The stores that have just got tasks, and whether one thread should do them all.
     pub(super) fn take_assigned(&mut self) -> (ShardSet, bool) {
-        let is_light = std::mem::take(&mut self.added_bytes) < BORROWED_ROUND_BYTES_MAX;
+        let has_many =
+            std::mem::take(&mut self.effects) >= PARALLEL_EFFECTS_MIN && self.is_parallel;
+        let is_light =
+            std::mem::take(&mut self.added_bytes) < BORROWED_ROUND_BYTES_MAX && !has_many;
         (std::mem::take(&mut self.assigned), is_light)
     }
 

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crossbeam_utils::CachePadded;
 use velodrome_ring::NodeId;
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
@@ -25,6 +26,7 @@ use crate::durability::positions::push_positions;
 use crate::durability::records::Records;
 use crate::limits::{BACKLOG_POOL_BYTES, LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
 use crate::log::outbox::{Addressed, Outbox};
+use crate::log::permits::{LEVELS, Permit, Permits};
 use crate::log::positions::{Positions, group_at, skip_to};
 use crate::log::read_ahead::ReadAhead;
 use crate::log::round::{Capacity, Report, Stores, Task};
@@ -35,8 +37,6 @@ use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
 
-/// The consistency levels of writes.
-pub(super) const LEVELS: [Level; 3] = [Level::One, Level::Quorum, Level::All];
 /// In a message, a position of an export has this added. The range at 0 has the groups' positions.
 pub(super) const FIRST_ITEM: u64 = 1;
 /// How often a follower whose disk is behind looks whether it can go on.
@@ -64,8 +64,7 @@ pub(crate) struct Log {
     records: Records,
     sequencer: Sequencer,
     waiters: Waiters,
-    /// The threads that may write, and the stores that have uncommitted changes.
-    writers: usize,
+    permits: Arc<CachePadded<Permits>>,
     leases: Leases,
     /// The address from which each replica grants its lease.
     grantors: BTreeMap<Member, u16>,
@@ -114,9 +113,13 @@ pub(crate) struct Output {
     pub(crate) proposals: Vec<(u16, Proposal)>,
 }
 
-/// What the log has for one shard, apart from tasks and waiters.
+/// What the log has for one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
+    /// The waiters whose waits are over.
+    pub(crate) ended: Vec<Waiter>,
+    /// Those of its store in the current round.
+    pub(crate) tasks: Vec<Task>,
     pub(crate) ranges: Vec<RangeRequest>,
     /// Requests that could not be served are worth another try.
     pub(crate) has_resumed: bool,
@@ -129,8 +132,7 @@ pub(super) struct Status {
     /// The number of the last entry that a quorum has.
     pub(super) confirmed: u64,
     pub(super) is_congested: bool,
-    /// By level.
-    takes_writes: [bool; LEVELS.len()],
+    takes_writes: Permit,
 }
 
 impl Log {
@@ -154,6 +156,16 @@ impl Log {
         self.updates.receive(shard, update, self.replica.is_some() || self.round.is_some())
     }
 
+    /// Says whether the shards run on several CPUs.
+    pub(crate) fn set_parallel(&mut self, is_parallel: bool) {
+        self.stores.set_parallel(is_parallel);
+    }
+
+    /// Whether its stores may write.
+    pub(super) fn is_primary(&self) -> bool {
+        self.role == Role::Primary
+    }
+
     /// Whether a write may begin at this level.
     pub(super) fn prepare(&self, level: Level) -> Result<Version, Refusal> {
         let primary = self.replica.as_ref().filter(|_| self.role == Role::Primary);
@@ -165,8 +177,8 @@ impl Log {
         self.status.takes_writes[level] = false;
     }
 
-    pub(super) fn add_writers(&mut self, count: isize) {
-        self.writers = self.writers.checked_add_signed(count).expect("each was added first");
+    pub(super) fn permits(&self) -> Arc<CachePadded<Permits>> {
+        self.permits.clone()
     }
 
     pub(super) fn sequencer(&mut self) -> &mut Sequencer {
@@ -233,16 +245,17 @@ impl Log {
         (Output { messages, proposals }, due_ms)
     }
 
-    pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
-        std::mem::take(&mut self.notices[usize::from(shard)])
+    pub(super) fn take_notices(&mut self, shard: u16, now_ms: u64) -> Notices {
+        let (ended, tasks) = (self.take_ended(shard, now_ms), self.stores.take_tasks(shard, true));
+        Notices { ended, tasks, ..std::mem::take(&mut self.notices[usize::from(shard)]) }
     }
 
     pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64) -> Vec<Waiter> {
         self.waiters.take_ended(shard, now_ms)
     }
 
-    pub(super) fn take_tasks(&mut self, store: u16, is_owner: bool) -> Vec<Task> {
-        self.stores.take_tasks(store, is_owner)
+    pub(super) fn take_tasks(&mut self, store: u16) -> Vec<Task> {
+        self.stores.take_tasks(store, false)
     }
 
     /// Takes the report of a store that has done its tasks.
@@ -267,9 +280,7 @@ impl Log {
     /// Does all that has become possible. Returns the shards to wake, and the stores whose tasks the
     /// caller should try to do itself.
     pub(super) fn advance(&mut self) -> (Status, ShardSet, ShardSet) {
-        while let Some(item) = self.sequencer.pop() {
-            self.sequence(item);
-        }
+        self.sequence_queued();
         self.carry_out_actions();
         while self.stores.are_done() {
             match self.round.take() {
@@ -286,6 +297,7 @@ impl Log {
         self.waiters.decide_messages(self.replica.as_ref());
         self.notified.merge(self.waiters.take_notified());
         self.update_status();
+        self.permits.offer(self.now_ms, self.status.takes_writes);
         let (mut assigned, is_light) = self.stores.take_assigned();
         if !is_light {
             self.notified.merge(std::mem::take(&mut assigned));
@@ -303,6 +315,13 @@ impl Log {
         self.outbox.has_new()
             || !self.proposals.is_empty()
             || self.replica.as_ref().is_some_and(|it| it.is_beat_due(self.now_ms))
+    }
+
+    /// Passes on what threads have queued.
+    pub(super) fn sequence_queued(&mut self) {
+        while let Some(item) = self.sequencer.pop() {
+            self.sequence(item);
+        }
     }
 
     fn sequence(&mut self, item: Item) {
@@ -373,7 +392,7 @@ impl Log {
 
     fn send_entries(&mut self) {
         if let Some(replica) = &mut self.replica {
-            replica.await_writers(self.writers > 0 || !self.sequencer.is_empty());
+            replica.await_writers(self.permits.withdraw() || !self.sequencer.is_empty());
             replica.end_turn(self.now_ms, &mut self.actions);
         }
         self.carry_out_actions();
@@ -518,13 +537,13 @@ impl Log {
             self.decline_warning.warn(self.now_ms);
             replica.decline(self.now_ms, from, message, &mut self.actions);
         }
-        let mut layouts = layouts.iter().flatten();
+        let mut layouts = layouts.into_iter().flatten();
         for action in self.actions.drain(..) {
             match action {
                 Action::Send(to, ack) => acks.push((to, ack)),
                 Action::Apply(version, entry) => {
                     let (_, layout) = layouts.find(|it| it.0 == version).expect("it was admitted");
-                    self.positions.advance(layout.1, version);
+                    self.positions.advance(layout.groups, version);
                     self.stores.assign_entry(&entry, layout);
                 }
                 Action::Replace { after: 0, items, .. } => {

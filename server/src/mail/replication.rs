@@ -56,6 +56,13 @@ pub(crate) enum Part<'a> {
     Whole(&'a Change),
 }
 
+/// Where a [`Part`] is in its change: a range of its bytes, or else an index.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PartAt {
+    start: u32,
+    len: u32,
+}
+
 impl<'a> Part<'a> {
     #[inline]
     pub(crate) fn effect(self) -> Option<Effect<'a>> {
@@ -190,6 +197,25 @@ impl Change {
     pub(crate) fn parts(&self) -> impl Iterator<Item = Part<'_>> {
         let encoded = self.encoded_parts().filter(|it| !it.is_empty()).map(Part::Encoded);
         encoded.chain(self.large_parts().iter().map(Part::Whole))
+    }
+
+    /// The same, each with its place.
+    pub(crate) fn located_parts(&self) -> impl Iterator<Item = (PartAt, Part<'_>)> {
+        let base = if let Self::Bytes(bytes) = self { bytes.as_ptr().addr() } else { 0 };
+        (0..).zip(self.parts()).map(move |(index, part)| match part {
+            Part::Encoded(it) => {
+                (PartAt { start: (it.as_ptr().addr() - base) as u32, len: it.len() as u32 }, part)
+            }
+            Part::Whole(_) => (PartAt { start: index, len: 0 }, part),
+        })
+    }
+
+    /// The part at a place that [`Change::located_parts`] has given.
+    pub(crate) fn part(&self, PartAt { start, len }: PartAt) -> Part<'_> {
+        match self {
+            Self::Bytes(bytes) => Part::Encoded(&bytes[start as usize..][..len as usize]),
+            _ => Part::Whole(&self.large_parts()[start as usize]),
+        }
     }
 
     /// The effect, if it is a single one.

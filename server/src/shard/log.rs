@@ -19,13 +19,15 @@ impl Shard {
                 && self.acquire_store(shard).is_ok()
                 && !self.acquired_store(shard).is_short_replica();
             match is_borrowed {
-                true => self.loans.store(&mut self.store, shard).run_log_tasks(&mut self.env),
+                true => {
+                    let tasks = self.env.log.take_tasks(shard);
+                    self.loans.store(&mut self.store, shard).run_log_tasks(&mut self.env, tasks);
+                }
                 false => self.env.log.notify(shard),
             }
         }
         if self.env.log.take_notified() {
             self.take_log_notices(wire);
-            self.store.run_log_tasks(&mut self.env);
         }
         self.release_messages(wire);
         self.store.send_log_ranges(&mut self.env);
@@ -47,14 +49,17 @@ impl Shard {
     }
 
     fn take_log_notices(&mut self, wire: &mut impl Wire) {
-        for waiter in self.take_ended_waiters(wire) {
+        let notices = self.env.log.take_notices(self.env.ctx.now_ms);
+        self.release_messages(wire);
+        for waiter in notices.ended {
             self.store.end_wait(&mut self.env, waiter);
         }
-        let notices = self.env.log.take_notices();
+
         notices.ranges.into_iter().for_each(|it| self.store.replication_mut().request_range(it));
         if notices.has_resumed {
             self.worker.retry_requests(&mut self.env);
         }
+        self.store.run_log_tasks(&mut self.env, notices.tasks);
     }
 
     /// Adds all changes in the stores that this shard has acquired to its open entry.

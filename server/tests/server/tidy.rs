@@ -190,6 +190,24 @@ fn each_duty_of_the_request_path_has_one_place() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// A key's slot depends on its database. These files only show clients the slot that they compute.
+#[test]
+fn slots_come_from_the_routes() {
+    let (mut files, shown) =
+        (Vec::new(), ["admin/cluster.rs", "admin/mod.rs", "request/record.rs"]);
+    collect_sources(&workspace().join("server/src"), &mut files);
+    files.retain(|file| {
+        let text = fs::read_to_string(file).expect("the file can be read");
+        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        let mut paths =
+            code.split("velodrome_ring::").skip(1).filter_map(|it| it.split([';', '(']).next());
+        paths.any(|path| path.split(['{', ' ', ',', '}']).any(|name| name == "slot"))
+            && !file.iter().any(|part| part == "simulation")
+            && !shown.iter().chain(&["node/dataset.rs"]).any(|it| file.ends_with(it))
+    });
+    assert!(files.is_empty(), "{files:#?} must use Routes::slots");
+}
+
 /// Whatever stores, copies or replicates values treats all packed types alike.
 #[test]
 fn only_its_own_code_names_a_packed_type() {

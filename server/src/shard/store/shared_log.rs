@@ -13,14 +13,15 @@ use crate::log::handle::SENDER;
 use crate::log::round::{Report, Task};
 use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
+use crate::mail::replication::PartAt;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
 impl Store {
     /// Does this store's tasks in the current round, if it has any.
-    pub(crate) fn run_log_tasks(&mut self, env: &mut Env) {
+    pub(crate) fn run_log_tasks(&mut self, env: &mut Env, tasks: Vec<Task>) {
         let (id, is_owner) = (self.id, self.id == env.id);
-        let tasks = env.log.take_tasks(id);
+
         if tasks.is_empty() {
             return;
         }
@@ -44,7 +45,7 @@ impl Store {
             Task::Adopt(update, position) => self.adopt_from_log(env, &update, position, report),
             Task::Promote(epoch) => self.set_log_role(env, Some(epoch)),
             Task::Demote => self.set_log_role(env, None),
-            Task::Apply(entry, groups) => self.apply_entry(env, &entry, &groups, report),
+            Task::Apply(entry, parts) => self.apply_entry(env, &entry, &parts, report),
             Task::Replace { group, after, until, items } => {
                 let changes = items.iter().map(|(_, change)| change);
                 if !self.admits_changes(env, group, changes, Some((after, until))) {
@@ -61,14 +62,18 @@ impl Store {
         }
     }
 
-    /// Applies the parts of an entry that are in this store. `groups` has the group of each part.
-    fn apply_entry(&mut self, env: &mut Env, entry: &Change, groups: &[u16], report: &mut Report) {
-        let (hosted, now_ms) = (self.replication.hosted, env.ctx.now_ms);
-        let parts = groups.iter().copied().zip(entry.parts());
-        let mut own = parts.filter(|(group, _)| hosted.contains(usize::from(*group))).peekable();
-        while own.peek().is_some() {
+    /// Applies these parts of an entry.
+    fn apply_entry(
+        &mut self,
+        env: &mut Env,
+        entry: &Change,
+        parts: &[(u16, PartAt)],
+        report: &mut Report,
+    ) {
+        let now_ms = env.ctx.now_ms;
+        for batch in parts.chunks(COMMANDS_PER_BATCH_MAX / 2) {
             let mut effects = SmallVec::<[_; COMMANDS_PER_BATCH_MAX / 2]>::new();
-            for (group, part) in own.by_ref().take(effects.inline_size()) {
+            for (group, part) in batch.iter().map(|(group, at)| (*group, entry.part(*at))) {
                 match part.effect() {
                     Some(effect) => effects.push(effect),
                     None => self.engine.effects_mut().take_records(group, &part.to_change()),
@@ -146,7 +151,11 @@ impl Store {
     pub(super) fn tick_shared_log(&mut self, env: &mut Env) {
         if self.replication.has_one_order() {
             let (id, capacity) = (self.id, self.log_capacity(env));
-            env.with_log(|log| log.set_capacity(id, capacity));
+            let is_parallel = env.node_state.connection_shards > 1;
+            env.with_log(|log| {
+                log.set_capacity(id, capacity);
+                log.set_parallel(is_parallel);
+            });
             self.report_log_shortage(env);
         }
     }

@@ -48,6 +48,8 @@ pub(super) struct Counts {
     /// How often a shard was woken by another.
     pub(super) wake_ups: u64,
     pub(super) batches: u64,
+    /// Writes to the counter of `Mailboxes`, whose cache line all shards share.
+    pub(super) draws: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,11 +123,15 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Runs until this many pipelines have their replies.
     pub(super) fn run(&mut self, pipelines: u64) -> Counts {
-        let batches = self.batches();
+        let (batches, number) = (self.batches(), self.draw_number());
         self.counts = Counts::default();
         for _ in 0..STEPS_MAX {
             if self.counts.pipelines >= pipelines {
-                return Counts { batches: self.batches() - batches, ..self.counts };
+                return Counts {
+                    batches: self.batches() - batches,
+                    draws: self.draw_number() - number - 1,
+                    ..self.counts
+                };
             }
             let due = self.cpus.iter().zip(0..).filter_map(|(cpu, id)| Some((cpu.due_ns()?, id)));
             let due = uncounted(|| due.min());
@@ -140,6 +146,10 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
             }
         }
         panic!("the load does not end: {:?}", self.counts);
+    }
+
+    fn draw_number(&self) -> u64 {
+        self.cpus[0].turn.shard.env.mailboxes.draw_number()
     }
 
     fn batches(&self) -> u64 {

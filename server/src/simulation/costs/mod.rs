@@ -178,6 +178,19 @@ fn short_commands_of_every_route_run_in_borrowed_stores() {
 }
 
 #[test]
+fn shards_seldom_write_the_counter_that_all_share() {
+    let ceilings = [("set-16", 4, 0), ("set-16", 16, 0), ("job", 4, 0), ("job", 16, 0)];
+    let excesses = ceilings.into_iter().filter_map(|(workload, shards, ceiling)| {
+        let Counts { draws, pipelines, .. } = Run::saturated(workload, shards).counts();
+        let draws = 100 * draws / pipelines;
+        (draws > ceiling).then(|| {
+            format!("{workload}, {shards} shards: {draws} for 100 pipelines; ceiling {ceiling}")
+        })
+    });
+    assert_none(&excesses.collect::<Vec<_>>());
+}
+
+#[test]
 fn a_read_by_message_takes_one_round_trip() {
     const SHARDS: usize = 16;
     let keys: Vec<_> = (0..SHARDS).map(|shard| key_on(SHARDS, shard, "k")).collect();
