@@ -16,6 +16,7 @@
 //! | module | job |
 //! |---|---|
 //! | `handle` | a shard's access: its open entry, the mutex, and what can be read without that |
+//! | `permits` | lets a write begin without the mutex |
 //! | `state` | the log itself: roles, configurations and messages |
 //! | `sequencer`, `waiters` | the order of entries; what waits for replicas or an fsync |
 //! | `large_writes` | limits the large writes that small ones can get behind |

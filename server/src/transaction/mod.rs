@@ -23,6 +23,8 @@
 //! | `attempt` | coordinator | what commands run against |
 //! | `bulk` | coordinator | `MGET`, `MSET` and `DEL`, in pieces |
 //! | `all_shards`, `primaries`, `combine` | coordinator | commands on all shards, and merging their replies |
+//! | `validated_read` | coordinator | `MGET` and `EXISTS` across nodes, without locks |
+//! | `relocation` | coordinator | moves the keys of a database that is being colocated or spread |
 //! | `search` | coordinator | `FT.*` |
 //! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |

@@ -115,14 +115,17 @@ impl<'a> ValidatedRead<'a> {
         };
         let own = self.pieces.iter().position(|it| it.to == shard);
         let is_other = |at| Some(at) != own;
-        if level == Consistency::One || Bug::EarlyOwnRead.is_planted() {
-            return self.round(|_| true, false).await
-                && (level == Consistency::One || self.round(is_other, true).await);
+        if level == Consistency::One {
+            return self.round(|_| true, false).await;
         }
+        if Bug::EarlyOwnRead.is_planted() {
+            return self.round(|_| true, false).await && self.round(is_other, true).await;
+        }
+        // To validate the first piece too early is as good as not to.
+        let is_validated = |at| is_other(at) && !(Bug::EarlyValidation.is_planted() && at == 0);
         self.round(is_other, false).await
-            && (!Bug::EarlyValidation.is_planted() || self.round(is_other, true).await)
             && self.round(|at| !is_other(at), false).await
-            && (Bug::EarlyValidation.is_planted() || self.round(is_other, true).await)
+            && self.round(is_validated, true).await
     }
 
     /// Reads or validates some pieces. Returns whether all have succeeded.

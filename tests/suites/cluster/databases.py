@@ -14,6 +14,10 @@ DATABASES = range(3)
 KEYS = [*(f"key{number}" for number in range(12)), "{key0}a", "{key0}b"]
 HISTORIES_PER_NODE = 6
 STEPS = 40
+TOPOLOGIES: list[tuple[int, int, *tuple[str, ...]]] = [
+    *[(1, 1), (1, 4), (3, 2), (3, 1, "--primaries=spread"), (5, 2)],
+    *[(1, 4, "--colocate-databases=0,1"), (3, 2, "--colocate-databases=0"), (4, 2, "--colocate-databases=1")],
+]
 
 Request = tuple[object, ...]
 
@@ -78,12 +82,12 @@ def random_history(rng: random.Random) -> list[tuple[int, Request]]:
 
 
 @contextlib.contextmanager
-def deployed(velodrome: str, nodes: int, shards: int, primaries: str | None) -> Iterator[list[Node]]:
+def deployed(velodrome: str, nodes: int, shards: int, *flags: str) -> Iterator[list[Node]]:
     if nodes == 1:
-        with Node(NodeConfig(velodrome=velodrome, shards=shards)) as node:
+        with Node(NodeConfig(velodrome=velodrome, shards=shards), flags) as node:
             yield [node]
     else:
-        with Cluster(velodrome, nodes, shards=shards, primaries=primaries) as cluster:
+        with Cluster(velodrome, nodes, shards=shards, flags=lambda _: flags) as cluster:
             yield cluster.nodes
 
 
@@ -94,7 +98,7 @@ def behave_like_valkey(velodrome: str) -> None:
     print(f"  INTEROP_SEED={first}", flush=True)
     rng = random.Random(first)
     with Node(NodeConfig(redis=os.environ["VALKEY"])) as valkey:
-        for topology in ((1, 1, None), (1, 4, None), (3, 2, None), (3, 1, "spread"), (5, 2, None)):
+        for topology in TOPOLOGIES:
             with deployed(velodrome, *topology) as nodes:
                 for node in nodes:
                     with Comparison(node, valkey, 2, compare_stats=False) as comparison:
@@ -104,4 +108,4 @@ def behave_like_valkey(velodrome: str) -> None:
                             history = random_history(rng)
                             if difference := comparison.difference(history):
                                 shown = format_history(*comparison.shrink(history, difference))
-                                raise AssertionError(f"nodes, shards and primaries {topology}:{shown}")
+                                raise AssertionError(f"nodes, shards and flags {topology}:{shown}")

@@ -33,6 +33,7 @@ class Topology:
     compares_accesses: bool = False
     # Every string is compressed with a dictionary when it is written.
     compresses: bool = False
+    flags: tuple[str, ...] = ()
 
 
 # Longest first, because they run in parallel.
@@ -41,6 +42,7 @@ TOPOLOGIES = (
     Topology("cluster-together", shards=2, nodes=3, primaries="together", compares_accesses=True),
     Topology("cluster-full", shards=2, nodes=3, full=True),
     Topology("cluster-together-full", shards=2, nodes=3, primaries="together", full=True),
+    Topology("cluster-colocated", shards=2, nodes=3, flags=("--colocate-databases=0",)),
     Topology("shards-16", shards=16),
     Topology("shards-4-log", shards=4, has_aof=True),
     Topology("shards-4", shards=4, filters_events=True, compares_accesses=True),
@@ -151,6 +153,7 @@ def deploy(topology: Topology, programs: Programs) -> Iterator[Deployment]:
         flags = [*VELODROME_FLAGS, "--read-preference=nearest"]
         # A cluster node rejects SAVE unless it has a snapshot schedule.
         flags += ["--save=86400 1"]
+        flags = [*flags, *topology.flags]
         with Cluster(
             programs.velodrome, topology.nodes, shards=topology.shards, flags=lambda _: flags, primaries=topology.primaries
         ) as cluster:

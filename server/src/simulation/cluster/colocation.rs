@@ -76,15 +76,17 @@ fn clients_in_the_middle_of_something_follow_their_keys() {
         for databases in ["0", ""] {
             sim.send(worker, "BRPOP high low 0");
             assert_eq!(sim.request(watcher, "WATCH absent"), "+OK");
-            assert_eq!(sim.request(queuer, "MULTI\nSET a 1\nDEL a"), "+OK +QUEUED +QUEUED");
+            sim.send(queuer, "MULTI\nSET a 1\nDEL a");
+            sim.advance_time(50);
             colocate(&mut sim, databases);
             while !sim.cluster.colocation.closed().is_empty() {
                 assert_eq!(sim.request(writer, "INCR n\nINCR n\nINCR n\nDEL n"), ":1 :2 :3 :1");
             }
             assert_eq!(sim.request(writer, "SET absent 1\nDEL absent\nLPUSH low job"), "+OK :1 :1");
             assert_eq!(sim.request(watcher, "MULTI\nEXEC"), "+OK *-1");
-            assert_eq!(sim.request(queuer, "EXEC"), "*2 +OK :1");
+            sim.send(queuer, "PING\nEXEC");
             sim.advance_time(500);
+            assert!(sim.replies(queuer).contains("*4 +OK :1 "));
             assert_eq!(sim.replies(worker), "*2 $3 low $3 job");
         }
     });

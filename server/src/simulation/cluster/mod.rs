@@ -28,6 +28,7 @@ mod shared_log;
 mod size;
 mod tracking;
 mod transactions;
+mod validated_reads;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet, VecDeque};

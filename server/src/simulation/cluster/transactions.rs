@@ -258,14 +258,7 @@ fn no_lock_and_no_record_outlives_its_transaction() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [
-        Bug::SkippedPrepare,
-        Bug::LostRedo,
-        Bug::ServingInDoubt,
-        Bug::VersionUnderLock,
-        Bug::EarlyValidation,
-        Bug::EarlyOwnRead,
-    ] {
+    for bug in [Bug::SkippedPrepare, Bug::LostRedo, Bug::ServingInDoubt] {
         PLANTED.set(Some(bug));
         let found = (0..200).find(|seed| catch_unwind(|| _ = run_bank(*seed)).is_err());
         PLANTED.set(None);
