@@ -189,6 +189,16 @@ pub struct Chunk {
 }
 
 impl Chunk {
+    /// Appends `next` without a copy if it was received right behind this chunk. Returns whether it was.
+    pub fn absorb(&mut self, next: &Chunk) -> bool {
+        let follows = Rc::ptr_eq(&self.blocks, &next.blocks)
+            && (self.block, self.offset + self.len) == (next.block, next.offset);
+        if follows {
+            self.len += next.len;
+        }
+        follows
+    }
+
     /// A chunk with a copy of `bytes`, for data that did not come from a socket. Panics if `bytes`
     /// is empty.
     pub fn copied(bytes: &[u8]) -> Chunk {
@@ -241,6 +251,14 @@ impl fmt::Debug for Chunk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chunk_absorbs_only_its_neighbour() {
+        let mut writer = BlockWriter::new(Blocks::new(1, 1 << 16).unwrap());
+        let [mut first, second, third] = [b"ab", b"cd", b"ef"].map(|it| writer.copy(it).unwrap());
+        assert!(!first.absorb(&third) && first.absorb(&second) && first.absorb(&third));
+        assert_eq!(&*first, b"abcdef");
+    }
 
     #[test]
     fn a_block_is_freed_once_its_writer_and_chunks_release_it() {

@@ -121,6 +121,16 @@ impl Received {
         }
     }
 
+    /// Appends bytes of the same turn, which may need no copy.
+    pub(crate) fn append_chunk(&mut self, chunk: &Chunk) {
+        if let Self::Chunk(first) = self
+            && first.absorb(chunk)
+        {
+            return;
+        }
+        self.append(chunk);
+    }
+
     /// Appends received bytes.
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         match self {

@@ -82,7 +82,7 @@ impl Shard {
         let Some(session) = self.worker.session(conn) else { return };
         let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
         if let Some(input) = inbound.input {
-            return inputs[input].bytes.append(&chunk);
+            return inputs[input].bytes.append_chunk(&chunk);
         }
         if inbound.pending.is_empty() && !is_stalled {
             inbound.input = Some(inputs.len());
