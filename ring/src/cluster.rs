@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::circle::Circle;
-use crate::colocation::{Colocation, Relocated};
+use crate::colocation::{Colocation, MoveEnd, Relocated};
 use crate::databases::Databases;
 use crate::flags::{Flags, NodeFlags};
 use crate::growth::{Candidate, Growth, drop_standbys};
@@ -227,7 +227,7 @@ pub enum Change {
     Flags(Member, NodeFlags),
     /// Reports the busy databases. The first such change allows standbys and colocation.
     Busy(Databases),
-    /// Opens the closed databases.
+    /// Opens the closed databases, or turns their move back.
     Relocated(Relocated),
 }
 
@@ -369,7 +369,9 @@ impl Cluster {
                 self.growth = Some(Growth { is_together: self.is_together(), busy });
                 true
             }
-            Change::Relocated(report) => self.colocation.open(report),
+            Change::Relocated(report) => {
+                self.colocation.awaits(report) && self.end_move(report.end)
+            }
             Change::Replicas(replicas) if (1..=COPIES_MAX).contains(&replicas) => {
                 self.layout.copies = replicas;
                 // As a setting too, so that it replaces each node's `--replicas`.
@@ -404,6 +406,15 @@ impl Cluster {
             Some(wanted) => self.colocation.want(wanted),
             None => {}
         }
+    }
+
+    fn end_move(&mut self, end: MoveEnd) -> bool {
+        if end == MoveEnd::OutOfMemory {
+            let before = [(COLOCATE_DATABASES.to_owned(), self.colocation.colocated().to_string())];
+            return self.apply_change(Change::Settings(SettingsEdit::Set(before.into())));
+        }
+        self.colocation.open(end == MoveEnd::Synced);
+        true
     }
 
     /// Decides whether primaries are together (`crate::growth`). Returns whether they have just parted.

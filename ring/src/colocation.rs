@@ -34,13 +34,24 @@ pub struct Slots {
     db: u8,
 }
 
-/// The report that no key of the closed databases is left in its old slot.
+/// The report that the keys of the closed databases have stopped moving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relocated {
     /// [`Colocation::generation`] when the move began.
     pub generation: u32,
-    /// A quorum has the move in its append-only logs.
-    pub is_synced: bool,
+    /// Why they have.
+    pub end: MoveEnd,
+}
+
+/// How a move has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveEnd {
+    /// No key is left in its old slot, and a quorum has that in its append-only logs.
+    Synced,
+    /// The same, but some node has no append-only log.
+    Unsynced,
+    /// The keys do not fit, so the setting and the move are undone.
+    OutOfMemory,
 }
 
 impl Colocation {
@@ -94,16 +105,17 @@ impl Colocation {
         self.close(self.unsynced.and(self.closed));
     }
 
-    /// Opens the closed databases, unless the report is of an earlier closure.
-    pub(crate) fn open(&mut self, Relocated { generation, is_synced }: Relocated) -> bool {
-        if generation != self.generation || self.closed.is_empty() {
-            return false;
-        }
+    /// Whether a report is of the current closure.
+    pub(crate) fn awaits(&self, report: Relocated) -> bool {
+        report.generation == self.generation && !self.closed.is_empty()
+    }
+
+    /// Opens the closed databases.
+    pub(crate) fn open(&mut self, is_synced: bool) {
         let moved = std::mem::take(&mut self.closed);
         self.unsynced =
             if is_synced { self.unsynced.without(moved) } else { self.unsynced.and(moved) };
         self.colocated = self.wanted;
-        true
     }
 
     fn close(&mut self, databases: Databases) {
@@ -179,22 +191,11 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_has_turned_back_ignores_the_first_report() {
-        let (mut colocation, one) = (Colocation::default(), Databases::parse("1"));
-        colocation.want(one);
-        colocation.want(Databases::default());
-        assert!(!colocation.open(Relocated { generation: 1, is_synced: true }));
-        assert_eq!(colocation.closed(), one);
-        assert!(colocation.open(Relocated { generation: 2, is_synced: true }));
-        assert!(colocation.closed().is_empty() && colocation.colocated().is_empty());
-    }
-
-    #[test]
     fn a_recovery_repeats_only_a_move_that_was_not_synced() {
         for is_synced in [false, true] {
             let mut colocation = Colocation::default();
             colocation.want(Databases::parse("1"));
-            colocation.open(Relocated { generation: 1, is_synced });
+            colocation.open(is_synced);
             colocation.recover();
             assert_eq!(colocation.closed().is_empty(), is_synced);
         }

@@ -9,7 +9,7 @@ use velodrome_ring::limits::USERS_BYTES_MAX;
 use velodrome_ring::replication::{Learner, Member, Proposal};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
-fn info(node: u64, incarnation: u64, cores: u16) -> NodeInfo {
+pub(crate) fn info(node: u64, incarnation: u64, cores: u16) -> NodeInfo {
     NodeInfo {
         name: format!("node-{node}"),
         member: Member { node: NodeId(node), incarnation },
@@ -35,7 +35,7 @@ fn groups() -> impl Iterator<Item = u16> {
 }
 
 /// A cluster whose groups have their initial replicas.
-fn cluster(nodes: u64, copies: usize, cores: u16) -> Cluster {
+pub(crate) fn cluster(nodes: u64, copies: usize, cores: u16) -> Cluster {
     let mut cluster = Cluster::new(Layout { copies: 1, virtual_nodes: 1 });
     assert!(cluster.apply(Change::Begin { id: 7, layout: Layout { copies, virtual_nodes: 150 } }));
     for node in 1..=nodes {

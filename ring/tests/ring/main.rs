@@ -5,6 +5,7 @@ mod api;
 mod circle;
 mod cluster;
 mod flags;
+mod growth;
 mod logs;
 mod placement;
 mod planner;

@@ -12,7 +12,7 @@ use crate::connection::{Connection, NodeOptions};
 /// Requests may wait this long without `--force`.
 const PAUSE_S_MAX: u64 = 2;
 /// Cautious rates of a move.
-const KEYS_PER_S: u64 = 20_000;
+const KEYS_PER_S: u64 = 30_000;
 const BYTES_PER_S: u64 = 50 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How much longer than its estimate a move is awaited.
@@ -56,6 +56,9 @@ impl Colocate {
                 );
             }
             std::thread::sleep(POLL_INTERVAL);
+        }
+        if !status(&mut connection)?.colocated.into_keys().eq(wanted.iter()) {
+            return Err("the keys do not fit, so the move was undone: delete some, or raise maxmemory and keep-memory-max".into());
         }
         Ok(format!("colocated databases: {}", if list.is_empty() { "none" } else { &list }))
     }

@@ -285,7 +285,11 @@ pub(crate) fn apply(
     };
     let events_len = participant.journal().events.len();
     let output = store.run_journaled(env, participant, writes, run, lacks_memory);
-    if op.spec.is_none() {
+    if op.spec.is_none() && operation.slot.is_some() {
+        // The key must move whatever its size, and its original is removed next.
+        participant.overdraft_bytes = 0;
+    }
+    if op.spec.is_none() || operation.slot.is_some() {
         // `SWAPDB` and colocation move keys without keyspace notifications.
         participant.journal_mut().events.truncate(events_len);
     }

@@ -25,7 +25,7 @@ pub(crate) struct Instance {
     pub(crate) health: Health,
     /// It has handed over its primaries, or is leaving the cluster.
     pub(crate) is_retiring: bool,
-    /// It is a replica to cluster clients too, because it has all keys and is the primary of none.
+    /// It is a replica to cluster clients too, because it answers for all keys and is the primary of none.
     is_follower: bool,
 }
 

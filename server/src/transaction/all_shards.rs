@@ -83,6 +83,7 @@ pub(super) async fn run(
             }
             attempt.rounds.expect_last_round();
             let parts = attempt.collect_replies().await;
+            attempt.retry_if_unserved(&parts).await;
             compose(attempt, call, parts, reply).await;
         }
         Command::Publish { topic, channel, text } => {

@@ -15,7 +15,7 @@ use std::ops::Range;
 use velodrome_config::Consistency;
 use velodrome_data::{Action, Failure, ItemTransfer, Keyspace, NO_DATABASE, Operation, Output};
 use velodrome_engine::{Cursor, is_database_slot};
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, find};
 use velodrome_protocol::resp::{Args, Encoded, Proto};
 use velodrome_ring::colocation::{database_slot, move_of};
 use velodrome_ring::{Databases, SLOT_COUNT};
@@ -33,11 +33,12 @@ const _: () = assert!(is_database_slot(database_slot(1)));
 
 /// The job's client id has this bit, and its generation in the low half.
 const CLIENT_BIT: u64 = 1 << 47;
-/// The keys between two syncs.
+/// About this much is in two slots at a time.
 const PAGE_KEYS: usize = 2048;
+const PAGE_BYTES: usize = 2 << 20;
 /// A round copies at most this many keys, and aims at this many bytes.
 const ROUND_KEYS_MAX: usize = 256;
-const ROUND_BYTES: usize = 1 << 20;
+const ROUND_BYTES: usize = 256 << 10;
 const SYNC_TIMEOUT_MS: &str = "5000";
 const SWAP_FAILED: &str =
     "OOM SWAPDB was rolled back: with a colocated database, it needs free memory for all keys";
@@ -83,15 +84,19 @@ pub(crate) fn is_displaced(
 /// Moves the keys of these databases. The reply says whether the result is on disk.
 pub(super) async fn run(attempt: &mut Attempt, databases: Databases, reply: &mut Reply) {
     let moved = async {
+        let shards = attempt.rounds.view().routes.all_shards().to_vec();
         if !Bug::EarlyRelocation.is_planted() {
-            let shards = attempt.rounds.view().routes.all_shards().to_vec();
             ask(attempt, &shards, &["DBSIZE"]).await?;
         }
+        let have_aofs = match ask(attempt, &shards, &["WAITAOF", "1", "0", "1"]).await {
+            Err(failure) if !failure.starts_with("ERR WAITAOF") => return Err(failure),
+            answered => answered.is_ok(),
+        };
         for db in databases.iter() {
             attempt.origin.caller.db = db;
-            move_database(attempt).await?;
+            move_database(attempt, have_aofs).await?;
         }
-        sync(attempt).await
+        sync(attempt, have_aofs).await.map(|()| have_aofs)
     };
     match moved.await {
         Ok(is_synced) => reply.encoder(Proto::Resp2).integer(is_synced.into()),
@@ -99,7 +104,7 @@ pub(super) async fn run(attempt: &mut Attempt, databases: Databases, reply: &mut
     }
 }
 
-async fn move_database(attempt: &mut Attempt) -> Result<(), Failure> {
+async fn move_database(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
     let (db, mut round_keys) = (attempt.db(), 1);
     let colocates = attempt.rounds.view().routes.colocation.wanted().contains(db);
     for slots in slots_to_leave(db, colocates) {
@@ -112,28 +117,41 @@ async fn move_database(attempt: &mut Attempt) -> Result<(), Failure> {
             }
             let mut rest = &page[..];
             while !rest.is_empty() {
-                let (round, later) = rest.split_at(round_keys.min(rest.len()));
-                match copy(attempt, round).await {
-                    Ok(bytes) if bytes < ROUND_BYTES => {
-                        (rest, round_keys) = (later, ROUND_KEYS_MAX.min(2 * round_keys))
-                    }
-                    Ok(_) => (rest, round_keys) = (later, round_keys.div_ceil(2)),
-                    // Their values may be too large together.
-                    Err(_) if round.len() > 1 => round_keys = 1,
-                    Err(failure) => return Err(failure),
-                }
-            }
-            if !page.is_empty() {
-                sync(attempt).await?;
-                attempt
-                    .apply(page.iter().map(|it| it.operation(db, it.from, Action::Remove)), |_| {
-                        Ok(())
-                    })
-                    .await?;
+                let (copied, later) =
+                    rest.split_at(copy_some(attempt, rest, &mut round_keys).await?);
+                sync(attempt, have_aofs).await?;
+                let removals = copied.iter().map(|it| it.operation(db, it.from, Action::Remove));
+                attempt.apply(removals, |_| Ok(())).await?;
+                rest = later;
             }
         }
     }
     Ok(())
+}
+
+/// Copies the first keys in rounds, whose size it adapts. Returns how many.
+async fn copy_some(
+    attempt: &mut Attempt,
+    moves: &[Move],
+    round_keys: &mut usize,
+) -> Result<usize, Failure> {
+    let (mut count, mut all_bytes) = (0, 0);
+    while count < moves.len() && all_bytes < PAGE_BYTES {
+        let round = &moves[count..moves.len().min(count + *round_keys)];
+        match copy(attempt, round).await {
+            Ok(bytes) => {
+                (count, all_bytes) = (count + round.len(), all_bytes + bytes);
+                *round_keys = (round.len() * ROUND_BYTES / bytes.max(1))
+                    .clamp(1, ROUND_KEYS_MAX.min(2 * *round_keys));
+            }
+            // Their values may be too large together.
+            Err(_) if round.len() > 1 => *round_keys = 1,
+            // Removing the originals may free what the next ones need.
+            Err(_) if count > 0 => break,
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(count)
 }
 
 /// The slots that can have keys which must move.
@@ -183,8 +201,13 @@ async fn copy(attempt: &mut Attempt, moves: &[Move]) -> Result<usize, Failure> {
         bytes += item.value_len();
         Some(it.operation(db, it.to, Action::Put(item)))
     });
-    attempt.apply(puts, |_| Ok(())).await?;
-    Ok(bytes)
+    // A full node refuses it like a `SET`, unless the keys have no other slots to stay in.
+    let colocation = attempt.rounds.view().routes.colocation;
+    let may_turn_back = colocation.wanted().contains(db) != colocation.colocated().contains(db);
+    attempt.origin.spec = find(b"set").filter(|_| may_turn_back);
+    let stored = attempt.apply(puts, |_| Ok(())).await;
+    attempt.origin.spec = None;
+    stored.map(|()| bytes)
 }
 
 async fn fetch(
@@ -196,25 +219,27 @@ async fn fetch(
     Ok(items)
 }
 
-/// Fails if a primary has changed since the job began. Then waits until a quorum has all changes on
-/// disk, and returns false if some node has no append-only log for that.
-async fn sync(attempt: &mut Attempt) -> Result<bool, Failure> {
+/// Fails if a primary has changed since the job began. If all nodes have append-only logs, it waits
+/// until a quorum has all changes on disk.
+async fn sync(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
     let routes = attempt.rounds.view().routes.clone();
     // The one log of a standalone node keeps the order of the steps.
-    let Some(cluster) = &routes.cluster else { return Ok(true) };
-    let shards: Vec<u16> = BTreeSet::from_iter(routes.primaries()).into_iter().collect();
-    let sizes = cluster.groups.iter().map(|it| it.configuration.copies.len()).filter(|it| *it > 0);
-    let others = sizes.min().map_or(0, |replicas| replicas as i64 / 2);
+    let Some(cluster) = &routes.cluster else { return Ok(()) };
+    let shards = Vec::from_iter(BTreeSet::from_iter(routes.primaries()));
+    if !have_aofs {
+        return ask(attempt, &shards, &["DBSIZE"]).await.map(drop);
+    }
+    let others =
+        cluster.groups.iter().map(|it| it.configuration.copies.len() as i64 / 2).min().unwrap_or(0);
     let is_synced = |reply: &Vec<u8>| {
         Encoded(reply).elements().zip([1, others]).all(|(it, min)| it.integer() >= min)
     };
-    match ask(attempt, &shards, &["WAITAOF", "1", &others.to_string(), SYNC_TIMEOUT_MS]).await {
-        Ok(replies) if replies.iter().all(is_synced) => Ok(true),
-        Ok(_) if cluster.nodes.values().all(|it| it.info.is_durable) => {
-            Err("ERR too few replicas have synced their append-only logs".into())
-        }
-        Err(failure) if !failure.starts_with("ERR WAITAOF") => Err(failure),
-        Ok(_) | Err(_) => Ok(false),
+    let replies =
+        ask(attempt, &shards, &["WAITAOF", "1", &others.to_string(), SYNC_TIMEOUT_MS]).await?;
+    if replies.iter().all(is_synced) {
+        Ok(())
+    } else {
+        Err("ERR too few replicas have synced their append-only logs".into())
     }
 }
 

@@ -111,6 +111,16 @@ def keys_move_in_a_cluster(velodrome: str) -> None:
             equal(pipeline(cluster_port(node), [("LLEN", "long")]), [2000])
 
 
+def a_move_that_does_not_fit_is_undone(velodrome: str) -> None:
+    with Cluster(velodrome, 4, flags=lambda _: ["--max-memory=32mb", "--eviction=noeviction"]) as cluster:
+        for first in range(0, 10_000, 200):
+            pipeline(cluster[0], [("SET", number, "x" * 4000) for number in range(first, first + 200)])
+        reads = [("DBSIZE",), *[("STRLEN", number) for number in range(10_000)]]
+        before = pipeline(cluster[0], reads)
+        assert "the move was undone" in cli(cluster[0], "colocate", 0).stderr
+        equal(pipeline(cluster[1], reads), before)
+
+
 def keys_move_when_a_standalone_node_starts(velodrome: str) -> None:
     with files("") as [path], Node(NodeConfig(velodrome=velodrome, shards=4), ["--appendonly", f"--config={path}"]) as node:
         fill(node)
@@ -126,5 +136,6 @@ CHECKS = {
     "a standby": a_newcomer_is_a_standby_until_the_queue_is_colocated,
     "replacing a node": replacing_a_node_keeps_one_primary,
     "colocation in a cluster": keys_move_in_a_cluster,
+    "colocation without memory": a_move_that_does_not_fit_is_undone,
     "colocation on a standalone node": keys_move_when_a_standalone_node_starts,
 }

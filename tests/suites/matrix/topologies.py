@@ -84,7 +84,7 @@ class Deployment:
     def _locate_groups(self) -> None:
         keys = {}
         for number in range(SLOTS):
-            key = b"sentinel%d" % number
+            key = b"sentinel{%d}" % number
             keys[slot_of(key) // SLOTS_PER_GROUP] = key
         with Connection(self.ports[0]) as connection:
             requests = [("CLUSTER", "LOCATE", keys[group]) for group in range(len(self._owners))]

@@ -7,7 +7,7 @@ use velodrome_engine::{Cursor, DATABASES_MAX, Item};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
 use velodrome_ring::Databases;
-use velodrome_ring::colocation::{Colocation, Relocated, move_of};
+use velodrome_ring::colocation::{Colocation, MoveEnd, Relocated, move_of};
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
 use crate::mail::batch::Request;
@@ -149,16 +149,30 @@ impl Shard {
 
     /// Reports the end of the job. After a failure, the next tick starts it again.
     pub(super) fn end_relocation(&mut self, job: &Job, reply: &Reply) {
-        let generation = generation_of(&job.caller).expect("it has that caller");
-        let is_synced = Encoded(&reply.bytes).integer() > 0;
-        match failure_of(&reply.bytes).filter(|_| !Bug::EarlyOpening.is_planted()) {
-            Some(error) if error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN") => {}
-            Some(error) => tracing::warn!(%error, "cannot move keys for colocate-databases yet"),
-            None if self.env.routes.is_clustered() => self
-                .env
+        let colocation = self.env.routes.colocation;
+        let end = match failure_of(&reply.bytes).filter(|_| !Bug::EarlyOpening.is_planted()) {
+            None if Encoded(&reply.bytes).integer() > 0 => MoveEnd::Synced,
+            None => MoveEnd::Unsynced,
+            Some(error)
+                if error.starts_with("OOM") && colocation.wanted() != colocation.colocated() =>
+            {
+                tracing::error!(%error, "the keys do not fit: undoing colocate-databases");
+                MoveEnd::OutOfMemory
+            }
+            Some(error) if error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN") => {
+                return;
+            }
+            Some(error) => {
+                tracing::warn!(%error, "cannot move keys: fix that, or undo colocate-databases");
+                return;
+            }
+        };
+        if self.env.routes.is_clustered() {
+            let generation = generation_of(&job.caller).expect("it has that caller");
+            self.env
                 .control_requests
-                .push(ControlRequest::Relocated(Relocated { generation, is_synced })),
-            None => self.env.node_state.loading.is_relocating.store(false, Ordering::Release),
+                .push(ControlRequest::Relocated(Relocated { generation, end }));
         }
+        self.env.node_state.loading.is_relocating.store(false, Ordering::Release);
     }
 }
