@@ -6,6 +6,8 @@
 #       scrape_interval: 5s
 #       static_configs: [{targets: ['localhost:8080']}]
 #
+# Every rule keeps the label `namespace`, if the targets have it, because Alertmanager routes by it.
+#
 # Check: promtool check rules rules.yml && promtool test rules rules_test.yml
 groups:
   - name: velodrome
@@ -14,10 +16,10 @@ groups:
       - alert: LowHitRatio
         expr: |
           (
-            sum by (job, instance) (rate(velodrome_hits_total[5m]))
+            sum by (namespace, job, instance) (rate(velodrome_hits_total[5m]))
             / (
-              sum by (job, instance) (rate(velodrome_hits_total[5m]))
-              + sum by (job, instance) (rate(velodrome_misses_total[5m])) > 1
+              sum by (namespace, job, instance) (rate(velodrome_hits_total[5m]))
+              + sum by (namespace, job, instance) (rate(velodrome_misses_total[5m])) > 1
             )
           ) < 0.90
         for: 5m
@@ -30,7 +32,7 @@ groups:
       - alert: HighLatency
         expr: |
           histogram_quantile(0.99,
-            sum by (job, instance, le) (rate(velodrome_request_duration_seconds_bucket[5m]))
+            sum by (namespace, job, instance, le) (rate(velodrome_request_duration_seconds_bucket[5m]))
           ) * 1000 > 5
         for: 1m
         labels:
@@ -42,9 +44,9 @@ groups:
       # With an allkeys-* eviction policy, full memory is normal.
       - alert: HighMemory
         expr: |
-          sum by (job, instance) (velodrome_memory_bytes)
-          / on (job, instance) velodrome_memory_limit_bytes > 0.90
-          and on (job, instance) velodrome_info{eviction=~"noeviction|volatile-.*"}
+          sum by (namespace, job, instance) (velodrome_memory_bytes)
+          / on (namespace, job, instance) velodrome_memory_limit_bytes > 0.90
+          and on (namespace, job, instance) velodrome_info{eviction=~"noeviction|volatile-.*"}
         for: 1m
         labels:
           severity: warning
@@ -53,7 +55,7 @@ groups:
           description: '{{ $labels.instance }} is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
 
       - alert: KeptMemoryHigh
-        expr: max by (job, instance) (velodrome_alert_firing{alert="kept-memory"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="kept-memory"} == 1)
         labels:
           severity: warning
         annotations:
@@ -69,8 +71,24 @@ groups:
           summary: 'Node down: {{ $labels.instance }}'
           description: 'Prometheus cannot scrape the node. Check its process and the network.'
 
+      # Service discovery drops the targets of deleted pods, and all other alerts resolve with them. The first half
+      # notices one namespace among several, for an hour.
+      - alert: AllNodesDown
+        expr: |
+          (
+            count by (namespace, job) (count_over_time(up{job="velodrome"}[1h]))
+            unless on (namespace, job) up{job="velodrome"} == 1
+          )
+          or on (job) absent(up{job="velodrome"})
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'All nodes are down'
+          description: 'Prometheus scrapes no node. Check that the pods or processes exist, and the scrape configuration.'
+
       - alert: SlotsUnserved
-        expr: max by (job) (velodrome_slots_unserved and on (job, instance) velodrome_alert_firing{alert="slots-unserved"} == 1)
+        expr: max by (namespace, job) (velodrome_slots_unserved and on (namespace, job, instance) velodrome_alert_firing{alert="slots-unserved"} == 1)
         labels:
           severity: critical
         annotations:
@@ -78,7 +96,7 @@ groups:
           description: 'Start the nodes that are down, or repair the network to them. Run velodrome cluster forget NODE only for a node that is known to be stopped for good: one that is cut off may still be serving.'
 
       - alert: NodeDownInCluster
-        expr: max by (job) (velodrome_nodes_down and on (job, instance) velodrome_alert_firing{alert="node-down"} == 1)
+        expr: max by (namespace, job) (velodrome_nodes_down and on (namespace, job, instance) velodrome_alert_firing{alert="node-down"} == 1)
         labels:
           severity: critical
         annotations:
@@ -86,7 +104,7 @@ groups:
           description: 'Restart the node, or repair the network to it. If it is known to be stopped for good, run velodrome cluster forget NODE and add a new one.'
 
       - alert: NoRaftLeader
-        expr: max by (job, instance) (velodrome_alert_firing{alert="no-leader"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="no-leader"} == 1)
         labels:
           severity: critical
         annotations:
@@ -94,7 +112,7 @@ groups:
           description: 'Start a majority of the nodes, and check that they reach each other on the peer port.'
 
       - alert: NodeNotJoined
-        expr: max by (job, instance) (velodrome_alert_firing{alert="not-joined"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="not-joined"} == 1)
         labels:
           severity: critical
         annotations:
@@ -102,7 +120,7 @@ groups:
           description: 'The server log shows which peers the node is waiting for, and why. Start them, check --peers or --join, and run velodrome cluster forget for each node that will not come back.'
 
       - alert: DiskFull
-        expr: max by (job, instance) (velodrome_alert_firing{alert="disk-full"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="disk-full"} == 1)
         labels:
           severity: critical
         annotations:
@@ -110,7 +128,7 @@ groups:
           description: 'Free space on the disk of --data-dir, or enlarge it. The node recovers without a restart.'
 
       - alert: SnapshotFailed
-        expr: max by (job, instance) (velodrome_alert_firing{alert="snapshot-failed"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="snapshot-failed"} == 1)
         labels:
           severity: critical
         annotations:
@@ -118,7 +136,7 @@ groups:
           description: 'The server log has the cause. Check the space and the permissions of --data-dir, then run BGSAVE.'
 
       - alert: RequestsFailing
-        expr: max by (job, instance) (velodrome_alert_firing{alert="requests-failing"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="requests-failing"} == 1)
         labels:
           severity: critical
         annotations:
@@ -126,7 +144,7 @@ groups:
           description: 'Cure the other alerts first. For OOM, raise --max-memory or delete keys; for BUSY, run SCRIPT KILL.'
 
       - alert: QueuesEvicted
-        expr: max by (job, instance) (velodrome_alert_firing{alert="queue-eviction"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="queue-eviction"} == 1)
         labels:
           severity: critical
         annotations:
@@ -134,7 +152,7 @@ groups:
           description: 'Give the queues a database of their own and set --keep-databases, or set --eviction volatile-lru or noeviction. If no list or stream has jobs, set --alert-queue-eviction no.'
 
       - alert: CertificateExpired
-        expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expired"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="certificate-expired"} == 1)
         labels:
           severity: critical
         annotations:
@@ -142,7 +160,7 @@ groups:
           description: 'Replace the certificate files: the node reloads them automatically.'
 
       - alert: UnderReplicated
-        expr: max by (job) (velodrome_alert_firing{alert="under-replicated"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="under-replicated"} == 1)
         labels:
           severity: warning
         annotations:
@@ -150,7 +168,7 @@ groups:
           description: 'With fewer nodes than --replicas, add a node with --join. Otherwise wait for the resynchronisation: velodrome cluster status shows its progress.'
 
       - alert: NodeSick
-        expr: max by (job) (velodrome_alert_firing{alert="node-sick"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="node-sick"} == 1)
         labels:
           severity: critical
         annotations:
@@ -158,7 +176,7 @@ groups:
           description: 'Repair its disk, or restart it if a shard has stalled. Restart no other node until velodrome cluster restart-check allows it.'
 
       - alert: ReplicaOutOfSync
-        expr: max by (job) (velodrome_alert_firing{alert="replica-out-of-sync"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="replica-out-of-sync"} == 1)
         labels:
           severity: warning
         annotations:
@@ -166,7 +184,7 @@ groups:
           description: 'Check the network, CPU, disk and memory limit of that node. Restart no other node until velodrome cluster restart-check allows it.'
 
       - alert: NodeFlapping
-        expr: max by (job) (velodrome_alert_firing{alert="node-flapping"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="node-flapping"} == 1)
         labels:
           severity: warning
         annotations:
@@ -174,7 +192,7 @@ groups:
           description: 'Look for crashes in its server log, for out-of-memory kills and failed liveness probes, and for an overloaded host.'
 
       - alert: LinkDown
-        expr: max by (job, instance) (velodrome_alert_firing{alert="link-down"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="link-down"} == 1)
         labels:
           severity: warning
         annotations:
@@ -182,7 +200,7 @@ groups:
           description: 'Check the routes and firewalls between the nodes: the peer port needs TCP and UDP in both directions.'
 
       - alert: PacketLoss
-        expr: max by (job, instance) (velodrome_alert_firing{alert="packet-loss"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="packet-loss"} == 1)
         labels:
           severity: warning
         annotations:
@@ -190,7 +208,7 @@ groups:
           description: 'Check the network between the nodes for errors and congestion, for example with mtr and ip -s link.'
 
       - alert: SlowNetwork
-        expr: max by (job, instance) (velodrome_alert_firing{alert="slow-network"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="slow-network"} == 1)
         labels:
           severity: warning
         annotations:
@@ -198,7 +216,7 @@ groups:
           description: 'Check the network between the nodes, or move them closer together. If they are meant to be far apart, raise --alert-round-trip-ms.'
 
       - alert: ClockSkew
-        expr: max by (job, instance) (velodrome_alert_firing{alert="clock-skew"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="clock-skew"} == 1)
         labels:
           severity: warning
         annotations:
@@ -206,7 +224,7 @@ groups:
           description: 'Synchronise the clocks of all nodes, for example with chrony.'
 
       - alert: LowDiskSpace
-        expr: max by (job, instance) (velodrome_alert_firing{alert="disk-space"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="disk-space"} == 1)
         labels:
           severity: warning
         annotations:
@@ -214,7 +232,7 @@ groups:
           description: 'Free space on the disk of --data-dir, or enlarge it.'
 
       - alert: SlowDisk
-        expr: max by (job, instance) (velodrome_alert_firing{alert="slow-disk"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="slow-disk"} == 1)
         labels:
           severity: warning
         annotations:
@@ -222,7 +240,7 @@ groups:
           description: 'Find what else uses the disk with iostat, or move --data-dir to a faster one.'
 
       - alert: MixedVersions
-        expr: max by (job) (velodrome_alert_firing{alert="mixed-versions"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="mixed-versions"} == 1)
         labels:
           severity: warning
         annotations:
@@ -230,7 +248,7 @@ groups:
           description: 'Finish the rolling upgrade, or roll it back.'
 
       - alert: UncleanFailover
-        expr: max by (job) (velodrome_alert_firing{alert="unclean-failover"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="unclean-failover"} == 1)
         labels:
           severity: warning
         annotations:
@@ -238,7 +256,7 @@ groups:
           description: 'Reload or check the data that must not be lost. To prevent this, use three replicas with --appendonly, and leave --unclean-failover at auto.'
 
       - alert: NodeStandby
-        expr: max by (job) (velodrome_alert_firing{alert="node-standby"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="node-standby"} == 1)
         labels:
           severity: warning
         annotations:
@@ -246,7 +264,7 @@ groups:
           description: 'To use all nodes, keep that database on one of them with velodrome cluster colocate DATABASE, or accept slower transactions with velodrome cluster primaries spread.'
 
       - alert: FlagOverridden
-        expr: max by (job) (velodrome_alert_firing{alert="flag-overridden"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="flag-overridden"} == 1)
         labels:
           severity: warning
         annotations:
@@ -254,7 +272,7 @@ groups:
           description: 'Start all nodes with the value that you want. If the cluster keeps its own, run velodrome cluster unset with the name of the setting.'
 
       - alert: CertificateEnds
-        expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expires"} == 1)
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="certificate-expires"} == 1)
         labels:
           severity: warning
         annotations:
@@ -262,7 +280,7 @@ groups:
           description: 'Replace the certificate files: the node reloads them automatically.'
 
       - alert: BackupFailedOrOverdue
-        expr: max by (job) (velodrome_alert_firing{alert="backup"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="backup"} == 1)
         labels:
           severity: warning
         annotations:
@@ -270,7 +288,7 @@ groups:
           description: 'Check the job that runs velodrome cluster backup. The next complete backup resolves this.'
 
       - alert: SlowRebalance
-        expr: max by (job) (velodrome_alert_firing{alert="rebalance"} == 1)
+        expr: max by (namespace, job) (velodrome_alert_firing{alert="rebalance"} == 1)
         labels:
           severity: warning
         annotations:

@@ -114,3 +114,45 @@ tests:
       - eval_time: 12m
         alertname: LowHitRatio
         exp_alerts: []
+
+  - name: all pods are deleted
+    interval: 1m
+    input_series:
+      - series: 'up{namespace="shop", job="velodrome", instance="a"}'
+        values: '1 1 stale'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: AllNodesDown
+        exp_alerts: []
+      - eval_time: 2m30s
+        alertname: AllNodesDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: shop, job: velodrome}
+            exp_annotations: &outage
+              summary: 'All nodes are down'
+              description: 'Prometheus scrapes no node. Check that the pods or processes exist, and the scrape configuration.'
+      - eval_time: 65m
+        alertname: AllNodesDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: velodrome}
+            exp_annotations: *outage
+
+  - name: a namespace with a live node hides no outage of another
+    interval: 1m
+    input_series:
+      - series: 'up{namespace="deleted", job="velodrome", instance="a"}'
+        values: '1 stale'
+      - series: 'up{namespace="crashed", job="velodrome", instance="b"}'
+        values: '1 0 0'
+      - series: 'up{namespace="degraded", job="velodrome", instance="c"}'
+        values: '1 0 0'
+      - series: 'up{namespace="degraded", job="velodrome", instance="d"}'
+        values: '1 1 1'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: AllNodesDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: deleted, job: velodrome}
+            exp_annotations: *outage
+          - exp_labels: {severity: critical, namespace: crashed, job: velodrome}
+            exp_annotations: *outage
