@@ -1,13 +1,14 @@
-# A non-root image with only the binary and its libraries. See docs/getting-started/containers.md.
-# The full Rust image has git, which reads the commit.
+# A non-root image with only the binary, its libraries and their licences. See docs/getting-started/containers.md.
+# The full Rust image has git, which reads the commit, and Python, which collects the licences.
 FROM rust:1.95-bookworm AS build
 WORKDIR /velodrome
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/velodrome/target \
-    cargo build --profile dist --locked \
+# No cache mounts: the default builder of Docker 20.10 rejects them.
+RUN cargo build --profile dist --locked \
     && strip --strip-debug -o /usr/local/bin/velodrome target/dist/velodrome \
-    && deploy/container/files /usr/local/bin/velodrome /files
+    && deploy/licenses/collect >/licenses \
+    && deploy/container/files /usr/local/bin/velodrome /licenses /files \
+    && rm -r target
 
 # deploy/release replaces this stage with the files of a static binary.
 FROM scratch AS files

@@ -6,6 +6,7 @@ to allow.
     tests/lib/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
 """
 
+import errno
 import json
 import pathlib
 import subprocess
@@ -21,7 +22,7 @@ USER = 65532
 
 
 def build_rootfs(velodrome):
-    subprocess.run([pathlib.Path(__file__).parent / "files", velodrome, BUNDLE], check=True)
+    subprocess.run([pathlib.Path(__file__).parent / "files", velodrome, "/dev/null", BUNDLE], check=True)
     (BUNDLE / "root").rename(BUNDLE / "rootfs")
     subprocess.run(["crun", "spec"], cwd=BUNDLE, check=True)
 
@@ -64,8 +65,10 @@ def main():
     velodrome, settings = sys.argv[1], json.loads(sys.argv[2])
     build_rootfs(velodrome)
     profile = json.loads((pathlib.Path(__file__).parent / "seccomp.json").read_text())
-    log = run_container(settings, profile)
-    assert '"driver":"io_uring"' in log, log
+    # Docker 20.10 ignores defaultErrnoRet.
+    for variant in (profile, profile | {"defaultErrnoRet": errno.EPERM}):
+        log = run_container(settings, variant)
+        assert '"driver":"io_uring"' in log, log
     for rule in profile["syscalls"]:
         rule["names"] = [name for name in rule["names"] if not name.startswith("io_uring")]
     log = run_container(settings, profile)
