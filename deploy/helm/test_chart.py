@@ -4,6 +4,7 @@ import json
 import pathlib
 import re
 import subprocess
+import tempfile
 import tomllib
 
 import yaml
@@ -17,7 +18,7 @@ PROMETHEUS = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name
 ALL_VALUES = {
     "replicas": 5,
     "resources": {"limits": {"cpu": 4, "ephemeral-storage": "1Gi"}},
-    "settings": {"maxclients": 1000000, "max_memory": "1gb"},
+    "settings": {"maxclients": 1000000, "max_memory": "1gb", "sentinel-tls-port": 26379},
     "existingSecret": "mine",
     "users": {"shop": {"permissions": "-@all +get", "existingSecret": "shop", "passwordKey": "key"}},
     "persistence": ON | {"storageClass": "fast"},
@@ -94,6 +95,12 @@ def test_wrong_values_are_named():
         ({"users": {"default": {"permissions": "+@all"}}}, "users.default"),
         ({"backup": ON}, "backup.destination"),
         ({"backup": ON | {"destination": "/backup"}}, "existingClaim"),
+        ({"restore": {"source": "bucket/cache"}}, "restore.source"),
+        ({"settings": {"max-memory": "6gb"}}, "6gb does not fit into a pod of 2Gi"),
+        ({"settings": {"maxmemory": "2.5Gi"}}, "does not fit"),
+        ({"settings": {"max_memory_mb": 2048}}, "does not fit"),
+        ({"settings": {"max-memory": 3 * 10**9}}, "does not fit"),
+        ({"extraEnv": [{"name": "VELODROME_MAX_MEMORY", "value": "3G"}]}, "does not fit"),
     ]:
         done = helm(values, "template", "velodrome")
         assert done.returncode != 0 and fragment in done.stderr, f"{values}: {done.stderr}"
@@ -116,13 +123,71 @@ def test_disk_and_shards_follow_the_resources():
 
 
 def test_alerts_match_the_scraped_job():
-    rules = (DEPLOY / "prometheus" / "rules.yml").read_text()
-    assert 'up{job="velodrome"}' in rules
+    (source,) = yaml.safe_load((DEPLOY / "prometheus" / "rules.yml").read_text())["groups"]
     for values, job in [(ON, "velodrome"), (ON | {"job": "sessions"}, "sessions")]:
         objects = render({"serviceMonitor": values, "prometheusRule": ON}, "session-cache")
-        assert first(objects, "PrometheusRule")["spec"] == yaml.safe_load(rules.replace('job="velodrome"', f'job="{job}"'))
+        (group,) = first(objects, "PrometheusRule")["spec"]["groups"]
+        own = f'{{job="{job}", namespace=~"default", pod=~"session-cache-[0-9]+"'
+        for rule, original in zip(group["rules"], source["rules"], strict=True):
+            assert (rule["alert"], rule["annotations"]) == (original["alert"], original["annotations"])
+            assert rule["expr"].count(own) == len(re.findall(r"\b(up|velodrome_\w+)\b", original["expr"])), rule
+            assert not re.search(r"\bby \((?!namespace)", original["expr"]), original
         (endpoint,) = first(objects, "ServiceMonitor")["spec"]["endpoints"]
         assert endpoint["relabelings"] == [{"action": "replace", "targetLabel": "job", "replacement": job}]
+
+
+def test_a_release_alerts_only_for_its_own_pods():
+    """The pods of shop/cache are deleted, while two other releases go on with a full disk."""
+    series = []
+    for namespace, name, values in [("shop", "cache", "1 stale"), ("shop", "cache-2", "1 1 1"), ("blog", "cache", "1 1 1")]:
+        target = f'job="velodrome", namespace="{namespace}", pod="{name}-0", instance="{namespace}/{name}"'
+        names = [f"up{{{target}}}", f'velodrome_alert_firing{{{target}, alert="disk-full"}}']
+        series += [{"series": it, "values": values} for it in names]
+    labels = 'alertstate="firing", severity="critical", job="velodrome", namespace="shop", release="cache"'
+    checks = [
+        {"expr": "ALERTS", "eval_time": time, "exp_samples": [{"labels": f"ALERTS{{{labels}, {alert}}}", "value": 1}]}
+        for time, alert in [
+            ("0m", 'alertname="DiskFull", instance="shop/cache"'),
+            ("2m", 'alertname="AllNodesDown"'),
+            ("61m", 'alertname="AllNodesDown"'),
+        ]
+    ]
+    test = {"rule_files": ["rules.yml"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]}
+    for monitor in (ON, {}):
+        rules = first(render({"serviceMonitor": monitor, "prometheusRule": ON}, "cache", "shop"), "PrometheusRule")
+        with tempfile.TemporaryDirectory() as directory:
+            pathlib.Path(directory, "rules.yml").write_text(yaml.safe_dump(rules["spec"]))
+            pathlib.Path(directory, "test.yml").write_text(yaml.safe_dump(test))
+            subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=directory, check=True)
+
+
+def test_memory_limits_that_fit_are_accepted():
+    for size in ("auto", "50%", 0, "1.5Gi", "1900m"):
+        render({"settings": {"max-memory": size}})
+
+
+def test_ports_of_the_settings_are_reachable():
+    settings = {"sentinel_port": 26379, "sentinel-tls-port": 0, "cluster-port": 7000, "port-per-core": True}
+    objects = render({"settings": settings, "networkPolicy": ON})
+    assert {"name": "sentinel", "containerPort": 26379} in node_of(objects)["ports"]
+    for service in (it for it in objects if it["kind"] == "Service"):
+        assert service["spec"]["ports"][-1] == {"name": "sentinel", "port": 26379, "targetPort": "sentinel"}
+    _, clients = first(objects, "NetworkPolicy")["spec"]["ingress"]
+    assert clients["ports"][3:] == [{"port": 7000}, {"port": 27900, "endPort": 27901}, {"port": 26379}]
+
+
+def test_restore_reads_where_backups_go_and_never_starts_by_itself():
+    store = {"destination": "s3://b/c", "existingSecret": "s3", "extraArgs": ["--fuzzy", "--s3-region", "auto"]}
+    for values, args in [
+        ({"backup": ON | store}, ["s3://b/c", "--s3-region=auto"]),
+        ({"backup": store, "restore": {"source": "s3://d", "extraArgs": ["--s3-region=eu"]}}, ["s3://d", "--s3-region=eu"]),
+    ]:
+        jobs = {it["metadata"]["name"]: it["spec"] for it in render(values) if it["kind"] == "CronJob"}
+        assert all(it["jobTemplate"]["spec"]["activeDeadlineSeconds"] == 21600 for it in jobs.values())
+        assert jobs["velodrome-restore"]["suspend"]
+        (container,) = jobs["velodrome-restore"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+        assert container["args"] == ["cluster", "restore", *args, "--connect", "velodrome:6379"]
+        assert container["envFrom"] == [{"secretRef": {"name": "s3"}}]
 
 
 def test_values_reach_their_objects():
@@ -143,5 +208,5 @@ def test_values_reach_their_objects():
     peers, clients, metrics = first(objects, "NetworkPolicy")["spec"]["ingress"]
     assert [is_selected(it, peers["from"][0]["podSelector"]["matchLabels"]) for it in (pod, job)] == [True, False]
     assert is_selected(job, clients["from"][0]["podSelector"]["matchLabels"])
-    assert {it["port"] for it in clients["ports"]} == {6379, 16379, 11211, 8443}
+    assert {it["port"] for it in clients["ports"]} == {6379, 16379, 11211, 8443, 26379}
     assert metrics == {"from": [PROMETHEUS], "ports": [{"port": 8080}]}

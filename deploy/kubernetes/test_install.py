@@ -5,6 +5,7 @@
 SETTINGS is the image's environment, as JSON. Needs helm, etcd, kube-apiserver and kube-controller-manager.
 """
 
+import base64
 import json
 import pathlib
 import subprocess
@@ -23,9 +24,8 @@ WAIT_MAX_S = 240
 KEYS = [f"shop:{number}" for number in range(30)]
 VALUES = {
     "cores": 1,
-    "settings": {"max-memory": "64mb"},
+    "settings": {"max-memory": "64mb", "sentinel-port": 26379},
     "persistence": {"enabled": True},
-    "tls": {"existingSecret": "certificate", "requireClientCertificates": True},
     "users": {"shop": {"permissions": "~shop:* +@read +@write"}},
     "service": {"type": "NodePort"},
     "networkPolicy": {"enabled": True},
@@ -43,6 +43,7 @@ def wait_for(condition, what):
 class Release:
     def __init__(self, velodrome, image):
         self.velodrome, self.api = velodrome, ApiServer()
+        self.values = dict(VALUES)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.api.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
         for kind in ("ServiceMonitor", "PrometheusRule"):
@@ -64,8 +65,9 @@ class Release:
     def helm(self, action, *flags, error=None):
         print("helm", action, *flags, flush=True)
         command = ["helm", action, NAME, CHART, "--namespace", NAMESPACE, "--values", "-", *flags]
-        done = subprocess.run(command, input=json.dumps(VALUES), capture_output=True, text=True, check=False)
+        done = subprocess.run(command, input=json.dumps(self.values), capture_output=True, text=True, check=False)
         assert done.returncode != 0 and error in done.stderr if error else done.returncode == 0, done.stderr
+        return done.stdout
 
     def get(self, group, path):
         return self.api.call("GET", f"/apis/{group}/v1/namespaces/{NAMESPACE}/{path}")
@@ -85,21 +87,28 @@ class Release:
         jobs = lambda: self.get("batch", "jobs")["items"]
         wait_for(lambda: all(job["status"].get("succeeded") for job in jobs()), "the Jobs succeed")
 
+    def run_job(self, name):
+        """Does what `kubectl create job --from` does."""
+        job = self.get("batch", f"cronjobs/{NAME}-{name}")["spec"]["jobTemplate"] | {"metadata": {"name": name}}
+        self.api.call("POST", f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", job)
+        self.wait_for_jobs()
+
     def cluster(self, *args):
-        command = [self.velodrome, "cluster", *args, "--connect", NAME, "--tls"]
+        command = [self.velodrome, "cluster", *args, "--connect", NAME, *(["--tls"] if "tls" in self.values else [])]
         environment = self.kubelet.nodes[f"{NAME}-1"].settings
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
-    def http(self, credentials, path):
-        request = urllib.request.Request(f"http://{NAME}:8080{path}", headers={"Authorization": f"Bearer {credentials}"})
+    def http(self, credentials, path, method="GET"):
+        headers = {"Authorization": f"Bearer {credentials}"}
+        request = urllib.request.Request(f"http://{NAME}:8080{path}", headers=headers, method=method)
         try:
             with urllib.request.urlopen(request, timeout=30) as response:
                 return response.status
         except urllib.error.HTTPError as error:
             return error.code
 
-    def as_shop(self, path):
-        return self.http("shop:" + self.kubelet.secret(NAME, "shop-password"), path)
+    def as_shop(self, path, method="GET"):
+        return self.http("shop:" + self.kubelet.secret(NAME, "shop-password"), path, method)
 
 
 def certificate_secret():
@@ -123,11 +132,41 @@ def users_have_only_their_permissions(release):
     equal([release.http(credentials, path) for path in ("/metrics", f"/get?key={KEYS[0]}")], [200, 403])
 
 
-def backup_job_writes_a_backup(release):
-    job = release.get("batch", f"cronjobs/{NAME}-backup")["spec"]["jobTemplate"] | {"metadata": {"name": "backup"}}
-    release.api.call("POST", f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", job)
+def one_upgrade_enables_tls_and_changes_the_password(release):
+    secrets = f"{release.kubelet.path}/secrets"
+    for name, key in [("renewed", "password"), ("foreign", "cluster-secret")]:
+        data = release.api.call("GET", f"{secrets}/{NAME}")["data"] | {key: base64.b64encode(b"changed").decode()}
+        release.api.call("POST", secrets, {"metadata": {"name": name}, "data": data})
+    release.helm("upgrade", "--set", "existingSecret=foreign", error="cluster-secret")
+    release.values["existingSecret"] = "renewed"
+    release.values["tls"] = {"existingSecret": "certificate", "requireClientCertificates": True}
+    assert "between nodes is not encrypted" in release.helm("upgrade")
+    release.wait_for_rollout(3)
     release.wait_for_jobs()
+    equal([release.http(it, "/metrics") for it in (release.kubelet.secret(NAME, "password"), "changed")], [401, 200])
+    equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
+
+
+def tls_between_nodes_needs_a_stop(release):
+    release.helm("upgrade", "--set", "settings.tls-cluster=yes", error="--cascade=foreground")
+    release.api.call("DELETE", f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{NAME}")
+    # No garbage collector runs here.
+    pods = f"{release.kubelet.path}/pods?labelSelector=app.kubernetes.io/name=velodrome"
+    wait_for(lambda: not release.api.call("DELETE", pods)["items"], "all pods are gone")
+    assert "WARNING" not in release.helm("upgrade", "--no-hooks")
+    release.wait_for_rollout(3)
+    equal({node.settings["VELODROME_TLS_CLUSTER"] for node in release.kubelet.nodes.values()}, {"yes"})
+    release.helm("upgrade", "--set", "tls.existingSecret=", error="--cascade=foreground")
+
+
+def jobs_back_up_and_restore(release):
+    release.run_job("backup")
     subprocess.run([release.velodrome, "data", "verify", "/backup"], check=True)
+    for key in KEYS:
+        release.as_shop(f"/cache/{key}", "DELETE")
+    equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {404})
+    release.run_job("restore")
+    equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
 
 
 def volumes_keep_their_size(release):
@@ -137,9 +176,11 @@ def volumes_keep_their_size(release):
 
 def nodes_leave_and_return(release):
     # The second time, the fourth pod has the volume of a node that has left.
-    for replicas in (4, 3, 4, 3):
+    for replicas in (4, 3, 4):
         release.helm("upgrade", "--set", f"replicas={replicas}")
         release.wait_for_rollout(replicas)
+    subprocess.run(["helm", "rollback", NAME, "--namespace", NAMESPACE], check=True)
+    release.wait_for_rollout(3)
 
 
 def update_stops_no_second_node(release):
@@ -169,13 +210,15 @@ def main():
     release.helm("install")
     release.wait_for_rollout(3)
     users_have_only_their_permissions(release)
-    backup_job_writes_a_backup(release)
+    one_upgrade_enables_tls_and_changes_the_password(release)
+    tls_between_nodes_needs_a_stop(release)
+    jobs_back_up_and_restore(release)
     volumes_keep_their_size(release)
     nodes_leave_and_return(release)
     update_stops_no_second_node(release)
     equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
     equal(failures, [], "errors of the kubelet")
-    print("the chart installs, scales and updates")
+    print("the chart installs, enables TLS, restores, scales and updates")
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ settings: {}
 
 # A Secret with the keys `password` and `cluster-secret`, and NAME-password for each user. If empty, the chart creates one
 # with random values and keeps them across upgrades. Tools that render without access to the cluster, such as Argo CD, need
-# an existing one.
+# an existing one. To change the password, name another Secret with the same `cluster-secret`.
 existingSecret: ""
 
 # ACL users, which a Job creates or replaces after each install and upgrade. Removing one here does not delete it: add `off`
@@ -45,6 +45,7 @@ persistence:
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. All ports except HTTP then require TLS.
+  # In a running release, the peer port keeps its mode until all nodes are stopped.
   existingSecret: ""
   # Whether clients must present a certificate.
   requireClientCertificates: false
@@ -67,12 +68,12 @@ serviceMonitor:
   # Needs the Prometheus operator. It scrapes as the user `metrics`, who may only read metrics.
   enabled: false
   interval: 15s
-  # The label `job`. Give each release its own if one Prometheus scrapes several.
+  # The label `job`. The alerts select it, also if the nodes are scraped without this ServiceMonitor.
   job: velodrome
   labels: {}
 
 prometheusRule:
-  # The alerts of deploy/prometheus/rules.yml. Needs the Prometheus operator.
+  # The alerts of deploy/prometheus/rules.yml, for this release's pods. Needs the Prometheus operator.
   enabled: false
   labels: {}
 
@@ -85,10 +86,19 @@ backup:
   keep: 7
   # The nodes alert once the last backup is older.
   maxAge: 26h
+  # A backup or restore that takes longer is stopped. A backup that cannot start within this time is skipped.
+  deadlineSeconds: 21600
   # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
   existingSecret: ""
   # A PersistentVolumeClaim to mount at /backup.
   existingClaim: ""
+  extraArgs: []
+
+# For `kubectl create job restore --from=cronjob/NAME-restore`, which has the Secret and the claim of `backup`.
+restore:
+  # One backup, or a series for its newest. With backup.enabled, it defaults to backup.destination.
+  source: ""
+  # Such as --dry-run, --merge or --keys-only.
   extraArgs: []
 
 updates:

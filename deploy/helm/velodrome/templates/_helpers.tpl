@@ -66,6 +66,11 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* Any spelling of a Boolean setting. */}}
+{{- define "velodrome.yesOrNo" -}}
+{{ has (toString . | lower) (list "yes" "true" "on" "1") | ternary "yes" "no" }}
+{{- end }}
+
 {{/* The settings of a node, by name. */}}
 {{- define "velodrome.settings" -}}
 {{- $settings := include "velodrome.derivedSettings" . | fromYaml }}
@@ -91,7 +96,7 @@ memcached-port: "0"
 tls-port: "6379"
 memcached-tls-port: "11211"
 http-tls-port: "8443"
-tls-cluster: "yes"
+tls-cluster: {{ (include "velodrome.running" . | fromYaml).tlsCluster | default "yes" | quote }}
 tls-auth-clients: {{ ternary "yes" "no" .Values.tls.requireClientCertificates | quote }}
 tls-cert-file: /tls/tls.crt
 tls-key-file: /tls/tls.key

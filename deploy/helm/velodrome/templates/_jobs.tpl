@@ -10,14 +10,16 @@ The pod template of a Job that runs sub-commands against the cluster. Takes a di
   restartPolicy
   containers     each with a name and args, and optionally envFrom and volumeMounts
   volumes        optional
+  nodes          optional: velodrome.running, for a Job that runs before the nodes have these values
 */}}
 {{- define "velodrome.jobTemplate" -}}
 {{- $root := .root }}
 {{- $values := $root.Values }}
+{{- $nodes := .nodes | default (dict "secret" (include "velodrome.secret" $root) "tlsSecret" $values.tls.existingSecret) }}
 {{- $connect := list "--connect" (print (include "velodrome.name" $root) ":6379") }}
 {{- $volumes := .volumes | default list }}
 {{- $mounts := list }}
-{{- with $values.tls.existingSecret }}
+{{- with $nodes.tlsSecret }}
 {{- $connect = append $connect "--tls" }}
 {{- $volumes = append $volumes (dict "name" "tls" "secret" (dict "secretName" . "defaultMode" 0440)) }}
 {{- $mounts = list (dict "name" "tls" "mountPath" "/tls" "readOnly" true) }}
@@ -36,8 +38,8 @@ spec:
       args: {{- concat .args $connect | toYaml | nindent 8 }}
       env:
         - name: VELODROME_REQUIREPASS
-          valueFrom: {secretKeyRef: {name: {{ include "velodrome.secret" $root | quote }}, key: password}}
-        {{- if $values.tls.existingSecret }}
+          valueFrom: {secretKeyRef: {name: {{ $nodes.secret | quote }}, key: password}}
+        {{- if $nodes.tlsSecret }}
         # The nodes are verified by the certificate that they share, whatever names it has.
         - {name: VELODROME_TLS_CERT_FILE, value: /tls/tls.crt}
         - {name: VELODROME_TLS_KEY_FILE, value: /tls/tls.key}
@@ -46,4 +48,28 @@ spec:
       resources: {{ toJson $values.jobs.resources }}
       volumeMounts: {{ concat (.volumeMounts | default list) $mounts | default list | toJson }}
     {{- end }}
+{{- end }}
+
+{{/*
+The pod template of a Job with access to the backups. Takes a dictionary:
+  root      the chart's context
+  command   backup or restore
+  location  where the backups are, and `value`, which names it in errors
+  args
+*/}}
+{{- define "velodrome.backupTemplate" -}}
+{{- $backup := .root.Values.backup }}
+{{- if not (or (regexMatch "^s3://[^/]" .location) (and $backup.existingClaim (regexMatch "^/backup(/|$)" .location))) }}
+{{- fail (print .value " must be s3://BUCKET/PREFIX, or /backup together with backup.existingClaim") }}
+{{- end }}
+{{- $container := dict "name" .command "args" (concat (list "cluster" .command .location) .args) }}
+{{- $pod := dict "root" .root "restartPolicy" "Never" "containers" (list $container) }}
+{{- with $backup.existingSecret }}
+{{- $_ := set $container "envFrom" (list (dict "secretRef" (dict "name" .))) }}
+{{- end }}
+{{- with $backup.existingClaim }}
+{{- $_ := set $container "volumeMounts" (list (dict "name" "backup" "mountPath" "/backup")) }}
+{{- $_ := set $pod "volumes" (list (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .))) }}
+{{- end }}
+{{- include "velodrome.jobTemplate" $pod }}
 {{- end }}

@@ -15,10 +15,29 @@
 {{- dict "requests" $requests "limits" $limits | toJson }}
 {{- end }}
 
+{{/* A node whose data may fill its container is killed before it evicts a key. */}}
+{{- define "velodrome.checkMaxMemory" -}}
+{{- $settings := include "velodrome.settings" . | fromYaml }}
+{{- range .Values.extraEnv }}
+{{- $_ := set $settings (trimPrefix "VELODROME_" .name | lower | replace "_" "-") (toString .value) }}
+{{- end }}
+{{- $limit := (include "velodrome.resources" . | fromYaml).limits.memory }}
+{{- $units := dict "b" "" "k" "k" "m" "M" "g" "G" "t" "T" "kb" "Ki" "mb" "Mi" "gb" "Gi" "tb" "Ti" }}
+{{- range $name, $bareUnit := dict "max-memory" "b" "maxmemory" "b" "max-memory-bytes" "b" "max-size-bytes" "b" "max-memory-mb" "mb" }}
+{{- $size := regexReplaceAll "ib?$" (get $settings $name | lower | nospace) "b" }}
+{{- if regexMatch "^[0-9.]+[kmgt]?b?$" $size }}
+{{- $quantity := print (regexFind "^[0-9.]+" $size) (get $units (regexFind "[a-z]+" $size | default $bareUnit)) }}
+{{- if ge (include "velodrome.amount" $quantity | float64) (include "velodrome.amount" $limit | float64) }}
+{{- fail (printf "%s: %s does not fit into a pod of %v. Raise `memory`, or omit the setting to use 75 %% of it" $name (get $settings $name) $limit) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The disk that a node needs, by docs/operating/sizing.md: four times its data, which is 75 % of its memory, plus 512Mi. */}}
 {{- define "velodrome.diskNeeded" -}}
 {{- $settings := include "velodrome.settings" . | fromYaml }}
-{{- if or (has (lower $settings.appendonly) (list "yes" "true" "on" "1")) $settings.save }}
+{{- if or (eq (include "velodrome.yesOrNo" $settings.appendonly) "yes") $settings.save }}
 {{- $memory := include "velodrome.amount" (include "velodrome.resources" . | fromYaml).limits.memory }}
 {{- divf (mulf $memory 3) 1073741824 | addf 0.5 | ceil | int }}Gi
 {{- else -}}

@@ -1,18 +1,6 @@
-{{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
-{{- if not (or (regexMatch "^s3://[^/]" $backup.destination) (and $backup.existingClaim (regexMatch "^/backup(/|$)" $backup.destination))) }}
-{{- fail "backup.destination must be s3://BUCKET/PREFIX, or /backup together with backup.existingClaim" }}
-{{- end }}
-{{- $args := list "cluster" "backup" $backup.destination "--keep" (toJson $backup.keep) "--max-age" $backup.maxAge }}
-{{- $container := dict "name" "backup" "args" (concat $args $backup.extraArgs) }}
-{{- $pod := dict "root" . "restartPolicy" "Never" "containers" (list $container) }}
-{{- with $backup.existingSecret }}
-{{- $_ := set $container "envFrom" (list (dict "secretRef" (dict "name" .))) }}
-{{- end }}
-{{- with $backup.existingClaim }}
-{{- $_ := set $container "volumeMounts" (list (dict "name" "backup" "mountPath" "/backup")) }}
-{{- $_ := set $pod "volumes" (list (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .))) }}
-{{- end }}
+{{- $restore := .Values.restore | default dict }}
+{{- if $backup.enabled }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -21,8 +9,41 @@ metadata:
 spec:
   schedule: {{ $backup.schedule | quote }}
   concurrencyPolicy: Forbid
+  startingDeadlineSeconds: {{ toJson $backup.deadlineSeconds }}
   jobTemplate:
     spec:
       backoffLimit: 2
-      template: {{- include "velodrome.jobTemplate" $pod | nindent 8 }}
+      # A Job that hangs would prevent all later ones.
+      activeDeadlineSeconds: {{ toJson $backup.deadlineSeconds }}
+      template:
+        {{- $args := concat (list "--keep" (toJson $backup.keep) "--max-age" $backup.maxAge) $backup.extraArgs }}
+        {{- include "velodrome.backupTemplate" (dict "root" . "command" "backup" "location" $backup.destination "value" "backup.destination" "args" $args) | nindent 8 }}
+{{- end }}
+{{- if or $backup.enabled $restore.source }}
+---
+# Only a template for `kubectl create job --from`, so that no upgrade or sync repeats a restore.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ include "velodrome.name" . | trunc 44 | trimSuffix "-" }}-restore
+  labels: {{- include "velodrome.labels" . | nindent 4 }}
+spec:
+  suspend: true
+  # 31 February: it does not run even if it is resumed.
+  schedule: "0 0 31 2 *"
+  jobTemplate:
+    spec:
+      # A second attempt would only find the keys of the first.
+      backoffLimit: 0
+      activeDeadlineSeconds: {{ toJson $backup.deadlineSeconds }}
+      template:
+        {{- /* The store is that of the backups. */}}
+        {{- $args := list }}
+        {{- $own := $restore.extraArgs | default list }}
+        {{- range regexFindAll "--s3-(endpoint|region)[= ][^ ]+" (join " " $backup.extraArgs) -1 }}
+        {{- if not (contains (regexFind "^[^= ]+" .) (join " " $own)) }}
+        {{- $args = append $args (replace " " "=" .) }}
+        {{- end }}
+        {{- end }}
+        {{- include "velodrome.backupTemplate" (dict "root" . "command" "restore" "location" ($restore.source | default $backup.destination) "value" "restore.source" "args" (concat $args $own)) | nindent 8 }}
 {{- end }}

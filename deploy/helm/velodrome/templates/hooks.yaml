@@ -1,4 +1,5 @@
 {{- $name := include "velodrome.name" . }}
+{{- $running := include "velodrome.running" . | fromYaml }}
 {{- /* Argo CD renders every sync as an install, and would run a pre-upgrade hook before the cluster exists. */}}
 {{- if and .Values.updates.restartCheck .Release.IsUpgrade }}
 # With podManagementPolicy Parallel, Kubernetes replaces a pod even while another is down.
@@ -15,23 +16,28 @@ spec:
   backoffLimit: 0
   template:
     {{- $container := dict "name" "restart-check" "args" (list "cluster" "restart-check") }}
-    {{- include "velodrome.jobTemplate" (dict "root" . "restartPolicy" "Never" "containers" (list $container)) | nindent 4 }}
+    {{- include "velodrome.jobTemplate" (dict "root" . "nodes" $running "restartPolicy" "Never" "containers" (list $container)) | nindent 4 }}
 {{- end }}
 {{- if .Values.updates.leave }}
+{{- range ternary (list "pre-upgrade" "pre-rollback") (list "pre-rollback") .Release.IsUpgrade }}
+{{- $isUpgrade := eq . "pre-upgrade" }}
 ---
 # Runs `cluster leave` for the nodes beyond `replicas` while their pods still exist, and `cluster stay` for the others.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-scale
-  labels: {{- include "velodrome.labels" . | nindent 4 }}
+  name: {{ $name }}-{{ ternary "scale" "scale-back" $isUpgrade }}
+  labels: {{- include "velodrome.labels" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: {{ ternary "pre-upgrade,pre-rollback" "pre-rollback" .Release.IsUpgrade }}
+    helm.sh/hook: {{ . }}
     helm.sh/hook-weight: "2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2
   template:
-    {{- $container := dict "name" "scale" "args" (list "cluster" "scale" $name (toString .Values.replicas)) }}
-    {{- include "velodrome.jobTemplate" (dict "root" . "restartPolicy" "Never" "containers" (list $container)) | nindent 4 }}
+    {{- /* A rollback to this revision comes after the nodes that run now have been replaced. */}}
+    {{- $nodes := ternary $running dict $isUpgrade }}
+    {{- $container := dict "name" "scale" "args" (list "cluster" "scale" $name (toString $.Values.replicas)) }}
+    {{- include "velodrome.jobTemplate" (dict "root" $ "nodes" $nodes "restartPolicy" "Never" "containers" (list $container)) | nindent 4 }}
+{{- end }}
 {{- end }}

@@ -18,7 +18,14 @@ spec:
         {{- range .Values.networkPolicy.from }}
         - {{ toJson . }}
         {{- end }}
-      ports: [{port: 6379}, {port: 16379}, {port: 11211}, {port: {{ .Values.tls.existingSecret | empty | ternary 8080 8443 }}}]
+      ports:
+        - port: 6379
+        - port: 11211
+        - port: {{ .Values.tls.existingSecret | empty | ternary 8080 8443 }}
+        {{- include "velodrome.clusterPorts" . | trim | nindent 8 }}
+        {{- range $port, $number := include "velodrome.extraPorts" . | fromYaml }}
+        - port: {{ $number }}
+        {{- end }}
     {{- with .Values.networkPolicy.metricsFrom }}
     - from: {{ toJson . }}
       ports: [{port: 8080}]

@@ -18,6 +18,9 @@ spec:
     {{- else }}
     - {name: http, port: 8080, targetPort: http}
     {{- end }}
+    {{- range $port, $number := include "velodrome.extraPorts" . | fromYaml }}
+    - {name: {{ $port }}, port: {{ $number }}, targetPort: {{ $port }}}
+    {{- end }}
 ---
 # Gives each node a stable DNS name.
 apiVersion: v1
@@ -35,3 +38,6 @@ spec:
     - {name: cluster, port: 16379, targetPort: cluster}
     - {name: peers, port: 7946, targetPort: peers}
     - {name: gossip, port: 7946, targetPort: gossip, protocol: UDP}
+    {{- range $port, $number := include "velodrome.extraPorts" . | fromYaml }}
+    - {name: {{ $port }}, port: {{ $number }}, targetPort: {{ $port }}}
+    {{- end }}

@@ -1,4 +1,6 @@
 {{- $name := include "velodrome.name" . }}
+{{- include "velodrome.checkMaxMemory" . }}
+{{- include "velodrome.checkTlsCluster" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -65,6 +67,9 @@ spec:
             - {name: http, containerPort: 8080}
             {{- if .Values.tls.existingSecret }}
             - {name: https, containerPort: 8443}
+            {{- end }}
+            {{- range $port, $number := include "velodrome.extraPorts" . | fromYaml }}
+            - {name: {{ $port }}, containerPort: {{ $number }}}
             {{- end }}
             - {name: cluster, containerPort: 16379}
             - {name: peers, containerPort: 7946}
