@@ -14,10 +14,9 @@ DATABASES = range(3)
 KEYS = [*(f"key{number}" for number in range(12)), "{key0}a", "{key0}b"]
 HISTORIES_PER_NODE = 6
 STEPS = 40
-TOPOLOGIES: list[tuple[int, int, *tuple[str, ...]]] = [
-    *[(1, 1), (1, 4), (3, 2), (3, 1, "--primaries=spread"), (5, 2)],
-    *[(1, 4, "--colocate-databases=0,1"), (3, 2, "--colocate-databases=0"), (4, 2, "--colocate-databases=1")],
-]
+# Nodes, shards and flags.
+TOPOLOGIES = [(1, 1, ""), (1, 4, ""), (3, 2, ""), (3, 1, "--primaries=spread"), (5, 2, "")]
+TOPOLOGIES += [(1, 4, "--colocate-databases=0,1"), (3, 2, "--colocate-databases=0"), (4, 2, "--colocate-databases=1")]
 
 Request = tuple[object, ...]
 
@@ -82,12 +81,12 @@ def random_history(rng: random.Random) -> list[tuple[int, Request]]:
 
 
 @contextlib.contextmanager
-def deployed(velodrome: str, nodes: int, shards: int, *flags: str) -> Iterator[list[Node]]:
+def deployed(velodrome: str, nodes: int, shards: int, flags: str) -> Iterator[list[Node]]:
     if nodes == 1:
-        with Node(NodeConfig(velodrome=velodrome, shards=shards), flags) as node:
+        with Node(NodeConfig(velodrome=velodrome, shards=shards), flags.split()) as node:
             yield [node]
     else:
-        with Cluster(velodrome, nodes, shards=shards, flags=lambda _: flags) as cluster:
+        with Cluster(velodrome, nodes, shards=shards, flags=lambda _: flags.split()) as cluster:
             yield cluster.nodes
 
 
