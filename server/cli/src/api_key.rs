@@ -5,13 +5,16 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use velodrome_access::users::{Edit, Users};
 use velodrome_access::{Role, new_key};
 use velodrome_protocol::resp::Value;
 
 use crate::connection::{NodeOptions, read_password};
 use crate::{Failure, usage_error};
+
+const BACKUP_RULES: &str =
+    "+export +acl|list +script|dump +function|dump +cluster|settings +ft._list +ft.info";
 
 const AFTER_HELP: &str = "\
 Nodes store only a hash of the key, so save it now: it cannot be shown again. HTTP clients send just
@@ -30,9 +33,9 @@ arguments are invalid or the node is unreachable.";
 pub(crate) struct ApiKey {
     /// Name of the new user
     name: String,
-    /// Permissions of the key: read metrics, keys and values; also write data; or run every command
+    /// Permissions of the key
     #[arg(long, value_enum, default_value = "read")]
-    role: Role,
+    role: KeyRole,
     /// ACL rules to use instead of a role, such as '~shop:* +@read'
     #[arg(long, value_name = "RULES", conflicts_with = "role", allow_hyphen_values = true)]
     rules: Option<String>,
@@ -44,6 +47,30 @@ pub(crate) struct ApiKey {
     file: Option<PathBuf>,
     #[command(flatten)]
     node: NodeOptions,
+}
+
+/// The levels of [`Role`], and a preset that is outside their order.
+#[derive(Clone, Copy, ValueEnum)]
+enum KeyRole {
+    /// Read metrics, keys and values
+    Read,
+    /// Read and write data
+    Write,
+    /// Read, back up and export, which includes the users' password hashes
+    Backup,
+    /// Run every command
+    Admin,
+}
+
+impl KeyRole {
+    fn rules(self) -> String {
+        match self {
+            Self::Read => Role::Read.rules(),
+            Self::Write => Role::Write.rules(),
+            Self::Backup => format!("{} {BACKUP_RULES}", Role::Read.rules()),
+            Self::Admin => Role::Admin.rules(),
+        }
+    }
 }
 
 pub(crate) fn run(api_key: &ApiKey) -> Result<String, Failure> {

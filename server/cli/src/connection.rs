@@ -36,7 +36,7 @@ pub(crate) struct NodeOptions {
     password_file: Option<PathBuf>,
     /// Connect over TLS
     #[arg(long, global = true)]
-    tls: bool,
+    pub(crate) tls: bool,
     #[command(flatten)]
     pub(crate) trust: TlsOptions,
 }
@@ -227,7 +227,8 @@ impl From<RequestError> for Failure {
             {
                 format!(
                     "{reason}: an admin can grant the permission with ACL SETUSER, or create a \
-                     read-only key with velodrome api-key NAME --role read"
+                     key with velodrome api-key NAME --role ROLE: read to monitor, backup to back up or \
+                     export, admin for the rest"
                 )
                 .into()
             }
