@@ -5,7 +5,7 @@ use velodrome_protocol::resp::parse_f64;
 
 use super::CHECKSUM;
 use super::compact::int_le;
-use super::module::ModuleValue;
+use super::module::{MODULE, ModuleValue};
 use super::read::{Object, Reader};
 use super::write::{push_number, push_string};
 use crate::Budget;
@@ -190,6 +190,12 @@ pub fn first_field_expiry_ms(kind: u8, object: &[u8]) -> Option<u64> {
 #[must_use]
 pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8])> {
     super::strip_footer(payload)?.split_first().map(|(kind, object)| (*kind, object))
+}
+
+/// The name of the type in a DUMP payload, if only a module reads it.
+#[must_use]
+pub fn module_type(payload: &[u8]) -> Option<String> {
+    Some(ModuleValue::parse(&mut Reader(payload.strip_prefix(&[MODULE])?))?.name())
 }
 
 fn read_string(from: &mut Reader<'_>) -> Option<Vec<u8>> {

@@ -53,6 +53,13 @@ impl RdbWriter {
         }
     }
 
+    /// Begins a file of [`Dialect::Redis8`] under the oldest version. Redis reads its types under any
+    /// version, so nothing is lost, and the others refuse the file only if a hash field expires.
+    #[must_use]
+    pub fn for_unknown_reader() -> Self {
+        Self { dialect: Dialect::Redis8, ..Self::new(Dialect::Redis7) }
+    }
+
     /// Adds an auxiliary field.
     pub fn field(&mut self, name: &[u8], value: &[u8]) {
         self.bytes.push(AUX);
