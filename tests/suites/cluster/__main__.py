@@ -21,6 +21,7 @@ from cluster import (
     failover,
     growth,
     kept_databases,
+    object_stores,
     one_primary,
     operating,
     replicas,
@@ -385,6 +386,10 @@ ISOLATED_CHECKS = {
     "backup: users": backups.restore_names_what_changes,
     "backup: other tools": backups.is_loaded_or_recognised,
     "backup: S3": backups.goes_to_s3,
+    "backup: S3 faults": object_stores.survives_quirks_and_faults,
+    "backup: S3 endpoints and roles": object_stores.finds_endpoints_and_roles,
+    "backup: rehearsal": backups.dry_run_predicts_the_restore,
+    "backup: lost node and wrong clock": backups.schedule_outlives_its_node,
     **{f"settings: {name}": check for name, check in settings.CHECKS.items()},
 }
 

@@ -29,6 +29,17 @@ ACCOUNTS = 1_200
 ROUNDS = 6
 KEY_ID, SECRET = "backup", "a/secret+key"
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return %d end)"
+SETTINGS = {
+    "colocate-databases": "1",
+    "default-ttl": "86400",
+    "keep-databases": "1",
+    "keep-memory-max": "40%",
+    "maxmemory-policy": "allkeys-lfu",
+    "notify-keyspace-events": "gE",
+    "proto-max-bulk-len": "33554432",
+    "stream-node-max-entries": "50",
+    "unclean-failover": "no",
+}
 TRANSFER = "redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])"
 
 
@@ -91,7 +102,8 @@ class Tool:
         self.velodrome = velodrome
         self.directory = pathlib.Path(directory)
         # No request may leave this machine, whatever a check gets wrong.
-        self.env = {"HOME": directory, "AWS_ENDPOINT_URL": f"http://{HOST}:{free_port()}"}
+        nowhere = f"http://{HOST}:{free_port()}"
+        self.env = {"HOME": directory, "AWS_ENDPOINT_URL": nowhere, "AWS_EC2_METADATA_SERVICE_ENDPOINT": nowhere}
 
     def command(self, args: Sequence[object], node: Node | Relay | None) -> list[str]:
         return [self.velodrome, *map(str, args), *([f"--connect={node.host}:{node.port}"] if node else [])]
@@ -340,6 +352,74 @@ def runs_unattended_and_alerts(velodrome: str) -> None:
         equal(tool.names("series"), names, "a failure deletes nothing")
 
 
+def schedule_outlives_its_node(velodrome: str) -> None:
+    with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1) as cluster:
+        tool.run("cluster", "backup", "series/2999-01-01T00-00-00Z", node=cluster[2])
+        for interval in "24h", "1s":
+            command = tool.command(["cluster", "backup", tool.directory / "series", f"--every={interval}"], cluster[2])
+            schedule = ServerProcess(command, tool.directory / interval, env=tool.env)
+            try:
+                wait_for_backups(schedule, 1)
+                assert "dated in the future" in schedule.log()
+                if interval == "1s":
+                    cluster[2].process.send_signal(signal.SIGKILL)
+                    cluster[2].process.wait_for_exit()
+                    wait_for_backups(schedule, schedule.log().count("keys written") + 2)
+                    cluster[2].restart()
+            finally:
+                equal(schedule.terminate(), 0, schedule.log())
+
+
+def wait_for_backups(schedule: ServerProcess, count: int) -> None:
+    eventually(lambda: schedule.log().count("keys written") >= count, WAIT_MAX_S, f"{count} backups")
+
+
+def dry_run_predicts_the_restore(velodrome: str) -> None:
+    config, restore = NodeConfig(velodrome=velodrome, shards=1), ("cluster", "restore", "at-03:00")
+    with tool_in_scratch(velodrome) as tool, Node(config, ["--keep-databases=2", "--colocate-databases=2"]) as source:
+        source.client(db=2).mset({f"job:{number}": "x" * 10_000 for number in range(200)})
+        source.client().execute_command("FT.CREATE", "a\x1b[2K\nb", "SCHEMA", "kind", "TAG")
+        tool.run("cluster", "backup", "at-03:00", node=source)
+        for flag in "--keep-memory-max=1mb", "--max-items=50", "--databases=2", "--value-len-max=4kb":
+            with Node(config, [flag]) as target:
+                tool.run(*restore, "--dry-run", node=target, code=1, says=flag.split("=")[0])
+                equal(target.client().config_get("keep-databases"), {"keep-databases": ""})
+                tool.run(*restore, node=target, code=1)
+        for flags, kept, says in (["--keep-memory-max=3mb"], "2", "applies"), (["--keep-databases=1"], "1", "differs"):
+            with Node(config, flags) as target:
+                tool.run(*restore, "--dry-run", node=target, says=f"keep-databases: the backup's '2' {says}")
+                assert rb"'a\x1b[2K\x0ab'" in tool.run(*restore, node=target, says="--colocate-databases 2")
+                equal(target.client().config_get("keep-databases"), {"keep-databases": kept})
+
+
+def check_round_trip(tool: Tool, source: Node, location: str) -> None:
+    """With the role `backup`, and into a new cluster: every key, user, index and setting."""
+
+    def state(node: Node) -> list[object]:
+        client = node.client()
+        found = client.execute_command("FT.SEARCH", "index", "@f:{1}", "LIMIT", 0, 0)
+        return [client.config_get(*SETTINGS), sorted(client.acl_list()), found, client.fcall("answer", 0), contents(node)]
+
+    client = source.client()
+    fill_with_all_kinds(source, 10_000)
+    client.execute_command("FT.CREATE", "index", "PREFIX", 1, "hash:", "SCHEMA", "f", "TAG")
+    client.function_load(LIBRARY % 1)
+    tool.run("cluster", "colocate", "1", node=source)
+    client.config_set(*itertools.chain(*SETTINGS.items()))
+    for role, code, says in ("read", 1, "backup to back up"), ("backup", 0, "keys written"):
+        env = {"VELODROME_REQUIREPASS": tool.run("api-key", role, f"--role={role}", node=source).decode().strip()}
+        tool.run("cluster", "backup", location, f"--user={role}", node=source, env=env, code=code, says=says)
+    with RawClient(source) as conn:
+        conn.call("AUTH", "backup", env["VELODROME_REQUIREPASS"])
+        for request in "SET a b", "FLUSHALL", "CONFIG GET *", "ACL SETUSER x", "FUNCTION FLUSH":
+            assert conn.call(*request.split()).startswith(b"-NOPERM"), request
+    with Cluster(tool.velodrome, shards=1) as target:
+        for flags in ["--dry-run"], []:
+            tool.run("cluster", "restore", location, *flags, node=target[0], says="(point in time)")
+        for restored, original in zip(state(target[1]), state(source), strict=True):
+            equal(restored, original)
+
+
 def restore_names_what_changes(velodrome: str) -> None:
     def logins() -> list[bool]:
         with RawClient(cluster[1]) as conn:
@@ -381,6 +461,9 @@ def is_loaded_or_recognised(velodrome: str) -> None:
             for action in "backup", "restore":
                 tool.run("cluster", action, location, node=node, code=2, says=says)
         tool.run("cluster", "backup", "s3://bucket/x", node=node, code=2, says="AWS_ACCESS_KEY_ID")
+        for location in "minio:bkt/x", "minio1:9000/x", "s3//bkt/x", "arn:aws:s3:::bkt/x":
+            for command in ("cluster", "backup"), ("cluster", "restore"), ("data", "export"):
+                tool.run(*command, location, node=node, code=2, says="s3://BUCKET")
         tool.run("data", "export", "s3://bucket/x", node=node, code=2, says="cluster backup")
         tool.run("data", "verify", "-", stdin=tool.run("data", "export", "-", node=node), says="keys 1,")
         for location in "monday", "series", "monday/backup.rdb":
@@ -473,6 +556,7 @@ def goes_to_s3(velodrome: str) -> None:
         client.flushall()
         tool.run("cluster", "restore", series, node=node)
         equal(client.get("day"), b"2")
+        check_round_trip(tool, node, "s3://bucket/all")
 
         # More than one part, over TLS.
         client, node = standalone.client(), standalone

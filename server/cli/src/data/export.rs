@@ -12,9 +12,10 @@ use clap::{Args, ValueEnum};
 use velodrome_data::file::{Dialect, RdbWriter};
 use velodrome_protocol::resp::{Value, encode_command};
 
-use super::backup::location::{STANDARD_STREAM, scheme_of};
+use super::backup::location::{STANDARD_STREAM, require_local, scheme_of};
 use super::destination::{Destination, PartialFile, standard_output};
 use super::failover::retrying;
+use super::incompatible::Incompatible;
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::point_in_time::{PointInTime, unavailability};
 use super::progress::Progress;
@@ -41,6 +42,9 @@ pub(super) struct Export {
     /// The server that will load the file
     #[arg(long = "for", value_name = "SERVER", default_value = "redis7")]
     reader: Reader,
+    /// Leave out keys that need a module, and function libraries that the server cannot run
+    #[arg(long)]
+    skip_incompatible: bool,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -90,11 +94,14 @@ pub(super) fn execute(export: &Export) -> Result<String, Failure> {
              velodrome cluster backup writes to S3"
         )));
     }
-    let rdb = RdbWriter::new(match export.reader {
+    require_local(&export.file)?;
+    let dialect = match export.reader {
         Reader::Redis7 => Dialect::Redis7,
         Reader::Redis8 => Dialect::Redis8,
         Reader::Valkey => Dialect::Valkey,
-    });
+    };
+    let (rdb, mut incompatible) =
+        (RdbWriter::new(dialect), Incompatible::new(dialect, export.skip_incompatible));
     let (mut connection, started) = (export.node.open()?, Instant::now());
     require_whole_keyspace(&mut connection)?;
     let is_stream = export.file.as_os_str() == STANDARD_STREAM;
@@ -103,8 +110,16 @@ pub(super) fn execute(export: &Export) -> Result<String, Failure> {
         true => Box::new(standard_output().map_err(unusable(&name))?),
         false => Box::new(PartialFile::create(&export.file).map_err(unusable(&name))?),
     };
-    let written = write(&mut connection, rdb, (&mut out, &name), Mode::Preferred, true)?;
+    let written = write(
+        &mut connection,
+        rdb,
+        (&mut out, &name),
+        Mode::Preferred,
+        true,
+        Some(&mut incompatible),
+    )?;
     out.commit().map_err(unusable(&name))?;
+    eprint!("{}", incompatible.warning());
     let text = written.summary(&name, started);
     match written.hashes_made_persistent {
         0 if is_stream => {
@@ -127,14 +142,19 @@ pub(super) fn write(
     (out, name): (&mut dyn Write, &str),
     mode: Mode,
     shows_progress: bool,
+    mut incompatible: Option<&mut Incompatible>,
 ) -> Result<Written, Failure> {
-    retrying(|| libraries(connection))?.iter().for_each(|source| rdb.function(source));
+    for source in retrying(|| libraries(connection))? {
+        if incompatible.as_mut().is_none_or(|it| it.admit_library(&source)) {
+            rdb.function(&source);
+        }
+    }
     let mut exporter = Exporter {
         connection,
         mode,
         point_in_time: None,
         timing: Timing::Fuzzy,
-        file: KeyWriter::new(rdb),
+        file: KeyWriter::new(rdb, incompatible),
         largest_bytes: PIPELINE_BYTES / 16,
     };
     let copied = exporter.copy_all((&mut *out, name), shows_progress);
@@ -193,7 +213,7 @@ struct Exporter<'a> {
     mode: Mode,
     point_in_time: Option<PointInTime>,
     timing: Timing,
-    file: KeyWriter,
+    file: KeyWriter<'a>,
     /// The size of recent large values.
     largest_bytes: usize,
 }
@@ -208,7 +228,7 @@ impl Exporter<'_> {
         let databases = retrying(|| key_counts(self.connection))?;
         let mut progress =
             shows_progress.then(|| Progress::new(databases.iter().map(|it| it.1).sum()));
-        let mut emit = |file: &mut KeyWriter| {
+        let mut emit = |file: &mut KeyWriter<'_>| {
             progress.iter_mut().for_each(|progress| _ = progress.report_if_due(file.keys));
             out.write_all(&file.rdb.take()).map_err(unusable(name))
         };
@@ -239,7 +259,7 @@ impl Exporter<'_> {
     fn copy_database(
         &mut self,
         database: u64,
-        mut emit: impl FnMut(&mut KeyWriter) -> Result<(), Failure>,
+        mut emit: impl FnMut(&mut KeyWriter<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut cursor = "0".to_owned();
         loop {
@@ -358,7 +378,8 @@ impl Item {
 }
 
 /// Writes the first version that it gets of each key. Redis refuses a file that repeats one.
-struct KeyWriter {
+struct KeyWriter<'a> {
+    incompatible: Option<&'a mut Incompatible>,
     rdb: RdbWriter,
     keys: u64,
     database: Option<u64>,
@@ -367,10 +388,10 @@ struct KeyWriter {
     seen: HashMap<u64, HashSet<Fingerprint>>,
 }
 
-impl KeyWriter {
-    fn new(rdb: RdbWriter) -> Self {
+impl<'a> KeyWriter<'a> {
+    fn new(rdb: RdbWriter, incompatible: Option<&'a mut Incompatible>) -> Self {
         let (fingerprinter, seen) = Default::default();
-        Self { rdb, keys: 0, database: None, fingerprinter, seen }
+        Self { incompatible, rdb, keys: 0, database: None, fingerprinter, seen }
     }
 
     /// `keys` is a hint for the reader.
@@ -388,6 +409,10 @@ impl KeyWriter {
     fn add(&mut self, database: u64, name: &[u8], item: Option<&Item>) -> Option<()> {
         let is_first = self.seen.entry(database).or_default().insert(self.fingerprinter.of(name));
         let Some(item) = item.filter(|_| is_first) else { return Some(()) };
+        if self.incompatible.as_mut().is_some_and(|it| !it.admit_key(database, name, &item.payload))
+        {
+            return Some(());
+        }
         self.select(database, 0);
         self.keys += 1;
         self.rdb.key(name, &item.payload, item.expires_at_ms, item.client_flags)

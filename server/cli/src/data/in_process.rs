@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Instant;
 
-use velodrome_data::file::{Dialect, RdbWriter};
+use velodrome_data::file::RdbWriter;
 use velodrome_process::failure::STOPPED;
 
 use super::export::Mode;
@@ -35,12 +35,12 @@ pub fn import_files(
     target.finish(started.elapsed())
 }
 
-/// Writes all keys and functions as an RDB file of Redis 7.4, and returns the number of keys.
+/// Writes all keys and functions as an RDB file, and returns the number of keys.
 ///
 /// # Errors
 /// If a key cannot be read, or `out` fails.
 pub fn export_rdb(socket: UnixStream, out: &mut dyn io::Write) -> Result<u64, Failure> {
-    let rdb = RdbWriter::new(Dialect::Redis8);
+    let rdb = RdbWriter::for_unknown_reader();
     let mut connection = Connection::in_process(socket);
-    Ok(export::write(&mut connection, rdb, (out, "the client"), Mode::Preferred, false)?.keys)
+    Ok(export::write(&mut connection, rdb, (out, "the client"), Mode::Preferred, false, None)?.keys)
 }

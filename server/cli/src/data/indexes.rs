@@ -5,10 +5,11 @@
 
 use std::fmt;
 
+use velodrome_monitoring::names::printable;
 use velodrome_protocol::resp::Value;
 
 use super::failover::is_transient;
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, lossy_string, strings_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, strings_of};
 
 type Words = Vec<Vec<u8>>;
 
@@ -61,7 +62,7 @@ impl Index {
         let outcome = rejection_apart(outcome)?;
         tally.has_failure |= outcome.is_err();
         let text = outcome.map_or_else(|reason| format!("not created: {reason}"), str::to_owned);
-        tally.lines += &format!("Search index '{}' {text}.\n", lossy_string(&self.name));
+        tally.lines += &format!("Search index '{}' {text}.\n", printable(&self.name));
         Ok(())
     }
 }
@@ -86,7 +87,9 @@ pub(super) fn index_names(connection: &mut Connection) -> Result<Words, RequestE
 fn rejection_apart<T>(reply: Result<T, RequestError>) -> Result<Result<T, String>, RequestError> {
     match reply {
         Err(error) if is_transient(&error) => Err(error),
-        Err(RequestError::Rejected(text)) => Ok(Err(text.trim_start_matches("ERR ").into())),
+        Err(RequestError::Rejected(text)) => {
+            Ok(Err(printable(text.trim_start_matches("ERR ").as_bytes())))
+        }
         reply => reply.map(Ok),
     }
 }

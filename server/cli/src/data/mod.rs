@@ -9,6 +9,7 @@ mod files;
 mod follow;
 mod import;
 pub(crate) mod in_process;
+mod incompatible;
 mod indexes;
 mod keyspace;
 mod memcached;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use velodrome_data::file::string_value;
 use velodrome_data::restore_payloads_from_rdb;
 use velodrome_monitoring::cluster_stats::ClusterStats;
+use velodrome_monitoring::names::printable;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
@@ -291,7 +292,7 @@ fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
 impl Tally {
     fn record_rejection(&mut self, text: String) {
         if self.rejected == 0 {
-            self.first_rejection = text;
+            self.first_rejection = printable(text.as_bytes());
         }
         self.rejected += 1;
     }

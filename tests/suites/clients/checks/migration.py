@@ -229,6 +229,28 @@ def export_loads_into_redis_and_back(node):
             equal(redis_7.client().dbsize(), node.client().dbsize())
 
 
+@check
+def export_names_what_others_cannot_load(node):
+    with peer(node, "VALKEY") as valkey, Node(node.config) as source:
+        client, path = source.client(), valkey.directory / "back.rdb"
+        loading = ["--dir", str(valkey.directory), "--dbfilename", path.name]
+        client.set("plain", 1)
+        client.function_load("#!lua name=dialect\nserver.register_function('one', function() return 1 end)")
+        fetch = ["redis-cli", "-h", source.host, "-p", str(source.port), "--rdb", path]
+        subprocess.run(fetch, check=True, capture_output=True, timeout=WAIT_MAX_S)
+        with peer(node, "VALKEY", *loading) as loaded:
+            equal(loaded.client().fcall("one", 0), 1)
+        client.execute_command("BF.ADD", "seen", "a")
+        client.execute_command("JSON.SET", "document", "$", "{}")
+        for reader, config in ("redis7", NodeConfig()), ("valkey", valkey.config):
+            for flags, says in ([], "Warning"), (["--skip-incompatible"], "Left out"):
+                code, text = run_data(source, "export", path, "--for", reader, *flags)
+                assert code == 0 and all(it in text for it in (says, ": seen", ": document")), text
+                equal(": dialect" in text, reader != "valkey", text)
+            with Node(config, loading) as loaded:
+                equal(loaded.client().keys(), [b"plain"])
+
+
 def write_append_only_file(redis, rng):
     """Leaves a base file and an incremental one, in which only a later command keeps a key from expiring."""
     source = redis.client()

@@ -3,8 +3,11 @@
 use std::fmt;
 
 use velodrome_data::file::RdbRecord;
+use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::resp::ReplyParser;
+use velodrome_ring::settings::Values;
 
+use super::capacity::Footprint;
 use super::location::Stored;
 use crate::Failure;
 use crate::connection::strings_of;
@@ -12,6 +15,7 @@ use crate::data::export::POINT_IN_TIME_FIELD;
 use crate::data::import::Source;
 use crate::data::indexes::Index;
 use crate::data::progress::Progress;
+use crate::data::sink;
 use crate::table::number;
 
 /// A line of ACL LIST.
@@ -20,6 +24,10 @@ pub(super) const USER_FIELD: &[u8] = b"velodrome-user";
 pub(super) const SCRIPT_FIELD: &[u8] = b"velodrome-script";
 /// The arguments of FT.CREATE, as a RESP array.
 pub(super) const INDEX_FIELD: &[u8] = b"velodrome-index";
+/// The cluster-wide settings that have been chosen, as a JSON object.
+pub(super) const SETTINGS_FIELD: &[u8] = b"velodrome-settings";
+/// The memory that one replica of all keys and search indexes took.
+pub(super) const MEMORY_FIELD: &[u8] = b"velodrome-memory-bytes";
 
 /// All of a backup except its keys, which are only counted.
 #[derive(Default)]
@@ -29,6 +37,9 @@ pub(in crate::data) struct Contents {
     pub(super) users: Vec<Vec<u8>>,
     pub(super) scripts: Vec<Vec<u8>>,
     pub(super) indexes: Vec<Index>,
+    /// `None` if the backup does not record them.
+    pub(super) settings: Option<Values>,
+    pub(super) footprint: Footprint,
     is_point_in_time: bool,
 }
 
@@ -44,6 +55,7 @@ impl Contents {
     }
 
     fn add(&mut self, record: &RdbRecord<'_>) -> Result<(), Failure> {
+        self.footprint.add(record);
         match record {
             RdbRecord::Key { .. } => self.keys += 1,
             RdbRecord::Function(source) => self.libraries.push(source.clone()),
@@ -53,6 +65,14 @@ impl Contents {
                 INDEX_FIELD => self
                     .indexes
                     .push(parse_index(value).ok_or("the backup has an invalid search index")?),
+                SETTINGS_FIELD => {
+                    let settings = serde_json::from_slice(value);
+                    self.settings = Some(settings.map_err(|_| damaged("settings"))?);
+                }
+                MEMORY_FIELD => {
+                    let bytes = sink::number(value, "memory usage");
+                    self.footprint.calibrate(bytes.map_err(|_| damaged("memory usage"))?);
+                }
                 POINT_IN_TIME_FIELD => self.is_point_in_time = true,
                 _ => {}
             },
@@ -76,6 +96,10 @@ impl fmt::Display for Contents {
         }
         write!(out, " ({kind})")
     }
+}
+
+fn damaged(what: &str) -> Failure {
+    Failure::new(DAMAGED, format!("the backup has invalid {what}"))
 }
 
 fn parse_index(field: &[u8]) -> Option<Index> {

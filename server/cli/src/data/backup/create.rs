@@ -12,13 +12,18 @@ use jiff::Timestamp;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use velodrome_config::size::parse_ms;
 use velodrome_data::file::{Dialect, RdbWriter};
+use velodrome_monitoring::names::printable;
+use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::resp::encode_command;
 
 use super::BACKUP_FILE;
 use super::aws::S3Options;
-use super::contents::{INDEX_FIELD, SCRIPT_FIELD, USER_FIELD};
-use super::location::{Folder, Location};
-use crate::connection::{Connection, NodeOptions, lossy_string, strings_of};
+use super::capacity::Capacity;
+use super::cluster::Cluster;
+use super::contents::{INDEX_FIELD, MEMORY_FIELD, SCRIPT_FIELD, SETTINGS_FIELD, USER_FIELD};
+use super::location::{Folder, Location, require_local};
+use super::settings::Settings;
+use crate::connection::{Connection, NodeOptions, strings_of};
 use crate::data::destination::{Destination, standard_output};
 use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
 use crate::data::failover::retrying;
@@ -59,7 +64,7 @@ pub(crate) struct Backup {
 /// One run of the command.
 struct Job<'a> {
     options: &'a Backup,
-    node: &'a NodeOptions,
+    cluster: Cluster<'a>,
     location: Location,
     is_stopped: Arc<AtomicBool>,
 }
@@ -75,7 +80,15 @@ impl Backup {
     /// Passes the summary of each backup to `announce`, unless standard output has the backup itself.
     pub(crate) fn run(&self, node: &NodeOptions, announce: &dyn Fn(String)) -> Result<(), Failure> {
         let location = Location::parse(&self.location)?;
-        let job = Job { options: self, node, location, is_stopped: Arc::default() };
+        if let Location::Path(path) = &location {
+            require_local(path)?;
+        }
+        let job = Job {
+            options: self,
+            cluster: Cluster::new(node),
+            location,
+            is_stopped: Arc::default(),
+        };
         if matches!(job.location, Location::Stream) {
             if self.is_series() {
                 return Err(usage_error(
@@ -110,6 +123,8 @@ impl Job<'_> {
     fn run_schedule(&self, interval: Duration, announce: &dyn Fn(String)) -> Result<(), Failure> {
         let folder = self.location.folder(&self.options.s3);
         let folder = folder.inspect_err(|failure| self.report(false, Some(failure)))?;
+        // Learns the other nodes now, because the given one may be gone when the first backup is due.
+        drop(self.cluster.open());
         // If the series cannot be listed, the backup reports that.
         let age_ms = folder.and_then(|it| it.series().ok()?.age_ms(Timestamp::now()));
         let mut delay =
@@ -174,6 +189,12 @@ impl Job<'_> {
         } else if !self.options.is_series() {
             return self.write(Some(&folder));
         }
+        if let (Some(name), None) = (series.newest(), series.age_ms(Timestamp::now())) {
+            eprintln!(
+                "{folder}/{name} is dated in the future, so new backups get later names still. Check \
+                 this machine's clock, or move such backups away."
+            );
+        }
         let member = folder.join(&series.next_name(Timestamp::now()));
         let mut completed = self.write(Some(&member)).inspect_err(|_| member.delete_if_empty())?;
         if let Some(keep) = self.options.keep
@@ -188,7 +209,7 @@ impl Job<'_> {
     /// Writes a backup to a folder, or else to standard output, which cannot be begun again.
     fn write(&self, folder: Option<&Folder>) -> Result<Completed, Failure> {
         let name = folder.map_or(STANDARD_OUTPUT.into(), |it| format!("{it}/{BACKUP_FILE}"));
-        let (mut connection, started) = (self.node.open()?, Instant::now());
+        let (mut connection, started) = (self.cluster.open()?, Instant::now());
         require_whole_keyspace(&mut connection)?;
         let mut attempts_left = if folder.is_some() { ATTEMPTS_MAX } else { 1 };
         let written = loop {
@@ -207,7 +228,7 @@ impl Job<'_> {
                 Err(Failure { code: EXIT_USAGE, .. }) if attempts_left > 0 => {
                     eprintln!("Starting again, because the connection to the node was lost.");
                     self.sleep(ATTEMPT_DELAY);
-                    connection = self.node.open()?;
+                    connection = self.cluster.open()?;
                 }
                 written => break written?,
             }
@@ -241,18 +262,45 @@ impl Job<'_> {
                     rdb.field(INDEX_FIELD, &value);
                 }
                 Err(reason) => {
-                    eprintln!("Search index '{}' is left out: {reason}.", lossy_string(&name));
+                    eprintln!("Search index '{}' is left out: {reason}.", printable(&name));
                 }
             }
         }
+        match Settings::read(connection)? {
+            Some(settings) => rdb.field(SETTINGS_FIELD, &serde_json::to_vec(&settings.chosen())?),
+            None => eprintln!("The node refuses CLUSTER SETTINGS, so the settings are left out."),
+        }
+        let memory_bytes = Capacity::read(connection)?.and_then(|it| it.data_bytes());
+        if let Some(bytes) = memory_bytes {
+            rdb.field(MEMORY_FIELD, bytes.to_string().as_bytes());
+        }
         let destination: Box<dyn Destination> = match folder {
-            Some(folder) => folder.create().map_err(unusable(name))?,
+            Some(folder) => folder.create(memory_bytes).map_err(unusable(name))?,
             None => Box::new(standard_output().map_err(unusable(name))?),
         };
-        let mut out = Stoppable { destination, is_stopped: &self.is_stopped };
-        let written = export::write(connection, rdb, (&mut out, name), mode, true)?;
+        let mut out = Transfer::new(destination, &self.is_stopped);
+        let written = export::write(connection, rdb, (&mut out, name), mode, true, None)?;
         out.destination.commit().map_err(unusable(name))?;
+        if let Some(folder) = folder {
+            self.read_back(folder, name, out.digest)?;
+        }
         Ok(written)
+    }
+
+    /// Deletes a damaged backup, which a restore would otherwise choose as the newest.
+    fn read_back(&self, folder: &Folder, name: &str, written: Digest) -> Result<(), Failure> {
+        let mut read = Transfer::new(io::sink(), &self.is_stopped);
+        let stored = folder.backup().and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
+        let copied = stored.and_then(|it| io::copy(&mut it.bytes()?, &mut read));
+        copied.map_err(unusable(format!("{name} was written, but cannot be verified")))?;
+        if read.digest == written {
+            return Ok(());
+        }
+        let outcome = match folder.delete() {
+            Ok(()) => "has been deleted".into(),
+            Err(error) => format!("cannot be deleted: {error}"),
+        };
+        Err(Failure::new(DAMAGED, format!("{name} was damaged in storage, and {outcome}")))
     }
 
     /// Uses a new connection, because that of the backup may have broken.
@@ -263,7 +311,7 @@ impl Job<'_> {
         request.extend(is_complete.then_some("COMPLETE"));
         request.extend(failure.iter().flat_map(|it| ["ERROR", it.text.as_str()]));
         request.extend(max_age_s.iter().flat_map(|seconds| ["MAXAGE", seconds.as_str()]));
-        let reported = self.node.open().and_then(|mut it| Ok(retrying(|| it.call(&request))?));
+        let reported = self.cluster.open().and_then(|mut it| Ok(retrying(|| it.call(&request))?));
         // A failed backup has probably named the same cause.
         if is_complete && let Err(failure) = reported {
             let is_older = failure.text.contains("unknown command");
@@ -283,18 +331,34 @@ fn delete_expired(folder: &Folder, keep: usize, summary: &mut String) -> io::Res
     Ok(())
 }
 
-/// A destination that fails after a signal.
-struct Stoppable<'a> {
-    destination: Box<dyn Destination>,
+/// Checksums what it passes on, and fails after a signal.
+struct Transfer<'a, W> {
+    destination: W,
+    digest: Digest,
     is_stopped: &'a AtomicBool,
 }
 
-impl Write for Stoppable<'_> {
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Digest {
+    len: u64,
+    crc: u32,
+}
+
+impl<'a, W> Transfer<'a, W> {
+    fn new(destination: W, is_stopped: &'a AtomicBool) -> Self {
+        Self { destination, digest: Digest::default(), is_stopped }
+    }
+}
+
+impl<W: Write> Write for Transfer<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_stopped.load(Ordering::Relaxed) {
             return Err(io::Error::other("stopped by a signal"));
         }
-        self.destination.write(bytes)
+        let len = self.destination.write(bytes)?;
+        self.digest.len += len as u64;
+        self.digest.crc = crc32c::crc32c_append(self.digest.crc, &bytes[..len]);
+        Ok(len)
     }
 
     fn flush(&mut self) -> io::Result<()> {

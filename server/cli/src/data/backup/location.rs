@@ -51,7 +51,12 @@ impl Location {
         if argument.as_os_str() == STANDARD_STREAM {
             return Ok(Self::Stream);
         }
-        let Some(scheme) = scheme_of(argument) else { return Ok(Self::Path(argument.into())) };
+        let Some(scheme) = scheme_of(argument) else {
+            if !argument.exists() {
+                require_local(argument)?;
+            }
+            return Ok(Self::Path(argument.into()));
+        };
         // The rest is not echoed, because it may contain a password.
         if !scheme.eq_ignore_ascii_case("s3") {
             return Err(usage_error(format!(
@@ -111,6 +116,24 @@ pub(in crate::data) fn scheme_of(path: &Path) -> Option<&str> {
     let (scheme, rest) = path.to_str()?.split_once(':')?;
     let is_remote = rest.starts_with('/') || scheme.eq_ignore_ascii_case("s3");
     (is_remote && !scheme.is_empty() && !scheme.contains('/')).then_some(scheme)
+}
+
+/// Rejects what other tools take for a remote location: `REMOTE:BUCKET`, an ARN, or a URL without its colon.
+pub(in crate::data) fn require_local(path: &Path) -> Result<(), Failure> {
+    let text = path.to_string_lossy().to_ascii_lowercase();
+    let (first, rest) = text.split_once('/').unwrap_or((&text, ""));
+    let is_time = |(hours, minutes): (&str, &str)| {
+        hours.ends_with(|it: char| it.is_ascii_digit())
+            && minutes.bytes().take_while(u8::is_ascii_digit).count() == 2
+    };
+    let is_scheme = matches!(first.trim_end_matches(';'), "s3" | "s3a" | "gs" | "http" | "https");
+    if first.split_once(':').is_some_and(|it| !is_time(it)) || is_scheme && rest.starts_with('/') {
+        return Err(usage_error(
+            "this looks like a remote location: a backup in S3 is at s3://BUCKET/PREFIX, and a local \
+             path with such a name must start with ./",
+        ));
+    }
+    Ok(())
 }
 
 fn copy_input() -> Result<Stored, Failure> {
@@ -184,15 +207,15 @@ impl Folder {
         Ok(Series::new(members))
     }
 
-    /// Begins the backup in this folder.
-    pub(super) fn create(&self) -> io::Result<Box<dyn Destination>> {
+    /// Begins the backup in this folder, of keys that take this much memory.
+    pub(super) fn create(&self, memory_bytes: Option<u64>) -> io::Result<Box<dyn Destination>> {
         Ok(match self {
             Self::Directory(path) => {
                 fs::create_dir_all(path)?;
                 Box::new(PartialFile::create(&path.join(BACKUP_FILE))?)
             }
             Self::S3(bucket, prefix) => {
-                Box::new(bucket.clone().upload(format!("{prefix}{BACKUP_FILE}"))?)
+                Box::new(bucket.clone().upload(format!("{prefix}{BACKUP_FILE}"), memory_bytes)?)
             }
         })
     }
@@ -245,16 +268,19 @@ impl fmt::Display for Folder {
 
 impl Stored {
     pub(super) fn open(&self) -> Result<Rdb<'_>, Failure> {
-        let reader: Box<dyn Read + '_> = match self {
-            Self::File(path) => Box::new(File::open(path).map_err(unusable(self))?),
+        Rdb::from_reader(self.to_string(), self.bytes().map_err(unusable(self))?, None)
+    }
+
+    pub(super) fn bytes(&self) -> io::Result<Box<dyn Read + '_>> {
+        Ok(match self {
+            Self::File(path) => Box::new(File::open(path)?),
             Self::Object { bucket, key, len } => Box::new(bucket.download(key, *len)),
             Self::Input(file) => {
                 let mut file: &File = file;
-                file.rewind().map_err(unusable(self))?;
+                file.rewind()?;
                 Box::new(file)
             }
-        };
-        Rdb::from_reader(self.to_string(), reader, None)
+        })
     }
 }
 

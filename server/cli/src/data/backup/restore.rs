@@ -4,13 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use velodrome_data::file::RdbRecord;
+use velodrome_monitoring::names::printable;
 
 use super::aws::S3Options;
+use super::capacity::{Capacity, Forecast};
 use super::contents::Contents;
 use super::location::{Location, Stored};
+use super::settings::{SettingChanges, Settings};
 use super::users::UserChanges;
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions, lossy_string};
+use crate::connection::{Connection, NodeOptions};
 use crate::data::keyspace::{key_counts, libraries, library_name};
 use crate::data::progress::Progress;
 use crate::data::sink::{RecordLoader, Sink};
@@ -24,10 +27,10 @@ pub(crate) struct Restore {
     /// Accept a target that has keys, and overwrite those that are in the backup
     #[arg(long)]
     merge: bool,
-    /// Leave users, functions and scripts as they are
+    /// Leave settings, users, functions and scripts as they are
     #[arg(long)]
     keys_only: bool,
-    /// Verify the backup and show what would change, but write nothing
+    /// Verify the backup, estimate whether it fits and show what would change, but write nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -39,7 +42,7 @@ impl Restore {
         let backup = Location::parse(&self.location)?.find(&self.s3)?;
         let mut connection = node.open()?;
         let present: u64 = key_counts(&mut connection)?.iter().map(|(_, keys)| keys).sum();
-        let obstacle = (present > 0 && !self.merge).then(|| {
+        let mut obstacle = (present > 0 && !self.merge).then(|| {
             format!(
                 "the target has {} keys: delete them with FLUSHALL, or pass --merge to overwrite only those in the backup",
                 number(present)
@@ -50,6 +53,22 @@ impl Restore {
         }
         let contents = Contents::verify(&backup)?;
         let mut text = format!("{backup} has {contents}.\n");
+        let (settings, forecast) = self.plan(&contents, &mut connection)?;
+        text += settings.describe();
+        match forecast {
+            Forecast::Fails(reason) if self.dry_run => {
+                obstacle = Some(obstacle.map(|it| it + ". Also, ").unwrap_or_default() + &reason);
+            }
+            Forecast::Uncertain(reason) if self.dry_run => {
+                text += &format!("The data may not fit: {reason}.\n")
+            }
+            // An estimate must not stand in the way of a recovery.
+            Forecast::Fails(reason) => eprintln!("This will probably fail, because {reason}."),
+            Forecast::Fits | Forecast::Uncertain(_) => {}
+        }
+        if !self.dry_run {
+            settings.apply_before_keys(&mut connection)?;
+        }
         let mut target = Target::new(connection, false)?;
         if !self.keys_only {
             text += &replaced_libraries(&mut target.connection, &contents)?;
@@ -57,7 +76,8 @@ impl Restore {
         if !self.dry_run {
             // Also with --keys-only: the flush that a restore undoes has dropped them.
             contents.indexes.iter().try_for_each(|index| target.index(index))?;
-            text += &self.load_keys(&backup, contents.keys, &mut target)?;
+            let loaded = self.load_keys(&backup, contents.keys, &mut target);
+            text += &loaded.inspect_err(|_| eprint!("{}", settings.describe()))?;
         }
         if self.keys_only {
             text += "Users, functions and scripts stay as they are.\n";
@@ -69,8 +89,30 @@ impl Restore {
         }
         if self.dry_run {
             text += "This was a dry run: nothing was written.\n";
+        } else {
+            settings.apply_after_keys(&mut target.connection)?;
         }
         Ok(text)
+    }
+
+    fn plan(
+        &self,
+        contents: &Contents,
+        connection: &mut Connection,
+    ) -> Result<(SettingChanges, Forecast), Failure> {
+        let unknown = Forecast::Uncertain("the target does not report its limits".into());
+        let Some(target) = Settings::read(connection)? else {
+            eprintln!("The node refuses CLUSTER SETTINGS, so its settings stay as they are.");
+            return Ok((SettingChanges::default(), unknown));
+        };
+        let changes = match &contents.settings {
+            Some(backup) => SettingChanges::find(backup, &target, !self.keys_only),
+            None => SettingChanges::default(),
+        };
+        let config_of = |node: &str| target.config_of(node, &changes);
+        let forecast =
+            Capacity::read(connection)?.and_then(|it| it.forecast(&contents.footprint, config_of));
+        Ok((changes, forecast.unwrap_or(unknown)))
     }
 
     /// Loads the keys, and the functions unless only keys are wanted.
@@ -124,7 +166,7 @@ fn replaced_libraries(connection: &mut Connection, contents: &Contents) -> Resul
     };
     let current = libraries(connection)?;
     let names: Vec<String> =
-        current.iter().filter(is_replaced).map(|it| lossy_string(library_name(it))).collect();
+        current.iter().filter(is_replaced).map(|it| printable(library_name(it))).collect();
     Ok(match names.is_empty() {
         true => String::new(),
         false => {

@@ -1,26 +1,32 @@
 //! A bucket in S3-compatible storage. Objects are written and read in parts, so each request can be repeated.
 
+use std::cell::RefCell;
 use std::io::{self, Cursor, Read, Write};
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, thread};
+use std::{fmt, thread};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use md5::{Digest, Md5};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2, ListObjectsV2Response};
-use rusty_s3::{Credentials, Method, S3Action, UrlStyle};
+use rusty_s3::{Credentials, Method, S3Action};
 use ureq::Agent;
 use ureq::http::{Request, Response, StatusCode};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use velodrome_monitoring::names::printable;
 
-use super::aws::{self, S3Options};
+use super::aws::{self, Profile, S3Options, element};
+use super::role::Role;
+use crate::Failure;
 use crate::data::destination::Destination;
-use crate::{Failure, unreadable, usage_error};
 
-/// The size of the first parts of an upload, and of all parts of a download.
+/// The size of the smallest parts of an upload, and of all parts of a download.
 const PART_BYTES: usize = 8 << 20;
-/// Parts grow by their first size after this many, so that the last of them ends at 880 GB.
-const PARTS_PER_SIZE: usize = 500;
+const PART_BYTES_MAX: usize = 1 << 30;
+/// For an upload of unknown size, which can then have 880 GB.
+const BLIND_PART_BYTES: usize = 84 << 20;
+/// A backup may be this many times as large as its keys are in memory, where they can be compressed.
+const EXPANSION_MAX: u64 = 10;
 const PARTS_MAX: usize = 10_000;
 const RESPONSE_BYTES_MAX: u64 = 2 * PART_BYTES as u64;
 /// Pages of a listing, of 1,000 objects each.
@@ -28,50 +34,33 @@ const PAGES_MAX: usize = 10_000;
 const RETRIES_MAX: u32 = 4;
 /// It doubles with each retry.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const IO_TIMEOUT: Duration = Duration::from_secs(60);
+/// Errors that a retry can cure, although their status blames the client.
+const TRANSIENT_CODES: [&str; 5] =
+    ["RequestTimeout", "BadDigest", "IncompleteBody", "OperationAborted", "SlowDown"];
+const AMAZON_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub(in crate::data) struct Bucket {
     bucket: rusty_s3::Bucket,
-    credentials: Credentials,
+    identity: Identity,
     agent: Agent,
+}
+
+enum Identity {
+    AccessKey(Credentials),
+    Role(RefCell<Role>),
 }
 
 impl Bucket {
     pub(super) fn new(name: &str, options: &S3Options) -> Result<Self, Failure> {
-        let (credentials, region) = (aws::credentials()?, options.region()?);
-        let (endpoint, style) = match options.endpoint() {
-            Some(url) if url.contains("://") => (url, UrlStyle::Path),
-            Some(host) => (format!("https://{host}"), UrlStyle::Path),
-            None => {
-                let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-                // Amazon's certificates do not cover names with further dots.
-                let is_label =
-                    name.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-                let style = if is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
-                (format!("https://s3.{region}.amazonaws.com{suffix}"), style)
-            }
+        let profile = Profile::read()?;
+        let bucket = options.bucket(name, &profile)?;
+        let identity = match profile.access_key()? {
+            Some(credentials) => Identity::AccessKey(credentials),
+            None => Identity::Role(Role::assume(&profile, bucket.region())?.into()),
         };
-        let bucket = endpoint.parse().ok();
-        let bucket =
-            bucket.and_then(|url| rusty_s3::Bucket::new(url, style, name.to_owned(), region).ok());
-        let bucket = bucket.ok_or_else(|| {
-            usage_error("invalid S3 endpoint or region: expected https://HOST[:PORT], and a name such as eu-west-1")
-        })?;
-        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = TlsConfig::builder()
-            .root_certs(trusted_roots()?)
-            .unversioned_rustls_crypto_provider(provider);
-        let config = Agent::config_builder()
-            .tls_config(tls.build())
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_per_read(Some(IO_TIMEOUT))
-            .timeout_per_write(Some(IO_TIMEOUT));
-        Ok(Self { bucket, credentials, agent: config.build().new_agent() })
+        let agent = aws::agent(aws::proxy_for(bucket.base_url().as_str()), None)?;
+        Ok(Self { bucket, identity, agent })
     }
 
     /// Passes the key and the length of each object with this prefix to `visit`.
@@ -97,16 +86,27 @@ impl Bucket {
         found.map(|object| object.size.ok_or_else(|| unexpected("listing"))).transpose()
     }
 
-    pub(super) fn upload(self: Rc<Self>, key: String) -> io::Result<Upload> {
-        let action = self.bucket.create_multipart_upload(Some(&self.credentials), &key);
+    pub(super) fn upload(
+        self: Rc<Self>,
+        key: String,
+        memory_bytes: Option<u64>,
+    ) -> io::Result<Upload> {
+        let credentials = self.credentials()?;
+        let action = self.bucket.create_multipart_upload(Some(&credentials), &key);
         let response = self.send(&action, None, &[])?;
-        let created = CreateMultipartUpload::parse_response(&text_of(&response));
+        // Stores differ in the name of the root element too.
+        let (text, root) = (text_of(&response), "InitiateMultipartUploadResult");
+        let id = element(&text, "UploadId").ok_or_else(|| unexpected("upload"))?;
+        let xml =
+            format!("<{root} xmlns=\"{AMAZON_NAMESPACE}\"><UploadId>{id}</UploadId></{root}>");
+        let created = CreateMultipartUpload::parse_response(&xml);
         let id = created.map_err(|_| unexpected("upload"))?.upload_id().to_owned();
         Ok(Upload {
             bucket: self,
             key,
             id,
             part: Vec::new(),
+            part_bytes: part_bytes(memory_bytes),
             etags: Vec::new(),
             is_committed: false,
         })
@@ -117,37 +117,43 @@ impl Bucket {
     }
 
     pub(super) fn delete(&self, key: &str) -> io::Result<()> {
-        self.send(&self.bucket.delete_object(Some(&self.credentials), key), None, &[]).map(drop)
+        let credentials = self.credentials()?;
+        self.send(&self.bucket.delete_object(Some(&credentials), key), None, &[]).map(drop)
+    }
+
+    fn credentials(&self) -> io::Result<Credentials> {
+        match &self.identity {
+            Identity::AccessKey(credentials) => Ok(credentials.clone()),
+            Identity::Role(role) => role.borrow_mut().credentials(),
+        }
     }
 
     fn list_page(&self, prefix: &str, token: Option<String>) -> io::Result<ListObjectsV2Response> {
-        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+        let credentials = self.credentials()?;
+        let mut action = self.bucket.list_objects_v2(Some(&credentials));
         action.with_prefix(prefix);
         if let Some(token) = token {
             action.with_continuation_token(token);
         }
         let response = self.send(&action, None, &[])?;
-        ListObjectsV2::parse_response(&text_of(&response)).map_err(|_| unexpected("listing"))
+        ListObjectsV2::parse_response(&in_amazon_namespace(&response))
+            .map_err(|_| unexpected("listing"))
     }
 
     /// Sends a request until it succeeds, or fails in a way that a retry does not cure.
     fn send<'a, A: S3Action<'a>>(
         &self,
         action: &A,
-        range: Option<&Range<u64>>,
+        header: Option<(&str, &str)>,
         body: &[u8],
     ) -> io::Result<Response<Vec<u8>>> {
-        let is_passing = |status: StatusCode| {
-            status.is_server_error()
-                || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
-        };
-        let mut outcome = self.send_once(action, range, body);
+        let mut outcome = self.send_once(action, header, body);
         for retry in 0..RETRIES_MAX {
-            if outcome.as_ref().is_ok_and(|response| !is_passing(response.status())) {
+            if outcome.as_ref().is_ok_and(|it| has_succeeded(A::METHOD, it) || !is_transient(it)) {
                 break;
             }
             thread::sleep(RETRY_DELAY * (1 << retry));
-            outcome = self.send_once(action, range, body);
+            outcome = self.send_once(action, header, body);
         }
         let response = outcome.map_err(|error| {
             let cure = match error.to_string().contains("certificate") {
@@ -157,19 +163,19 @@ impl Bucket {
             let server = self.bucket.base_url().origin().ascii_serialization();
             io::Error::other(format!("the request to {server} failed ({error}): {cure}"))
         })?;
-        if response.status().is_success() { Ok(response) } else { Err(rejection(&response)) }
+        if has_succeeded(A::METHOD, &response) { Ok(response) } else { Err(rejection(&response)) }
     }
 
     fn send_once<'a, A: S3Action<'a>>(
         &self,
         action: &A,
-        range: Option<&Range<u64>>,
+        header: Option<(&str, &str)>,
         body: &[u8],
     ) -> Result<Response<Vec<u8>>, ureq::Error> {
         let url = action.sign(SIGNATURE_LIFETIME);
         let mut request = Request::builder().method(A::METHOD.to_str()).uri(url.as_str());
-        if let Some(range) = range {
-            request = request.header("range", format!("bytes={}-{}", range.start, range.end - 1));
+        if let Some((name, value)) = header {
+            request = request.header(name, value);
         }
         let response = match A::METHOD {
             Method::Put | Method::Post => self.agent.run(request.body(body)?)?,
@@ -193,23 +199,23 @@ pub(super) struct Upload {
     id: String,
     /// The bytes that have not been sent.
     part: Vec<u8>,
+    part_bytes: usize,
     etags: Vec<String>,
     is_committed: bool,
 }
 
 impl Upload {
-    fn part_bytes(&self) -> usize {
-        PART_BYTES * (1 + self.etags.len() / PARTS_PER_SIZE)
-    }
-
     fn send_part(&mut self) -> io::Result<()> {
         if self.etags.len() == PARTS_MAX {
             return Err(io::Error::other("the backup is too large for one object"));
         }
-        let Bucket { bucket, credentials, .. } = &*self.bucket;
+        let (bucket, credentials) = (&self.bucket.bucket, &self.bucket.credentials()?);
         let number = self.etags.len() as u16 + 1;
-        let action = bucket.upload_part(Some(credentials), &self.key, number, &self.id);
-        let response = self.bucket.send(&action, None, &self.part)?;
+        // A bucket with Object Lock requires a checksum.
+        let checksum = BASE64_STANDARD.encode(Md5::digest(&self.part));
+        let mut action = bucket.upload_part(Some(credentials), &self.key, number, &self.id);
+        action.headers_mut().insert("content-md5", checksum.as_str());
+        let response = self.bucket.send(&action, Some(("content-md5", &checksum)), &self.part)?;
         let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok());
         self.etags.push(etag.ok_or_else(|| unexpected("upload"))?.to_owned());
         self.part.clear();
@@ -220,10 +226,10 @@ impl Upload {
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // Only now, so that the last part is never empty.
-        if self.part.len() == self.part_bytes() && !bytes.is_empty() {
+        if self.part.len() == self.part_bytes && !bytes.is_empty() {
             self.send_part()?;
         }
-        let len = bytes.len().min(self.part_bytes() - self.part.len());
+        let len = bytes.len().min(self.part_bytes - self.part.len());
         self.part.extend_from_slice(&bytes[..len]);
         Ok(len)
     }
@@ -236,14 +242,16 @@ impl Write for Upload {
 impl Destination for Upload {
     fn commit(mut self: Box<Self>) -> io::Result<()> {
         self.send_part()?;
-        let Bucket { bucket, credentials, .. } = &*self.bucket;
+        let (bucket, credentials) = (&self.bucket.bucket, &self.bucket.credentials()?);
         let etags = self.etags.iter().map(String::as_str);
         let action =
             bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, etags);
-        let response = self.bucket.send(&action, None, action.clone().body().as_bytes())?;
-        // This request can fail after its status has been sent.
-        if !text_of(&response).contains("<CompleteMultipartUploadResult") {
-            return Err(rejection(&response));
+        let completed = self.bucket.send(&action, None, action.clone().body().as_bytes());
+        // If only the response was lost, the retry has found no upload, but the object exists.
+        if let Err(error) = completed
+            && !matches!(self.bucket.len_of(&self.key), Ok(Some(_)))
+        {
+            return Err(error);
         }
         self.is_committed = true;
         Ok(())
@@ -252,8 +260,10 @@ impl Destination for Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if !self.is_committed {
-            let Bucket { bucket, credentials, .. } = &*self.bucket;
+        if !self.is_committed
+            && let Ok(credentials) = &self.bucket.credentials()
+        {
+            let bucket = &self.bucket.bucket;
             let action = bucket.abort_multipart_upload(Some(credentials), &self.key, &self.id);
             // What has made the upload fail is the error to report.
             let _ = self.bucket.send_once(&action, None, &[]);
@@ -275,8 +285,10 @@ impl Read for Download<'_> {
         if self.part.position() == self.part.get_ref().len() as u64 && !self.unread.is_empty() {
             let Range { start, end } = self.unread;
             let range = start..end.min(start + PART_BYTES as u64);
-            let action = self.bucket.bucket.get_object(Some(&self.bucket.credentials), self.key);
-            let part = self.bucket.send(&action, Some(&range), &[])?.into_body();
+            let (credentials, bytes) =
+                (self.bucket.credentials()?, format!("bytes={start}-{}", range.end - 1));
+            let action = self.bucket.bucket.get_object(Some(&credentials), self.key);
+            let part = self.bucket.send(&action, Some(("range", &bytes)), &[])?.into_body();
             if part.len() as u64 != range.end - range.start {
                 return Err(unexpected("download"));
             }
@@ -286,18 +298,39 @@ impl Read for Download<'_> {
     }
 }
 
-fn trusted_roots() -> Result<RootCerts, Failure> {
-    let Some(path) = aws::ca_bundle() else { return Ok(RootCerts::WebPki) };
-    let pem = fs::read(&path).map_err(unreadable(&path))?;
-    let certificate = |item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
-    };
-    let certificates: Vec<_> = parse_pem(&pem).filter_map(certificate).collect();
-    if certificates.is_empty() {
-        return Err(usage_error(format!("AWS_CA_BUNDLE: {path} has no certificate in PEM format")));
-    }
-    Ok(RootCerts::new_with_certs(&certificates))
+/// The parser insists on Amazon's XML namespace, but other stores have their own, or none.
+fn in_amazon_namespace(response: &Response<Vec<u8>>) -> String {
+    let text = text_of(response);
+    let Some((name, rest)) = split_root(&text) else { return text };
+    format!("<{name} xmlns=\"{AMAZON_NAMESPACE}\">{rest}")
+}
+
+/// The name of a document's root element, and all that follows its start tag.
+fn split_root(xml: &str) -> Option<(&str, &str)> {
+    let mut tags = xml.match_indices('<').map(|(at, _)| &xml[at + 1..]);
+    let (tag, rest) = tags.find(|it| !it.starts_with(['?', '!']))?.split_once('>')?;
+    Some((tag.split_whitespace().next()?, rest))
+}
+
+/// A POST can fail after its status has been sent. The body is then an error, or is missing.
+fn has_succeeded(method: Method, response: &Response<Vec<u8>>) -> bool {
+    let has_result = || split_root(&text_of(response)).is_some_and(|(name, _)| name != "Error");
+    response.status().is_success() && (!matches!(method, Method::Post) || has_result())
+}
+
+fn is_transient(failed: &Response<Vec<u8>>) -> bool {
+    let status = failed.status();
+    status.is_success()
+        || status.is_server_error()
+        || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
+        || element(&text_of(failed), "Code").is_some_and(|code| TRANSIENT_CODES.contains(&code))
+}
+
+/// R2 requires equal parts, so their size is chosen in advance, from the memory that the keys take.
+fn part_bytes(memory_bytes: Option<u64>) -> usize {
+    let Some(memory_bytes) = memory_bytes else { return BLIND_PART_BYTES };
+    let bytes = memory_bytes / PARTS_MAX as u64 * EXPANSION_MAX;
+    (bytes as usize).clamp(PART_BYTES, PART_BYTES_MAX)
 }
 
 fn text_of(response: &Response<Vec<u8>>) -> String {
@@ -307,8 +340,7 @@ fn text_of(response: &Response<Vec<u8>>) -> String {
 /// The error in a response. Its other elements can repeat the signed request, so they are not shown.
 fn rejection(response: &Response<Vec<u8>>) -> io::Error {
     let (text, status) = (text_of(response), response.status());
-    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let Some(code) = element("Code") else {
+    let Some(code) = element(&text, "Code") else {
         return io::Error::other(format!("the server answered {status}: check --s3-endpoint"));
     };
     let cure = match code {
@@ -318,12 +350,28 @@ fn rejection(response: &Response<Vec<u8>>) -> io::Error {
         }
         "AccessDenied" => " Check the credentials, their permissions and this machine's clock.",
         "PermanentRedirect" | "AuthorizationQueryParametersError" => " Check --s3-region.",
+        "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" | "VirtualHostDomainRequired" => {
+            " Pass --s3-addressing virtual."
+        }
         _ => "",
     };
-    let message = element("Message").unwrap_or_default().trim_end_matches('.');
-    io::Error::other(format!("{code}: {message}.{cure}"))
+    let message = element(&text, "Message").unwrap_or_default().trim_end_matches('.');
+    io::Error::other(printable(format!("{code}: {message}.{cure}").as_bytes()))
 }
 
 fn unexpected(what: &str) -> io::Error {
     io::Error::other(format!("the {what} got an unexpected response: check --s3-endpoint"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_parts_suffice_for_any_size() {
+        assert_eq!(part_bytes(Some(0)), PART_BYTES);
+        for bytes in [4 << 30, 100 << 30, 1 << 40] {
+            assert!((part_bytes(Some(bytes)) * PARTS_MAX) as u64 > 9 * bytes);
+        }
+    }
 }

@@ -6,6 +6,8 @@ use jiff::tz::Offset;
 
 /// ISO 8601 without colons, which some file systems forbid.
 const NAME_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
+/// A name that is further ahead comes from a wrong clock.
+const CLOCK_SKEW_MS_MAX: i64 = 60_000;
 
 /// A subdirectory of a series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,10 +38,10 @@ impl Series {
         self.complete().next().map(name_of)
     }
 
-    /// The age of the newest complete backup.
+    /// The age of the newest complete backup. It is unknown if its name is in the future.
     pub(super) fn age_ms(&self, now: Timestamp) -> Option<u64> {
         let age_ms = now.as_millisecond() - self.complete().next()?.as_millisecond();
-        Some(age_ms.max(0).cast_unsigned())
+        (age_ms >= -CLOCK_SKEW_MS_MAX).then_some(age_ms.max(0).cast_unsigned())
     }
 
     /// The name for a new backup. It sorts last even if the clock was set back, so retention never deletes it first.

@@ -1,7 +1,9 @@
 //! How a restore changes the users. It can revive a deleted user or an old password, so each change is named.
 
+use velodrome_monitoring::names::printable;
+
 use crate::Failure;
-use crate::connection::{Connection, lossy_string, strings_of};
+use crate::connection::{Connection, strings_of};
 
 /// A line of ACL LIST.
 struct User<'a> {
@@ -43,7 +45,7 @@ impl<'a> UserChanges<'a> {
             }
         }
         if !current.is_empty() {
-            let names: Vec<String> = current.iter().map(|user| lossy_string(user.name)).collect();
+            let names: Vec<String> = current.iter().map(|user| printable(user.name)).collect();
             notes += &format!("Users that are not in the backup stay: {}.\n", names.join(", "));
         }
         Ok(Self { changed, notes })
@@ -59,7 +61,7 @@ impl<'a> UserChanges<'a> {
             let mut request: Vec<&[u8]> = vec![b"ACL", b"SETUSER", user.name, b"reset"];
             request.extend(&user.rules);
             connection.call_with(&request, |_| Some(())).map_err(|error| {
-                let (name, error) = (lossy_string(user.name), Failure::from(error));
+                let (name, error) = (printable(user.name), printable(Failure::from(error).text.as_bytes()));
                 format!(
                     "the keys were restored, but not the user {name}: {error}\nUsers restored: {at}.\n{}",
                     lines(&self.changed[..at]).trim_end()
@@ -73,7 +75,7 @@ impl<'a> UserChanges<'a> {
 fn lines(changed: &[(User<'_>, String)]) -> String {
     let mut text = String::new();
     for (user, change) in changed {
-        text += &format!("  {}: {change}\n", lossy_string(user.name));
+        text += &format!("  {}: {change}\n", printable(user.name));
     }
     text
 }
@@ -111,7 +113,7 @@ impl<'a> User<'a> {
     /// All rules except the password hashes.
     fn permissions(&self) -> String {
         let rules: Vec<_> = self.rules.iter().copied().filter(|it| !is_hash(it)).collect();
-        lossy_string(&rules.join(&b' '))
+        printable(&rules.join(&b' '))
     }
 }
 
