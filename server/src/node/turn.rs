@@ -339,6 +339,7 @@ impl<W: Wire> Turn<W> {
                     self.shard.worker.sync_users(&mut self.shard.env, &mut self.wire);
                     admin::adopt_settings(&mut self.shard, &cluster);
                     self.shard.adopt_cluster(cluster, me);
+                    self.shard.follow_colocation();
                     self.shard.worker.announce_topology(&self.shard.env, &mut self.wire);
                 }
                 ShardEvent::Control(ControlEvent::Contact { at_ns, seals }) => {

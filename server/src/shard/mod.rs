@@ -15,6 +15,7 @@ mod borrow;
 pub(crate) mod budget;
 pub(crate) mod client_budget;
 pub(crate) mod client_memory;
+mod colocation;
 mod commit_records;
 pub(crate) mod consumers;
 mod contention;
@@ -163,10 +164,7 @@ impl Shard {
             self.worker.drain_pipelines();
             self.env.mail.delayed.mark_moved();
         }
-        let before = std::mem::replace(&mut self.env.routes, routes).colocation;
-        if before != self.env.routes.colocation {
-            self.follow_colocation(before);
-        }
+        self.env.routes = routes;
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.retry_requests(&mut self.env);
         self.worker.retry_waits(&self.env, true);

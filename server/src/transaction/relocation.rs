@@ -51,7 +51,7 @@ struct Move {
 }
 
 /// On whose behalf the keys of this generation move.
-pub(super) fn caller(generation: u32) -> Caller {
+pub(crate) fn caller(generation: u32) -> Caller {
     let client = CLIENT_BIT | u64::from(generation);
     Caller {
         client,

@@ -1,53 +1,23 @@
-//! Closed databases in the event loop: keeps others out, and runs the job of `transaction/relocation.rs`.
+//! Closed databases in the event loop: keeps other transactions out, and ends the job of `transaction/relocation.rs`.
 
 use std::sync::atomic::Ordering;
 
 use velodrome_control::ControlRequest;
-use velodrome_engine::{Cursor, DATABASES_MAX, Item};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
-use velodrome_ring::Databases;
-use velodrome_ring::colocation::{Colocation, MoveEnd, Relocated, move_of};
+use velodrome_ring::colocation::{MoveEnd, Relocated};
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
 use crate::mail::batch::Request;
 use crate::mail::step::{Op, Task};
 use crate::planted::Bug;
-use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::env::Env;
 use crate::transaction::attempt::failure_of;
-use crate::transaction::job::{Job, Work, slots_of, uses_closed, uses_other_slots};
+use crate::transaction::job::{Job, slots_of, uses_closed, uses_other_slots};
 use crate::transaction::participant::Participant;
-use crate::transaction::relocation::{caller, generation_of, slots_to_leave};
-use crate::transaction::table::{Recipient, Start};
+use crate::transaction::relocation::generation_of;
 
 impl Shard {
-    /// Ends all that relies on the slots of keys, after the routes have closed or opened databases.
-    pub(crate) fn follow_colocation(&mut self, before: Colocation) {
-        let (next, consumers) = (self.env.routes.colocation, self.store.consumers_mut());
-        consumers.colocation = next;
-        consumers.readers.all_changed();
-        consumers.exports.abort_for_relocation();
-        let has_moved = |db: &u8| {
-            next.closed().contains(*db)
-                || before.colocated().contains(*db) != next.colocated().contains(*db)
-        };
-        for db in (0..DATABASES_MAX as u8).filter(has_moved) {
-            consumers
-                .watch
-                .watched(db)
-                .iter()
-                .for_each(|(slot, key)| consumers.watch.changed(db, *slot, key));
-        }
-        let queues = self.worker.sessions_mut().filter_map(|it| it.queued_mut().as_mut());
-        // A coordinator computes the slots again.
-        queues.for_each(|queued| queued.needs_coordinator = true);
-        self.worker.drain_pipelines();
-        self.repeat_announcements();
-        self.restrict();
-    }
-
     /// Whether an operation must be retried: its database is closed, or its coordinator has locked other
     /// slots than its keys have here. The job that moves keys may run only in its own closure.
     #[inline]
@@ -91,59 +61,6 @@ impl Shard {
                     || !used.all(is_locked)
             }
             Task::Run | Task::FindReady { .. } | Task::CheckPrimary(_) => false,
-        }
-    }
-
-    /// On a standalone node, notes whether the files were written with another `colocate-databases`.
-    pub(crate) fn find_displaced_keys(&mut self) {
-        for db in 0..DATABASES_MAX as u8 {
-            let (colocates, mut has_any) = (self.env.routes.slots(db).is_colocated(), false);
-            for slots in slots_to_leave(db, colocates) {
-                let mut cursor = Some(Cursor::at(slots.start));
-                while let Some(from) = cursor.filter(|_| !has_any) {
-                    let visit = &mut |key: &[u8], _: &Item<'_>, _| {
-                        has_any |= move_of(db, key, colocates).is_some()
-                    };
-                    cursor = self.store.engine_mut().scan_until(
-                        db,
-                        (from, slots.end),
-                        usize::MAX,
-                        0,
-                        visit,
-                    );
-                }
-            }
-            self.env.node_state.loading.is_relocating.fetch_or(has_any, Ordering::AcqRel);
-        }
-    }
-
-    /// The databases whose keys this shard must move. That falls to the first group's primary, so a
-    /// failover passes it on.
-    pub(crate) fn databases_to_relocate(&self) -> Databases {
-        let Env { routes, node_state, id, .. } = &self.env;
-        let databases = match node_state.loading.is_relocating.load(Ordering::Acquire) {
-            true => (0..DATABASES_MAX as u8).collect(),
-            false => routes.colocation.closed(),
-        };
-        let is_due = !databases.is_empty()
-            && !node_state.is_replaying()
-            && routes.primaries().next() == Some(*id);
-        if is_due { databases } else { Databases::default() }
-    }
-
-    /// Starts the job if it is due and not running.
-    pub(crate) fn relocate(&mut self, wire: &mut impl Wire) {
-        let databases = self.databases_to_relocate();
-        if !databases.is_empty()
-            && self
-                .worker
-                .transactions()
-                .ids(|it| matches!(it.job.work, Work::Relocate(_)))
-                .is_empty()
-        {
-            let caller = caller(self.env.routes.colocation.generation());
-            let job = Job { caller, ..Job::internal(Work::Relocate(databases), self.env.id) };
-            self.coordinate_for(Recipient::Nobody, job, (Start::Later, None), wire);
         }
     }
 
