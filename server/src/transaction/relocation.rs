@@ -39,6 +39,8 @@ const PAGE_BYTES: usize = 2 << 20;
 /// A round copies at most this many keys, and aims at this many bytes.
 const ROUND_KEYS_MAX: usize = 256;
 const ROUND_BYTES: usize = 256 << 10;
+/// The runs of slots that are scanned in one round trip.
+const RUNS_MAX: usize = 128;
 const SYNC_TIMEOUT_MS: &str = "5000";
 const SWAP_FAILED: &str =
     "OOM SWAPDB was rolled back: with a colocated database, it needs free memory for all keys";
@@ -105,25 +107,25 @@ pub(super) async fn run(attempt: &mut Attempt, databases: Databases, reply: &mut
 }
 
 async fn move_database(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
-    let (db, mut round_keys) = (attempt.db(), 1);
-    let colocates = attempt.rounds.view().routes.colocation.wanted().contains(db);
-    for slots in slots_to_leave(db, colocates) {
-        let mut cursor = Cursor::at(slots.start);
-        while cursor.slot() < slots.end {
-            let (mut page, held) = (Vec::new(), attempt.exchange.get().reply_size.held());
-            while page.len() < PAGE_KEYS && cursor.slot() < slots.end {
-                cursor = scan(attempt, cursor, colocates, &mut page).await?;
-                attempt.exchange.get().reply_size.release_to(held);
-            }
-            let mut rest = &page[..];
-            while !rest.is_empty() {
-                let (copied, later) =
-                    rest.split_at(copy_some(attempt, rest, &mut round_keys).await?);
-                sync(attempt, have_aofs).await?;
-                let removals = copied.iter().map(|it| it.operation(db, it.from, Action::Remove));
-                attempt.apply(removals, |_| Ok(())).await?;
-                rest = later;
-            }
+    let (db, routes) = (attempt.db(), attempt.rounds.view().routes.clone());
+    let (colocates, mut runs, mut round_keys) =
+        (routes.colocation.wanted().contains(db), Vec::new(), 1);
+    for Range { mut start, end } in slots_to_leave(db, colocates) {
+        while start < end {
+            let next = routes.end_of_run(start).min(end);
+            runs.push(Cursor::at(start)..Cursor::at(next));
+            start = next;
+        }
+    }
+    while !runs.is_empty() {
+        let page = scan(attempt, &mut runs, colocates).await?;
+        let mut rest = &page[..];
+        while !rest.is_empty() {
+            let (copied, later) = rest.split_at(copy_some(attempt, rest, &mut round_keys).await?);
+            sync(attempt, have_aofs).await?;
+            let removals = copied.iter().map(|it| it.operation(db, it.from, Action::Remove));
+            attempt.apply(removals, |_| Ok(())).await?;
+            rest = later;
         }
     }
     Ok(())
@@ -160,33 +162,45 @@ pub(crate) fn slots_to_leave(db: u8, colocates: bool) -> [Range<usize>; 2] {
     if colocates { [0..slot, slot + 1..SLOT_COUNT] } else { [slot..slot + 1, 0..0] }
 }
 
-/// Adds some keys that have two slots, and returns where to go on.
+/// Advances some runs, each of which is within one shard. Returns their keys that have two slots.
 async fn scan(
     attempt: &mut Attempt,
-    from: Cursor,
+    runs: &mut Vec<Range<Cursor>>,
     colocates: bool,
-    page: &mut Vec<Move>,
-) -> Result<Cursor, Failure> {
-    let shard = attempt.rounds.view().routes.shard_of(from.slot() as u16);
-    let words = format!("SCAN {} COUNT {ROUND_KEYS_MAX} SLOT {}", from.0, from.slot());
-    attempt.rounds.add_command(
-        (shard, NO_SLOT),
-        attempt.origin,
-        words.split(' ').map(str::as_bytes),
+) -> Result<Vec<Move>, Failure> {
+    let (asked, held) = (
+        runs.split_off(runs.len().saturating_sub(RUNS_MAX)),
+        attempt.exchange.get().reply_size.held(),
     );
-    let reply = attempt.collect_replies().await.concat();
-    failure_of(&reply).map_or(Ok(()), Err)?;
-    let mut parts = Encoded(&reply).elements();
-    let next =
-        parts.next().and_then(|it| it.text().parse().ok()).ok_or("ERR a shard sent no cursor")?;
-    for key in parts.flat_map(Encoded::elements).map(Encoded::bulk) {
-        page.extend(move_of(attempt.db(), key, colocates).map(|(from, to)| Move {
-            key: key.to_vec(),
-            from,
-            to,
-        }));
+    for Range { start, .. } in &asked {
+        let shard = attempt.rounds.view().routes.shard_of(start.slot() as u16);
+        let words =
+            format!("SCAN {} COUNT {} SLOT {}", start.0, PAGE_KEYS / asked.len(), start.slot());
+        attempt.rounds.add_command(
+            (shard, NO_SLOT),
+            attempt.origin,
+            words.split(' ').map(str::as_bytes),
+        );
     }
-    Ok(if next == 0 { Cursor::at(SLOT_COUNT) } else { Cursor(next) })
+    let mut page = Vec::new();
+    for (reply, run) in attempt.collect_replies().await.iter().zip(asked) {
+        failure_of(reply).map_or(Ok(()), Err)?;
+        let mut parts = Encoded(reply).elements();
+        let next = parts
+            .next()
+            .and_then(|it| it.text().parse().ok())
+            .ok_or("ERR a shard sent no cursor")?;
+        runs.extend(Some(Cursor(next)..run.end).filter(|rest| next != 0 && !rest.is_empty()));
+        for key in parts.flat_map(Encoded::elements).map(Encoded::bulk) {
+            page.extend(move_of(attempt.db(), key, colocates).map(|(from, to)| Move {
+                key: key.to_vec(),
+                from,
+                to,
+            }));
+        }
+    }
+    attempt.exchange.get().reply_size.release_to(held);
+    Ok(page)
 }
 
 /// Copies the keys that their new slots lack; one that is there is at least as recent. Returns their bytes.

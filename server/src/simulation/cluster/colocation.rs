@@ -7,8 +7,10 @@ use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit};
 use super::transactions::{Teller, audit, open_bank};
 use super::*;
 use crate::planted::{Bug, PLANTED};
+use crate::simulation::seeds::all_seeds;
 
 const IDLE_KEYS: usize = 30;
+const LATE_MS: u64 = 2_000;
 
 /// Every other cluster has append-only logs, and one in three has one primary.
 fn cluster(seed: u64) -> SimCluster<Teller> {
@@ -24,9 +26,13 @@ fn cluster(seed: u64) -> SimCluster<Teller> {
     sim
 }
 
-fn colocate(sim: &mut SimCluster<Teller>, databases: &str) {
+fn colocate(sim: &mut SimCluster<Teller>, databases: &str, late_ms: u64) {
     let value = [(COLOCATE_DATABASES.to_owned(), databases.to_owned())];
     sim.commit(Change::Settings(SettingsEdit::Set(value.into())));
+    // Some nodes learn of it late.
+    for node in sim.nodes.iter_mut().flatten().filter(|_| sim.rng.random()) {
+        node.cluster_updates.iter_mut().for_each(|(at_ms, _)| *at_ms += late_ms);
+    }
 }
 
 fn await_opening(sim: &mut SimCluster<Teller>) {
@@ -42,7 +48,7 @@ fn run_bank(seed: u64) {
     open_bank(&mut sim, u64::MAX);
     for (round, databases) in ["0", "", "0", "", "0"].into_iter().enumerate() {
         sim.advance_time(100);
-        colocate(&mut sim, databases);
+        colocate(&mut sim, databases, 200);
         sim.faults_enabled = round >= 2;
         let ms = sim.rng.random_range(50..600);
         sim.advance_time(ms);
@@ -65,7 +71,28 @@ fn run_bank(seed: u64) {
 
 #[test]
 fn no_key_and_no_transfer_is_lost_while_a_database_moves() {
-    each_seed("colocation", 4, run_bank);
+    all_seeds("colocation", 3, run_bank);
+}
+
+/// A client counts on a key of its own node, which may not know yet that the database is closed.
+fn run_counter(seed: u64) {
+    let mut sim = cluster(seed);
+    let key = format!("counter:{seed}");
+    let client = sim.connect_to(sim.primary_of(&key));
+    sim.advance_time(500);
+    colocate(&mut sim, "0", LATE_MS);
+    let until_ms = sim.now_ms + 2 * LATE_MS;
+    for count in 1.. {
+        assert_eq!(sim.request(client, &format!("INCR {key}")), format!(":{count}"));
+        if sim.now_ms >= until_ms {
+            break;
+        }
+    }
+}
+
+#[test]
+fn keys_stay_until_their_node_has_closed_the_database() {
+    each_seed("late nodes", 8, run_counter);
 }
 
 #[test]
@@ -78,7 +105,7 @@ fn clients_in_the_middle_of_something_follow_their_keys() {
             assert_eq!(sim.request(watcher, "WATCH absent"), "+OK");
             sim.send(queuer, "MULTI\nSET a 1\nDEL a");
             sim.advance_time(50);
-            colocate(&mut sim, databases);
+            colocate(&mut sim, databases, 200);
             while !sim.cluster.colocation.closed().is_empty() {
                 assert_eq!(sim.request(writer, "INCR n\nINCR n\nINCR n\nDEL n"), ":1 :2 :3 :1");
             }
@@ -94,11 +121,13 @@ fn clients_in_the_middle_of_something_follow_their_keys() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::EarlyRelocation, Bug::EarlyOpening] {
+    for (bug, run) in
+        [(Bug::EarlyRelocation, run_counter as fn(u64)), (Bug::EarlyOpening, run_bank)]
+    {
         PLANTED.set(Some(bug));
-        let found = (0..20).find(|seed| catch_unwind(|| run_bank(*seed)).is_err());
+        let found = (0..20).find(|seed| catch_unwind(|| run(*seed)).is_err());
         PLANTED.set(None);
         println!("{bug:?} is found by seed {found:?}");
-        assert!(found.is_some(), "no seed has found {bug:?}");
+        run(found.unwrap_or_else(|| panic!("no seed has found {bug:?}")));
     }
 }

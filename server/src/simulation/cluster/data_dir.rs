@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
+use velodrome_config::FsyncPolicy;
 use velodrome_net::Event as WireEvent;
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::{core_in_order, group_of};
@@ -36,6 +37,9 @@ impl DataDir {
             for event in chunks.chain([ReplayEvent::End { is_intact: true }]) {
                 assert!(sender.send(event).is_ok());
             }
+            // A change of any setting applies these too.
+            (shard.env.config.appendonly, shard.env.config.appendfsync) =
+                (true, FsyncPolicy::Always);
             let (id, now_ms) = (shard.env.id, shard.env.ctx.now_ms);
             let engine = shard.store.engine_mut();
             engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);

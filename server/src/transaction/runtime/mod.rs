@@ -9,6 +9,7 @@
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command`, `swap` | operations on thousands of elements or keys, which must not stall the shard |
 //! | `distributed`, `remote` | steps from a coordinator on another node, which spells them as commands |
+//! | `validated_read`, `relocation` | a node's part of a read without locks; closed databases |
 //! | `atomic_commit` | commits across replication logs |
 
 mod atomic_commit;
