@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use serde::{Deserialize, Serialize};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster};
+use velodrome_ring::colocation::Colocation;
 use velodrome_ring::programs::Programs;
 
 use super::gossip::GossipId;
@@ -29,12 +30,14 @@ fn formats_of_the_previous_release_are_unchanged() {
         check::<Response>("response"),
         check::<Record>("record"),
         check::<Change>("change"),
-        // These fields follow the bytes, so an old snapshot has neither.
+        // These fields follow the bytes, so an old snapshot has none of them.
         check::check(RELEASED, "snapshot", |value: &(Cluster, BTreeMap<NodeId, u64>)| {
-            format!("{value:?}").replace(
-                ", weights: {}, primaries: None, settings: None, indexes: None, logs: None, flags: None",
-                "",
-            )
+            let later_fields = format!(
+                ", weights: {{}}, primaries: None, settings: None, indexes: None, logs: None, flags: None, \
+                 growth: None, colocation: {:?}",
+                Colocation::default()
+            );
+            format!("{value:?}").replace(&later_fields, "")
         }),
         check::<GossipId>("gossip"),
         check::<Programs>("programs"),
