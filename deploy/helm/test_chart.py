@@ -180,6 +180,7 @@ def test_restore_reads_where_backups_go_and_never_starts_by_itself():
     store = {"destination": "s3://b/c", "existingSecret": "s3", "extraArgs": ["--fuzzy", "--s3-region", "auto"]}
     for values, args in [
         ({"backup": ON | store}, ["s3://b/c", "--s3-region=auto"]),
+        ({"backup": ON | store | {"extraArgs": ["--s3-addressing=virtual"]}}, ["s3://b/c", "--s3-addressing=virtual"]),
         ({"backup": store, "restore": {"source": "s3://d", "extraArgs": ["--s3-region=eu"]}}, ["s3://d", "--s3-region=eu"]),
     ]:
         jobs = {it["metadata"]["name"]: it["spec"] for it in render(values) if it["kind"] == "CronJob"}

@@ -40,7 +40,7 @@ spec:
         {{- /* The store is that of the backups. */}}
         {{- $args := list }}
         {{- $own := $restore.extraArgs | default list }}
-        {{- range regexFindAll "--s3-(endpoint|region)[= ][^ ]+" (join " " $backup.extraArgs) -1 }}
+        {{- range regexFindAll "--s3-(endpoint|region|addressing)[= ][^ ]+" (join " " $backup.extraArgs) -1 }}
         {{- if not (contains (regexFind "^[^= ]+" .) (join " " $own)) }}
         {{- $args = append $args (replace " " "=" .) }}
         {{- end }}
