@@ -49,6 +49,7 @@ impl<E: Effects> Engine<E> {
         (self.slot_of)(key)
     }
 
+    #[cold]
     #[inline(never)]
     fn database_slot_at(&self, at: Address, store: u8, key: &[u8]) -> Option<u16> {
         let mut slots = self.colocated.iter().filter(|it| it.0 == store).map(|it| it.1);

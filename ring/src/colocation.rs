@@ -126,7 +126,7 @@ impl Colocation {
 
 impl Slots {
     /// The slot of a key.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn of(self, key: &[u8]) -> u16 {
         if self.is_colocated() { colocated_slot(self.db, key) } else { slot(key) }

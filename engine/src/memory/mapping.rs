@@ -216,6 +216,7 @@ pub(crate) fn copy_to_uncached(to: &mut [u8], from: &[u8]) {
     if from.len() < 2 * PREFETCH_AHEAD_LEN {
         to.copy_from_slice(from)
     } else {
+        std::hint::cold_path();
         copy_with_prefetch(to, from)
     }
 }

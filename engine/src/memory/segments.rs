@@ -227,6 +227,8 @@ impl Totals {
 #[derive(Debug)]
 pub(crate) struct Segments {
     mapping: Mapping,
+    /// `1 << len_bits`, which every write needs.
+    segment_len: usize,
     len_bits: u32,
     segments: Vec<Segment>,
     /// The open and the spare segment of each queue.
@@ -258,6 +260,7 @@ impl Segments {
         let len = (address_space_bytes as usize).next_multiple_of(segment_len);
         Ok(Self {
             mapping: Mapping::reserve(len)?,
+            segment_len,
             len_bits: segment_len.trailing_zeros(),
             segments: Vec::new(),
             open: [None; QUEUES],
@@ -277,7 +280,7 @@ impl Segments {
 
     #[inline]
     pub(crate) fn segment_len(&self) -> usize {
-        1 << self.len_bits
+        self.segment_len
     }
 
     #[inline]
@@ -515,7 +518,7 @@ impl Segments {
         segment.live += len as u32;
         self.totals.add_record(queue, store, len);
         self.totals.used_bytes += len as u64;
-        assert!(segment.used as usize <= 1 << self.len_bits, "space was reserved");
+        assert!(segment.used as usize <= self.segment_len, "space was reserved");
         if offset / PREFAULT_LEN != (offset + len) / PREFAULT_LEN {
             self.prefault(number, offset..offset + len);
         }

@@ -84,8 +84,13 @@ fn parse_integer(bytes: &[u8]) -> Result<i64, EngineError> {
     if !plain || bytes.len() > INTEGER_LEN_MAX {
         return Err(EngineError::NotAnInteger);
     }
-    let text = core::str::from_utf8(bytes).map_err(|_| EngineError::NotAnInteger)?;
-    text.parse().map_err(|_| EngineError::NotAnInteger)
+    let magnitude = digits.iter().try_fold(0u64, |sum, digit| {
+        sum.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    });
+    let sign = if digits.len() < bytes.len() { -1 } else { 1 };
+    magnitude
+        .and_then(|it| (sign * i128::from(it)).try_into().ok())
+        .ok_or(EngineError::NotAnInteger)
 }
 
 fn format_integer(number: i64, digits: &mut [u8; INTEGER_LEN_MAX]) -> &[u8] {
