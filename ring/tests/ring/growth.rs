@@ -57,11 +57,7 @@ fn a_cluster_spreads_only_for_a_further_node_and_without_a_busy_database() {
     for (changes, is_together, placed) in cases {
         let cluster = after(changes);
         let members: Vec<u64> = cluster.placement.members().iter().map(|it| it.0).collect();
-        assert_eq!(
-            (cluster.sole_primary().is_some(), &members[..]),
-            (is_together, placed),
-            "{changes:?}"
-        );
+        assert_eq!((cluster.is_together(), &members[..]), (is_together, placed), "{changes:?}");
     }
 }
 
