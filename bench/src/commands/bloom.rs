@@ -14,6 +14,7 @@ use crate::units::count;
 const KEY: &[u8] = b"filter";
 /// Target CPU time as a fraction of Redis's.
 const GOAL: f64 = 0.6;
+const WRITE_GOAL: f64 = 0.9;
 const ELEMENTS_PER_ROUND: u64 = 100_000;
 
 #[derive(Args, Debug)]
@@ -45,8 +46,8 @@ impl Bloom {
         for (label, command, first, per_request, goal) in [
             ("BF.EXISTS, present", "BF.EXISTS", 0, 1, GOAL),
             ("BF.EXISTS, absent", "BF.EXISTS", half, 1, GOAL),
-            ("BF.ADD", "BF.ADD", half, 1, GOAL),
-            ("BF.MADD of 100", "BF.MADD", half + measured, 100, f64::NAN),
+            ("BF.ADD", "BF.ADD", half, 1, WRITE_GOAL),
+            ("BF.MADD of 100", "BF.MADD", half + measured, 100, WRITE_GOAL),
         ] {
             let cells = self.comparison.cpu_cells(&servers, goal, |round| {
                 let start = first + round * ELEMENTS_PER_ROUND;

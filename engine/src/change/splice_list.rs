@@ -15,6 +15,8 @@ use core::ops::Range;
 const INITIAL_CAPACITY: usize = 128;
 /// Enough for the length of any value, and too few for a sum of lengths to overflow.
 const VARINT_LEN_MAX: usize = 5;
+/// The two lengths of a splice that replaces one byte.
+const ONE_BYTE: u64 = 0x0101;
 
 /// A builder of splices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +75,33 @@ impl Splices {
         }
         self.ranges.extend_from_slice(bytes);
         self.totals.add(&range, bytes);
+    }
+
+    /// Replaces one byte, as `push` would. The lengths of the distances are random in a Bloom
+    /// filter, so they are encoded without a branch.
+    ///
+    /// # Panics
+    /// Unless the offsets ascend.
+    #[inline(always)]
+    pub fn push_byte(&mut self, offset: usize, byte: u8) {
+        let distance = offset.wrapping_sub(self.totals.end) as u64;
+        if distance >= 1 << 28 {
+            return self.push(offset..offset + 1, &[byte]);
+        }
+        let more_bits = (distance | 1).ilog2() / 7 * 8;
+        let halves = distance & 0x3fff | distance >> 14 << 16;
+        let varint = (halves + (halves & 0x3f80_3f80)) | 0x0080_8080 & ((1 << more_bits) - 1);
+        let splice = varint | (ONE_BYTE | u64::from(byte) << 16) << (more_bits + 8);
+        let len = self.ranges.len() + more_bits as usize / 8 + 4;
+        self.ranges.extend_from_slice(&splice.to_le_bytes());
+        self.ranges.truncate(len);
+        self.totals.add(&(offset..offset + 1), &[byte]);
+    }
+
+    /// Makes room for `count` more splices that insert `len` bytes together.
+    #[inline]
+    pub fn reserve(&mut self, count: usize, len: usize) {
+        self.ranges.reserve(count * 3 * VARINT_LEN_MAX + len);
     }
 
     /// Whether they change nothing.
@@ -156,7 +185,10 @@ impl<'a> SpliceList<'a> {
         if self.totals.shifts {
             self.shift_kept_bytes(buffer, old_len + self.zeros());
         }
-        for (at, _, bytes) in self.placed() {
+        let (mut rest, mut end) = (self.ranges, 0);
+        // Distances are the same in the result, if each counts from the end of the new bytes.
+        while let Some((Range { start: at, .. }, bytes)) = take_splice(&mut rest, end) {
+            end = at + bytes.len();
             match *bytes {
                 [byte] => buffer[at] = byte,
                 _ => buffer[at..][..bytes.len()].copy_from_slice(bytes),
@@ -204,8 +236,21 @@ impl<'a> SpliceList<'a> {
 }
 
 /// Takes the splice that follows a range which ends at `end`.
-#[inline]
+#[inline(always)]
 fn take_splice<'a>(bytes: &mut &'a [u8], end: usize) -> Option<(Range<usize>, &'a [u8])> {
+    // The inverse of `push_byte`.
+    if let Some(chunk) = bytes.first_chunk::<8>()
+        && let word = u64::from_le_bytes(*chunk)
+        && let bits @ ..=32 = (!word & 0x8080_8080).trailing_zeros() + 1
+        && word >> bits & 0xffff == ONE_BYTE
+    {
+        let varint = word & ((1 << bits) - 1);
+        let halves = varint & 0x007f_007f | (varint & 0x7f00_7f00) >> 1;
+        let start = end.checked_add((halves & 0x3fff | halves >> 16 << 14) as usize)?;
+        let at = bits as usize / 8 + 2;
+        *bytes = &bytes[at + 1..];
+        return Some((start..start.checked_add(1)?, &chunk[at..=at]));
+    }
     let start = end.checked_add(take_varint(bytes)?)?;
     let range = start..start.checked_add(take_varint(bytes)?)?;
     let inserted_len = take_varint(bytes)?;
@@ -232,4 +277,23 @@ fn take_varint(bytes: &mut &[u8]) -> Option<usize> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_byte_is_encoded_like_any_other_range() {
+        let (mut ranges, mut bytes, mut offsets) =
+            (Splices::default(), Splices::default(), Vec::new());
+        for distance in (0..31).flat_map(|bit| [(1 << bit) - 1, 1 << bit, 0x5a5a_5a5a >> bit]) {
+            let offset = ranges.totals.end + distance;
+            ranges.push(offset..offset + 1, &[offset as u8]);
+            bytes.push_byte(offset, offset as u8);
+            offsets.push((offset..offset + 1, vec![offset as u8]));
+        }
+        assert_eq!(bytes, ranges);
+        assert!(bytes.as_list().iter().map(|(range, it)| (range, it.to_vec())).eq(offsets));
+    }
 }

@@ -1,14 +1,12 @@
 //! A filter that a command is changing. Later elements of the command see its earlier ones,
 //! although the stored value changes only at the end.
 
-use std::collections::BTreeSet;
-use std::mem::take;
-
+use velodrome_collections::steps::{SHORT_ROWS_MAX, pause_if_long};
 use velodrome_engine::Splices;
 
+use super::changed::ChangedBits;
 use super::filter::{Bit, Bits, Filter, Hashes, LAYERS_MAX, Layer};
 use crate::Failure;
-use crate::types::Pace;
 
 /// About the memory that a changed bit takes here and as a splice.
 const CHANGED_BIT_COST: usize = 24;
@@ -19,10 +17,7 @@ pub(super) struct Draft<'a> {
     filter: Filter,
     /// The first layer whose header may differ from the stored one.
     first_open: usize,
-    /// The bits that the command has set. Those of its latest element are apart and sorted, so that
-    /// `BF.ADD` builds no tree.
-    earlier: BTreeSet<Bit>,
-    latest: Bits,
+    changed: ChangedBits,
     value_len_max: usize,
 }
 
@@ -31,14 +26,7 @@ impl<'a> Draft<'a> {
     pub(super) fn of(stored: &'a [u8], value_len_max: usize) -> Self {
         let filter = Filter::read(stored);
         let first_open = filter.layers.len() - 1;
-        Self {
-            stored,
-            filter,
-            first_open,
-            earlier: BTreeSet::new(),
-            latest: Bits::new(),
-            value_len_max,
-        }
+        Self { stored, filter, first_open, changed: ChangedBits::default(), value_len_max }
     }
 
     /// A new filter with these headers, and no bit set.
@@ -48,20 +36,23 @@ impl<'a> Draft<'a> {
             stored: b"",
             filter,
             first_open: 0,
-            earlier: BTreeSet::new(),
-            latest: Bits::new(),
+            changed: ChangedBits::default(),
             value_len_max,
         })
     }
 
+    /// Must precede the addition of more than one element.
+    pub(super) fn expect(&mut self, elements: usize) {
+        self.changed.expect(elements * self.filter.layers[self.first_open].hashes as usize);
+    }
+
     /// Adds an element unless the filter seems to have it, and returns whether it did.
     pub(super) fn add(&mut self, hashes: Hashes) -> Result<bool, Failure> {
-        self.earlier.extend(self.latest.drain(..));
         let (newest, older) = self.filter.layers.split_last().expect("a filter has a layer");
         let mut missing = self.missing_bits(newest, hashes);
         let has =
             |layer: &Layer| layer.bits_of(hashes, self.stored).iter().all(|bit| self.is_set(*bit));
-        if missing.is_empty() || older.iter().any(has) {
+        if missing.iter().all(|bit| self.changed.contains(*bit)) || older.iter().any(has) {
             return Ok(false);
         }
         if newest.elements >= newest.capacity {
@@ -69,7 +60,7 @@ impl<'a> Draft<'a> {
             missing = self.missing_bits(&next, hashes);
             self.filter.layers.push(next);
         }
-        self.latest = missing;
+        self.changed.add(&missing);
         self.filter.layers.last_mut().expect("a filter has a layer").elements += 1;
         self.filter.elements = self.filter.elements.saturating_add(1);
         Ok(true)
@@ -81,32 +72,37 @@ impl<'a> Draft<'a> {
 
     /// The memory that its changes take.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.earlier.len() * CHANGED_BIT_COST
+        self.changed.len() * CHANGED_BIT_COST
     }
 
     pub(super) async fn take_splices(&mut self) -> Splices {
-        if !self.earlier.is_empty() {
-            self.earlier.extend(self.latest.drain(..));
-        }
-        let (mut splices, mut pace) = (Splices::default(), Pace::default());
+        self.changed.sort().await;
+        let (mut splices, mut rest) = (Splices::default(), self.changed.sorted());
+        splices.reserve(rest.len() + 2, 0);
         splices.append_zeros(self.filter.value_len() - self.stored.len());
         self.push_header(0, &self.filter.header(), &mut splices);
-        let mut changed =
-            take(&mut self.earlier).into_iter().chain(take(&mut self.latest)).peekable();
         for layer in &self.filter.layers[self.first_open..] {
             self.push_header(layer.offset, &layer.header(), &mut splices);
-            let end = layer.bytes().end;
-            while let Some(bit) = changed.next_if(|bit| bit.offset() < end) {
-                let offset = bit.offset();
-                let mut byte = self.stored_byte(offset) | bit.mask();
-                while let Some(neighbour) = changed.next_if(|bit| bit.offset() == offset) {
-                    byte |= neighbour.mask();
-                }
-                splices.push(offset..offset + 1, &[byte]);
-                pace.advance(CHANGED_BIT_COST).await;
+            while !self.push_bytes(&mut rest, layer.bytes().end, &mut splices) {
+                pause_if_long(rest.len()).await;
             }
         }
         splices
+    }
+
+    /// Takes a bounded number of bits, and pushes their bytes. Returns whether none is left before `end`.
+    fn push_bytes(&self, bits: &mut &[Bit], end: usize, splices: &mut Splices) -> bool {
+        let mut taken = 0;
+        let bytes = bits.chunk_by(|one, other| one.offset() == other.offset());
+        for neighbours in bytes.take(SHORT_ROWS_MAX).take_while(|it| it[0].offset() < end) {
+            let offset = neighbours[0].offset();
+            let byte =
+                neighbours.iter().fold(self.stored_byte(offset), |byte, bit| byte | bit.mask());
+            splices.push_byte(offset, byte);
+            taken += neighbours.len();
+        }
+        *bits = &bits[taken..];
+        taken < SHORT_ROWS_MAX
     }
 
     fn next_layer(&self, full: &Layer) -> Result<Layer, Failure> {
@@ -122,17 +118,23 @@ impl<'a> Draft<'a> {
         check_len(layer.bytes().end, self.value_len_max).map(|()| layer)
     }
 
+    /// The bits of an element that the stored value lacks. About half are missing, so a branch would be mispredicted.
+    #[inline(always)]
     fn missing_bits(&self, layer: &Layer, hashes: Hashes) -> Bits {
-        let mut bits = layer.bits_of(hashes, self.stored);
-        // Sorting first overlaps with the cache misses.
-        bits.sort_unstable();
-        bits.retain(|bit| !self.is_set(*bit));
-        bits
+        let (mut missing, mut len) = (layer.bits_of(hashes, self.stored), 0);
+        let bits = &mut missing[..];
+        for at in 0..bits.len() {
+            let bit = bits[at];
+            bits[len] = bit;
+            len += usize::from(self.stored_byte(bit.offset()) & bit.mask() == 0);
+        }
+        missing.truncate(len);
+        missing
     }
 
     #[inline]
     fn is_set(&self, bit: Bit) -> bool {
-        self.stored_byte(bit.offset()) & bit.mask() != 0 || self.earlier.contains(&bit)
+        self.stored_byte(bit.offset()) & bit.mask() != 0 || self.changed.contains(bit)
     }
 
     fn stored_byte(&self, offset: usize) -> u8 {
@@ -149,7 +151,10 @@ impl<'a> Draft<'a> {
             let difference = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
             if let Some(highest_bit) = difference.checked_ilog2() {
                 let (start, len) = (offset + 8 * index, highest_bit as usize / 8 + 1);
-                splices.push(start..start + len, &new[..len]);
+                match len {
+                    1 => splices.push_byte(start, new[0]),
+                    _ => splices.push(start..start + len, &new[..len]),
+                }
             }
         }
     }

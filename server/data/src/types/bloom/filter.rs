@@ -135,14 +135,13 @@ impl Layer {
     #[inline(always)]
     pub(super) fn bits_of(&self, Hashes(first, step): Hashes, value: &[u8]) -> Bits {
         let (start, reciprocal) = (8 * self.bytes().start as u64, u64::MAX / self.bits);
-        let (mut bits, mut hash) = (Bits::new(), first);
-        for _ in 0..self.hashes {
+        let (mut bits, mut hash) = (Bits::from_elem(Bit(0), self.hashes as usize), first);
+        for bit in &mut bits {
             // `hash % self.bits` by Barrett reduction, whose quotient is at most one too low.
             let quotient = ((u128::from(hash) * u128::from(reciprocal)) >> 64) as u64;
             let rest = hash - quotient * self.bits;
-            let bit = Bit(start + rest.checked_sub(self.bits).unwrap_or(rest));
+            *bit = Bit(start + rest.checked_sub(self.bits).unwrap_or(rest));
             value.get(bit.offset()).into_iter().for_each(prefetch);
-            bits.push(bit);
             hash = hash.wrapping_add(step);
         }
         bits
@@ -150,6 +149,12 @@ impl Layer {
 }
 
 impl Bit {
+    #[inline]
+    pub(super) fn hash(self) -> u64 {
+        let product = self.0.wrapping_mul(murmur::FACTOR);
+        product ^ product >> 32
+    }
+
     pub(super) fn offset(self) -> usize {
         (self.0 / 8) as usize
     }

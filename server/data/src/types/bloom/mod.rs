@@ -3,6 +3,7 @@
 //! Their bits equal those of Redis. A filter cannot be rebuilt from itself, so with another hash
 //! or other sizes it could not migrate in either direction.
 
+mod changed;
 mod draft;
 mod filter;
 mod foreign;
@@ -127,6 +128,7 @@ async fn add_all(
     out: &mut Encoder<'_>,
 ) -> Result<Outcome, Failure> {
     let (mut draft, mut pace) = (open(request, options)?, Pace::default());
+    draft.expect(items.len());
     let (mut added, mut failure) = (Vec::with_capacity(items.len()), None);
     for index in 0..items.len() {
         let item = items.get(index);
