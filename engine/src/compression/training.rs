@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Training is due from 70 % of the memory limit, if there is no dictionary or its ratio has fallen,
-//! at most every ten minutes. A shard that would otherwise reject or lose data does not wait for the
-//! worker, and trains by itself.
+//! at most every ten minutes. A shard that cannot evict does not wait that long. If it would otherwise
+//! reject or lose data, it does not wait for the worker either, and trains by itself.
 
 use std::sync::Arc;
 
@@ -25,7 +25,9 @@ const INTERVAL_MS: u64 = 600_000;
 /// Samples come from 1/N of the memory in use, within bounds.
 const SAMPLED_SHARE: u64 = 8;
 const SAMPLED_BYTES_MIN: u64 = 128 << 10;
-/// They come from the beginnings of evenly spaced segments, at least this much of each.
+/// All replicas of a group fill up together, and its writes wait while they train by themselves.
+const REPLICA_SAMPLED_BYTES_MAX: usize = 512 << 10;
+/// Samples come from the beginnings of evenly spaced segments, at least this much of each.
 const SPAN_BYTES_MIN: u64 = 8 << 10;
 /// A new dictionary must reduce the stored length to this share of what the current one achieves.
 const IMPROVED_SHARE: f64 = 0.9;
@@ -119,23 +121,34 @@ impl<E: Effects> Engine<E> {
     fn is_training_due(&self, now_ms: u64) -> bool {
         let training = &self.compression.dictionary.training;
         self.needs_dictionary()
-            && now_ms >= training.due_ms
+            && (now_ms >= training.due_ms || self.awaits_dictionary() && self.has_samples())
             && self.segments.serial() > training.last_serial
             && self.usage() >= USAGE_MIN
+    }
+
+    /// Whether values must stay raw until the next training. Each gets one attempt at compression,
+    /// and without eviction the result of a stale dictionary would stay for good.
+    pub(crate) fn awaits_dictionary(&self) -> bool {
+        self.may_train_now() && !self.can_evict_any()
+    }
+
+    /// Whether enough values are raw to train on.
+    pub(crate) fn has_samples(&self) -> bool {
+        self.raw_bytes() >= SAMPLED_BYTES_MIN
     }
 
     fn first_stage(&self) -> Stage {
         let has_number = self.compression.decompression.dictionaries.free_number().is_some();
         match self.least_used_dictionary().filter(|_| !has_number) {
             Some((number, _)) => Stage::Retiring { number, cursor: RecordCursor::default() },
-            None => Stage::Sampling(self.new_sampler()),
+            None => Stage::Sampling(self.new_sampler(SAMPLE_BYTES_MAX)),
         }
     }
 
-    fn new_sampler(&self) -> Box<Sampler> {
+    fn new_sampler(&self, bytes_max: usize) -> Box<Sampler> {
         let segments = self.raw_bytes() / self.segments.segment_len() as u64 + 1;
         let sampled_bytes = (self.segments.totals().live_bytes / SAMPLED_SHARE)
-            .clamp(SAMPLED_BYTES_MIN, SAMPLE_BYTES_MAX as u64);
+            .clamp(SAMPLED_BYTES_MIN, bytes_max as u64);
         let span = (sampled_bytes / segments).max(SPAN_BYTES_MIN);
         let stride = (segments * span / sampled_bytes).max(1) as u32;
         let (samples, cursor) = Default::default();
@@ -217,7 +230,12 @@ impl<E: Effects> Engine<E> {
         if !self.may_train_now() {
             return false;
         }
-        let mut sampler = self.new_sampler();
+        let bytes_max = if self.policy.has_replica_slots {
+            REPLICA_SAMPLED_BYTES_MAX
+        } else {
+            SAMPLE_BYTES_MAX
+        };
+        let mut sampler = self.new_sampler(bytes_max);
         while !self.sample_step(&mut sampler) {}
         let training = &mut self.compression.dictionary.training;
         let failures = training.failures;
@@ -242,9 +260,12 @@ impl<E: Effects> Engine<E> {
         training.urgent_serial =
             serial + (segments << training.failures.min(BACKOFF_DOUBLINGS_MAX));
         (training.due_ms, training.last_serial) = (now_ms + INTERVAL_MS, serial);
+        // The next values may suit it again, and the next training may come too late for them.
+        let has_second_chance = training.failures == 1 && !self.can_evict_any();
         match (new, &mut self.compression.dictionary.current) {
             (Some(tables), _) => self.adopt_dictionary(tables, new_share, now_ms),
             (None, Some(current)) if pays(current_share) => current.expect_share(current_share),
+            (None, Some(current)) if has_second_chance => current.is_stale = false,
             (None, _) => self.retire_dictionary(),
         }
         is_adopted

@@ -52,7 +52,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(crate) fn compress_ahead(&mut self, len: usize, now_ms: u64) {
         let usage = self.usage();
-        if usage >= USAGE_URGENT {
+        if usage >= USAGE_URGENT && self.has_samples() {
             self.train_now(now_ms);
         }
         if usage >= USAGE_EARLY && (self.victim.is_active() || self.start_compressing()) {
@@ -81,7 +81,7 @@ impl<E: Effects> Engine<E> {
             |last: CompressionPass| last.saved_bytes < saved_min && last.evicted == evicted;
         let is_due = match self.can_evict_any() {
             true => has_much_raw && !self.victim.compression.is_some_and(yields),
-            false => has_much_raw || self.usage() >= USAGE_URGENT,
+            false => (has_much_raw || self.usage() >= USAGE_URGENT) && !self.awaits_dictionary(),
         };
         let Some(number) = self.oldest_raw_segment().filter(|_| is_due) else { return false };
         self.evacuate(number, SurvivalRule::KeepAll);

@@ -641,7 +641,10 @@ impl<E: Effects> Engine<E> {
 
     /// `reclaim_step`, then the last resorts. Returns whether any found something to do.
     fn reclaim_any(&mut self, now_ms: u64) -> bool {
-        self.reclaim_step(now_ms) || self.train_now(now_ms) || self.reclaim_last_resort()
+        self.reclaim_step(now_ms)
+            || self.train_now(now_ms)
+            || self.start_compressing()
+            || self.reclaim_last_resort()
     }
 
     /// The last resort before a write is rejected because all remaining items are protected.

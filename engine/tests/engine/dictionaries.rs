@@ -155,6 +155,17 @@ fn new_dictionaries_follow_the_values_while_old_records_stay() {
     assert_eq!(content(&mut cache.engine, 0, cache.now_ms).len() as u64, cache.engine.len(0));
 }
 
+#[test]
+fn without_eviction_each_new_kind_of_value_gets_a_dictionary_at_once() {
+    let mut cache = Cache::new(Policy::NoEviction, DictionaryMode::NearLimit);
+    for (schema, count) in [(0, RAW_ITEMS), (1, RAW_ITEMS * 6 / 10)] {
+        let expected = cache.written + count;
+        cache.fill(count, Some(schema));
+        assert_eq!(cache.written, expected, "schema {schema}");
+    }
+    assert!(cache.ratio() > 2.5, "{}", cache.ratio());
+}
+
 /// Neither background work nor a worker runs meanwhile.
 #[test]
 fn what_fitted_fits_into_a_replica_and_a_restarted_engine() {
