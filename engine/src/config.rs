@@ -26,6 +26,9 @@ pub struct Limits {
     pub large_values_max: usize,
     /// Memory for the kept databases of all engines of the node together, in bytes.
     pub kept_bytes_max: u64,
+    /// The least that a kept item counts towards that limit, on average. It gives the kept databases
+    /// the same share of an item limit as of the memory.
+    pub kept_item_bytes_min: u64,
 }
 
 /// Configuration for [`Engine::new`](crate::Engine::new).
@@ -82,6 +85,7 @@ impl Config {
             value_len_max: 64 << 20,
             large_values_max: usize::MAX,
             kept_bytes_max: u64::MAX,
+            kept_item_bytes_min: 0,
         };
         let segment_len = Self::segment_len_for(memory_bytes_max);
         Self {

@@ -131,6 +131,13 @@ impl ClusterVitals {
         others.filter(|it| self.is_in_sync(cluster, group, **it)).count() > group.copies.len() / 2
     }
 
+    /// The nodes that have reported a memory limit below this one, with their limits.
+    #[must_use]
+    pub fn with_less_memory(&self, bytes: u64) -> Vec<(NodeId, u64)> {
+        let limits = self.0.iter().map(|(member, vitals)| (member.node, vitals.memory_bytes_max));
+        limits.filter(|(_, limit)| (1..bytes).contains(limit)).collect()
+    }
+
     /// Whether a group lacks a quorum of replicas that are in sync and have more memory than this one.
     #[must_use]
     pub fn needs_memory_of(

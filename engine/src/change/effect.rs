@@ -40,7 +40,7 @@ pub trait Effects {
         0
     }
 
-    /// The memory of the kept databases in the node's other engines.
+    /// What the node's other engines count towards the limit of the kept databases.
     fn kept_bytes_elsewhere(&self) -> u64 {
         0
     }

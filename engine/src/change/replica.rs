@@ -22,7 +22,10 @@ impl<E: Effects> Engine<E> {
         let evictable = match self.index.items() {
             // The items were flushed and are being freed.
             0 => stored,
-            _ => (stored.saturating_sub(self.kept_bytes()) as f64 * self.evictable_share()) as u64,
+            _ => {
+                (stored.saturating_sub(self.kept_item_bytes()) as f64 * self.evictable_share())
+                    as u64
+            }
         };
         let available =
             self.limits.memory_bytes_max + self.effects.spare_bytes() + dead + evictable;

@@ -48,16 +48,33 @@ impl<E: Effects> Engine<E> {
         self.pool = Pool::default();
     }
 
-    /// Memory of this engine's kept items, including replica slots.
-    #[inline]
+    /// Memory of this engine's kept databases, including replica slots and search indexes.
+    #[must_use]
     pub fn kept_bytes(&self) -> u64 {
+        self.kept_item_bytes()
+            + if self.kept_databases.contains(0) { self.external_bytes() } else { 0 }
+    }
+
+    pub(crate) fn kept_item_bytes(&self) -> u64 {
         self.policy.kept_stores().iter().map(|store| self.store_bytes(store)).sum()
+    }
+
+    /// What this engine counts towards the limit: memory or items, whichever is the larger share.
+    #[must_use]
+    pub fn kept_charge_bytes(&self) -> u64 {
+        let items = self.index.items() - self.unkept_items();
+        self.kept_bytes().max(items.saturating_mul(self.limits.kept_item_bytes_min))
+    }
+
+    /// The same for all engines of the node.
+    #[must_use]
+    pub fn node_kept_charge_bytes(&self) -> u64 {
+        self.kept_charge_bytes().saturating_add(self.effects.kept_bytes_elsewhere())
     }
 
     /// How much the node's kept databases may still grow.
     pub fn kept_headroom(&self) -> u64 {
-        let node_bytes = self.kept_bytes() + self.effects.kept_bytes_elsewhere();
-        self.limits.kept_bytes_max.saturating_sub(node_bytes)
+        self.limits.kept_bytes_max.saturating_sub(self.node_kept_charge_bytes())
     }
 
     /// Rejects a client's write of `bytes` to a kept store if the kept databases are full.
@@ -89,7 +106,7 @@ impl<E: Effects> Engine<E> {
     /// collections of other databases. `None` if there are neither.
     #[inline]
     pub fn limit_for_kept_databases(&self, now_ms: u64) -> Option<u64> {
-        let kept_bytes = self.kept_bytes();
+        let kept_bytes = self.kept_item_bytes();
         let busy_bytes = self.large.busy_bytes(now_ms).saturating_sub(kept_bytes);
         (kept_bytes + busy_bytes > 0).then(|| self.limit_for_kept_items() + busy_bytes)
     }
@@ -97,7 +114,7 @@ impl<E: Effects> Engine<E> {
     /// The same for the kept items alone.
     pub fn limit_for_kept_items(&self) -> u64 {
         let all_bytes: u64 = DatabaseSet::ALL.iter().map(|store| self.store_bytes(store)).sum();
-        let freeable = all_bytes - self.kept_bytes() + self.segments.totals().dead_bytes();
+        let freeable = all_bytes - self.kept_item_bytes() + self.segments.totals().dead_bytes();
         (self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freeable)
     }
 

@@ -301,7 +301,7 @@ impl<E: Effects> Engine<E> {
             return 0;
         }
         let budget =
-            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_bytes()));
+            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_item_bytes()));
         ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(budget)
     }
 
@@ -455,7 +455,7 @@ impl<E: Effects> Engine<E> {
     /// shards have the memory.
     fn reject_if_never_fits(&self, mapped_len: u64) -> Result<(), EngineError> {
         let budget =
-            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_bytes()));
+            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_item_bytes()));
         match mapped_len <= budget + mapping_slack_max() as u64 {
             true => Ok(()),
             false => Err(self.out_of_memory(mapped_len)),

@@ -16,6 +16,19 @@ pub fn may_need_memory(spec: &Spec) -> bool {
     spec.flags.contains(flags::DENYOOM) || spec.full_name == "move"
 }
 
+/// Whether the limit of the kept databases may refuse a command. Workers take a job by moving it to
+/// another list, so that must work at the limit.
+#[must_use]
+pub fn may_grow_database(spec: &Spec) -> bool {
+    may_need_memory(spec) && !moves_element(spec)
+}
+
+/// Whether a command moves an element from one list to another.
+#[must_use]
+pub fn moves_element(spec: &Spec) -> bool {
+    matches!(spec.name, "lmove" | "blmove" | "lmovem" | "blmovem" | "rpoplpush" | "brpoplpush")
+}
+
 /// The database to which a command writes if it is sent while `selected` is.
 #[inline]
 #[must_use]

@@ -61,8 +61,8 @@ pub use dump::{
 };
 pub use get::{PACKED_ITEM, get_in_place};
 pub use growth::{
-    growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_need_memory,
-    written_database,
+    growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_grow_database,
+    may_need_memory, moves_element, written_database,
 };
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
@@ -392,8 +392,8 @@ pub(crate) fn clamp_expiry(expires_at_ms: u64) -> NonZeroU64 {
 /// The error for a write that exceeds the memory limit.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// The error for a write that exceeds the limit of the kept databases.
-pub const KEPT_FULL: &str =
-    "OOM command not allowed when kept databases use more memory than 'keep-memory-max'.";
+pub const KEPT_FULL: &str = "OOM command not allowed when kept databases use more memory than 'keep-memory-max', \
+     or that share of 'max-items'.";
 /// The error for a write that exceeds the item limit.
 const TOO_MANY_ITEMS: &str = "OOM command not allowed when there are 'max-items' items.";
 /// The reply when a value would be longer than the limit.

@@ -11,6 +11,7 @@ use velodrome_metrics::gauges::Snapshot;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
+use crate::alerts::KeptUsage;
 use crate::alerts::{Alert, Alerts, Second, Transition};
 use crate::backup::BackupStatus;
 use crate::failovers::Failovers;
@@ -96,8 +97,7 @@ impl Health {
             sample: &Sample::between(before, now),
             errors: sum.errors.since(&sum_before.errors),
             queue_problem: eviction_problem(&sum, config),
-            kept_usage: sum.kept_bytes as f64
-                / config.kept_bytes_max(now.memory_max_bytes).max(1) as f64,
+            kept_usage: KeptUsage::of(&sum, config, now.memory_max_bytes),
             observation: &observation,
             failovers: &self.failovers,
             thresholds: config.alert_thresholds(),

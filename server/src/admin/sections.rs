@@ -168,7 +168,7 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "maxmemory_policy", config.eviction_in(context.db).redis_name());
     field(text, "keep_databases", show_databases(config.keep_databases));
     bytes(text, "kept_memory", sum.kept_bytes);
-    bytes(text, "keep_memory_max", config.kept_bytes_max(limit));
+    bytes(text, "keep_memory_max", context.shard.store.engine().limits().kept_bytes_max);
     let ratio = if used == 0 { 0.0 } else { process.resident_bytes as f64 / used as f64 };
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));

@@ -1,4 +1,4 @@
-//! One command in the stores of its keys. Every route ends here, and nothing else calls command code.
+//! One command in the stores of its keys. Every route ends here, unless the command is long.
 //!
 //! A step tells the consumers of effects who runs what (`Store::observe`), runs the command, and
 //! charges the turn for compression. It checks no permission, takes no lock and records nothing.
@@ -130,11 +130,15 @@ impl Step<'_> {
         let error = &out.written_from(start)[1..];
         let may_exceed = match error.starts_with(data::KEPT_FULL.as_bytes()) {
             _ if self.is_admitted => true,
-            true => !data::may_need_memory(self.spec),
+            true => !data::may_grow_database(self.spec),
             false => {
                 !self.spec.flags.contains(flags::DENYOOM)
                     || error.starts_with(data::OUT_OF_MEMORY.as_bytes())
-                        && (may_exceed_quota(engine) || is_full_of_replicas(engine))
+                        && (may_exceed_quota(engine)
+                            || is_full_of_replicas(
+                                engine,
+                                data::written_database(self.command, self.db),
+                            ))
             }
         };
         if !(may_exceed && data::is_out_of_memory(error)) {

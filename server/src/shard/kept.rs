@@ -18,18 +18,46 @@ use crate::shard::memory_pool::margin_of;
 
 /// The margins of all shards take at most 1/N of the memory that is always the cache's.
 const MARGINS_SHARE: u64 = 4;
+/// If kept items leave less than 1/N of a node, the reserves of its shards may take all of that.
+const CACHE_SHARE_MIN: u64 = 4;
 
 /// Applies `keep-databases` and `keep-memory-max`. The latter may depend on `maxmemory`.
 pub(crate) fn configure(engine: &mut Engine, env: &Env) {
-    let node_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
-    let kept_bytes_max = env.config.kept_bytes_max(node_bytes);
-    let limits = Limits { kept_bytes_max, ..*engine.limits() };
-    engine.set_limits(limits).expect("the other limits are unchanged");
+    update_limit(engine, env);
     engine.set_kept_databases(env.config.keep_databases, env.ctx.now_ms);
-    let kept_bytes = engine.kept_bytes();
+    let kept_bytes = engine.kept_charge_bytes();
     let memory = &mut engine.effects_mut().memory;
-    (memory.node_bytes, memory.shards) = (node_bytes, env.node_state.shard_count() as u64);
+    memory.node_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    memory.shards = env.node_state.shard_count() as u64;
     memory.publish_kept_bytes(kept_bytes);
+}
+
+/// Sets the limit so that the cache keeps its share on every node. Replicas cannot refuse a write.
+pub(crate) fn update_limit(engine: &mut Engine, env: &Env) {
+    let node_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    let kept_bytes_max =
+        limits_of_replicas(env, node_bytes).fold(env.config.kept_bytes_max(node_bytes), u64::min);
+    let kept_item_bytes_min = env.config.max_items.map_or(0, |items| node_bytes / items.max(1));
+    let limits = Limits { kept_bytes_max, kept_item_bytes_min, ..*engine.limits() };
+    if limits != *engine.limits() {
+        engine.set_limits(limits).expect("the other limits are unchanged");
+    }
+}
+
+/// The limits of the nodes with less memory, scaled to the number of groups on this one.
+fn limits_of_replicas(env: &Env, node_bytes: u64) -> impl Iterator<Item = u64> {
+    let smaller = env.node_state.vitals().with_less_memory(node_bytes);
+    let groups_on = |node| {
+        let groups = env.routes.cluster.iter().flat_map(|it| &it.groups);
+        groups.filter(|it| it.configuration.copies.iter().any(|it| it.node == node)).count() as u64
+    };
+    smaller.into_iter().filter(|(node, _)| *node != env.node_state.node).filter_map(
+        move |(node, bytes)| {
+            let scaled =
+                env.config.kept_bytes_max(bytes).saturating_mul(groups_on(env.node_state.node));
+            scaled.checked_div(groups_on(node)).filter(|it| *it > 0)
+        },
+    )
 }
 
 #[inline]
@@ -80,10 +108,21 @@ pub(crate) fn needed_quota(
     Some((bytes + if is_replicated { headroom } else { 0 }, margin))
 }
 
-/// Whether a write may exceed the quota of a shard that kept items have filled, because other shards
-/// are about to evict for it.
+/// Whether a write may exceed the quota of a shard that kept items or replicas have filled, because
+/// other shards are about to free memory for it.
 pub(crate) fn may_exceed_quota(engine: &Engine) -> bool {
-    engine.kept_bytes() > 0
-        && engine.effects().memory.pool.donors.load(Ordering::Relaxed) > 0
+    let memory = &engine.effects().memory;
+    let has_donors = engine.kept_bytes() > 0 && memory.pool.donors.load(Ordering::Relaxed) > 0;
+    // A shard that has just evicted its last item is no donor, and has not released the memory yet.
+    (has_donors || is_cache_elsewhere(engine))
         && engine.accounted_bytes() < engine.limits().memory_bytes_max + KEPT_OVERDRAFT_BYTES_MAX
+}
+
+/// Whether much of the node is the cache's, but only in other shards or in replica slots.
+pub(crate) fn is_cache_elsewhere(engine: &Engine) -> bool {
+    let memory = &engine.effects().memory;
+    is_beside_cache(engine)
+        && !engine.can_evict_any()
+        && (memory.shards > 1 || engine.unkept_items() > 0)
+        && engine.node_kept_charge_bytes() < memory.node_bytes - memory.node_bytes / CACHE_SHARE_MIN
 }

@@ -127,6 +127,7 @@ pub(crate) struct View {
     pub(crate) awaits_log: bool,
     /// The eviction policy or kept databases may leave a shard full.
     pub(crate) can_reject_writes: bool,
+    pub(crate) kept_databases: DatabaseSet,
     /// The kept databases, if they have reached their limit.
     pub(crate) full_databases: DatabaseSet,
     /// The memory limit is so low that every write is refused.

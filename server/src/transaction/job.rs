@@ -420,11 +420,11 @@ pub(super) fn is_cluster_wide(parameter: &[u8], caller: &Caller) -> bool {
     cluster_wide::setting_of(parameter, caller.scope == Scope::Cluster).is_some()
 }
 
-/// Whether a command that is sent while `selected` is would write to one of the `full` databases.
+/// Whether a command that is sent while `selected` is would add to one of the `full` databases.
 #[inline]
 pub(crate) fn writes_to(full: DatabaseSet, selected: u8, spec: &Spec, args: Args<'_>) -> bool {
     let written = || spec.decode(args).map_or(selected, |it| data::written_database(&it, selected));
-    !full.is_empty() && full.contains(written())
+    !full.is_empty() && !data::moves_element(spec) && full.contains(written())
 }
 
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.

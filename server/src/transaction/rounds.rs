@@ -532,7 +532,13 @@ impl Rounds {
             self.stage = Stage::Committed;
         }
         let TransactionStep { transaction, watcher, now_ms, rollback, may_wait, .. } = step;
-        let (locks, is_admitted) = ((&step.locks).into(), self.is_admitted);
+        // The other node sees only a push, which its limit would refuse.
+        let moves_job = |op: &Op| {
+            self.view.kept_databases.contains(op.request.caller.db)
+                && op.spec.is_some_and(velodrome_data::moves_element)
+        };
+        let (locks, is_admitted) =
+            ((&step.locks).into(), self.is_admitted || step.ops.iter().all(moves_job));
         let batch = self.batch_of(shard, step);
         let step = RemoteStep {
             transaction,

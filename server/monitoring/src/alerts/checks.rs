@@ -322,9 +322,11 @@ impl Level {
 }
 
 pub(super) fn kept_memory(second: &Second<'_>, _: &Trends) -> Option<String> {
-    let percent = second.kept_usage * 100.0;
-    (second.kept_usage > KEPT_USAGE_MAX).then(|| {
-        format!("Kept databases use {percent:.1}% of keep-memory-max, at which their writes are rejected.")
+    let super::KeptUsage { share, largest_db } = second.kept_usage?;
+    let percent = share * 100.0;
+    (share > KEPT_USAGE_MAX).then(|| {
+        format!("Kept databases use {percent:.1}% of keep-memory-max, at which their writes are rejected. \
+             Database {largest_db} takes most.")
     })
 }
 

@@ -11,8 +11,9 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use velodrome_config::Thresholds;
+use velodrome_config::{Config, Thresholds};
 use velodrome_metrics::errors::ErrorCounts;
+use velodrome_metrics::gauges::Snapshot;
 
 use self::checks::Trends;
 use self::kinds::{Check, KINDS, Kind, Scope};
@@ -112,6 +113,31 @@ pub enum Transition {
     Resolved(PastAlert),
 }
 
+/// How much of their limit this node's kept databases use.
+#[derive(Clone, Copy)]
+pub(crate) struct KeptUsage {
+    share: f64,
+    largest_db: u8,
+}
+
+impl KeptUsage {
+    /// `None` without kept databases.
+    pub(crate) fn of(sum: &Snapshot, config: &Config, memory_bytes: u64) -> Option<Self> {
+        let item_bytes = config.max_items.map_or(0, |items| memory_bytes / items.max(1));
+        let of_keys = |db: u8| sum.keys[usize::from(db)].saturating_mul(item_bytes);
+        let of_memory = |db: u8| {
+            sum.database_bytes[usize::from(db)] + if db == 0 { sum.search_bytes } else { 0 }
+        };
+        let largest_db =
+            config.keep_databases.iter().max_by_key(|db| of_memory(*db).max(of_keys(*db)))?;
+        let bytes = sum.kept_bytes.max(config.keep_databases.iter().map(of_keys).sum());
+        Some(Self {
+            share: bytes as f64 / config.kept_bytes_max(memory_bytes).max(1) as f64,
+            largest_db,
+        })
+    }
+}
+
 /// The input of one evaluation.
 pub(crate) struct Second<'a> {
     pub(crate) sample: &'a Sample,
@@ -120,8 +146,7 @@ pub(crate) struct Second<'a> {
     pub(crate) has_queues: bool,
     /// How eviction endangers this node's queues, if it does.
     pub(crate) queue_problem: Option<String>,
-    /// The share of their limit that this node's kept databases use.
-    pub(crate) kept_usage: f64,
+    pub(crate) kept_usage: Option<KeptUsage>,
     pub(crate) observation: &'a Observation,
     pub(crate) failovers: &'a Failovers,
     pub(crate) thresholds: Thresholds,
@@ -308,7 +333,7 @@ mod tests {
                     errors: self.errors,
                     queue_problem: None,
                     has_queues: false,
-                    kept_usage: 0.0,
+                    kept_usage: None,
                     observation: &self.observation,
                     failovers: &Failovers::default(),
                     thresholds: self.thresholds,

@@ -100,12 +100,13 @@ impl Store {
             };
             return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
-        let level = env.level_of(&request.caller);
         let slots = slots_in(command, request.slot, slots);
         if slots.iter().any(|slot| self.ledger().is_in_doubt(*slot)) {
             return Err(Unavailable::Retry);
         }
-        slots.iter().try_for_each(|slot| self.may_write_group(env, spec, group_of(*slot), level))
+        slots
+            .iter()
+            .try_for_each(|slot| self.may_write_group(env, spec, group_of(*slot), &request.caller))
     }
 
     /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
@@ -114,11 +115,11 @@ impl Store {
         env: &mut Env,
         spec: &Spec,
         group: u16,
-        level: Level,
+        caller: &Caller,
     ) -> Result<(), Unavailable> {
-        self.may_change_group(env, group, level)?;
+        self.may_change_group(env, group, env.level_of(caller))?;
         match spec.flags.contains(flags::DENYOOM) {
-            true => self.check_replica_memory(env, group),
+            true => self.check_replica_memory(env, caller.db, group),
             false => Ok(()),
         }
     }
@@ -138,7 +139,7 @@ impl Store {
                 Mode::Shared => self.is_leased(env, group),
                 Mode::Exclusive => {
                     self.may_start_changing(env, group, env.level_of(caller)).is_ok()
-                        && self.check_replica_memory(env, group).is_ok()
+                        && self.check_replica_memory(env, caller.db, group).is_ok()
                 }
             }
     }

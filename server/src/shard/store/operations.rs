@@ -176,7 +176,7 @@ impl Store {
         match spec {
             _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
             _ if !writes => self.serves(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
-            Some(spec) => self.may_write_group(env, spec, group, level),
+            Some(spec) => self.may_write_group(env, spec, group, &request.caller),
             None => self.may_change_group(env, group, level),
         }
     }

@@ -71,7 +71,7 @@ impl Store {
     #[inline]
     pub(crate) fn publish_fullness(&mut self, env: &Env) {
         let is_full = self.can_reject_writes() && {
-            let kept_bytes = self.engine.kept_bytes();
+            let kept_bytes = self.engine.kept_charge_bytes();
             self.engine.effects_mut().memory.publish_kept_bytes(kept_bytes);
             self.is_full()
         };

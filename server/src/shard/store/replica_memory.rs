@@ -40,9 +40,12 @@ const EVICTED_SHARE: u64 = 16;
 
 /// Whether a cache is full of items that only other primaries can evict. A write to its own groups may
 /// then exceed the limit as theirs do; the next one can evict it.
-pub(crate) fn is_full_of_replicas(engine: &Engine) -> bool {
+pub(crate) fn is_full_of_replicas(engine: &Engine, db: u8) -> bool {
     let target_headroom = engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
-    !(engine.policy().can_reject_writes() || kept::is_enabled(engine) || engine.can_evict_any())
+    !(engine.policy().can_reject_writes()
+        || engine.kept_databases().contains(db)
+        || engine.can_evict_any())
+        && (!kept::is_enabled(engine) || kept::is_cache_elsewhere(engine))
         && engine.replica_headroom() < 2 * target_headroom.cast_signed()
 }
 
@@ -125,6 +128,9 @@ impl Store {
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
         self.engine.limit_large_values(value_bytes_max);
+        if kept::is_enabled(&self.engine) {
+            kept::update_limit(&mut self.engine, env);
+        }
         let is_needed = |me| {
             self.replication.hosted.iter().any(|group| {
                 vitals.needs_memory_of(
@@ -257,6 +263,7 @@ impl Store {
     pub(super) fn check_replica_memory(
         &mut self,
         env: &Env,
+        db: u8,
         group: u16,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
@@ -276,8 +283,11 @@ impl Store {
         let reports =
             self.replication.shortages.reports(now_ms).filter(|it| is_replica(it.address));
         let Some(since_ms) = reports.map(|it| it.since_ms).min() else { return Ok(()) };
-        let may_end =
-            kept::is_beside_cache(&self.engine) && now_ms < since_ms + REPLICA_MEMORY_WAIT_MS_MAX;
-        Err(if may_end { Unavailable::Retry } else { Unavailable::Error(OUT_OF_MEMORY) })
+        match kept::is_beside_cache(&self.engine) {
+            true if now_ms < since_ms + REPLICA_MEMORY_WAIT_MS_MAX => Err(Unavailable::Retry),
+            // The replica's next report evicts it.
+            true if !self.engine.kept_databases().contains(db) => Ok(()),
+            _ => Err(Unavailable::Error(OUT_OF_MEMORY)),
+        }
     }
 }

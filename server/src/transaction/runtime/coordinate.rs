@@ -178,6 +178,7 @@ impl Shard {
             has_aof: self.store.aof().is_some(),
             awaits_log: self.store.awaits_log(),
             can_reject_writes: self.store.can_reject_writes(),
+            kept_databases: self.store.engine().kept_databases(),
             full_databases: full_databases(self.store.engine()),
             is_starved: self.store.is_starved(&self.env),
             thresholds: *self.env.thresholds_of(client_shard),

@@ -4,7 +4,7 @@
 //! a distributed transaction (`distributed.rs`) are spelt in the same way.
 
 use velodrome_data::{
-    Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_need_memory,
+    Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_grow_database,
 };
 use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
@@ -101,7 +101,8 @@ impl Shard {
         }
         let (TransactionStep { args, ops, .. }, full) =
             (&step.step, full_databases(self.store.engine()));
-        let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_need_memory(it))) {
+        let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_grow_database(it)))
+        {
             (Task::Apply(operation), Some(_)) => operation.writes() && full.contains(operation.db),
             (Task::Run, Some(spec)) => {
                 writes_to(full, op.request.caller.db, spec, args.get(op.request.args))

@@ -129,4 +129,4 @@ def operators_are_warned(node):
         equal(metrics["velodrome_database_bytes"][1], {"db": "1", "value": metrics["velodrome_kept_bytes"]})
         command = [own.config.velodrome, "doctor", "--connect", f"{own.host}:{own.port}"]
         report = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60).stdout
-        assert "Kept databases use" in report, report
+        assert "Kept databases use" in report and "Database 1 takes most" in " ".join(report.split()), report
