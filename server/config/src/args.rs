@@ -31,14 +31,39 @@ pub(crate) struct Arguments {
     pub has_port_zero: bool,
     /// The peers were given as `--cache-nodes`.
     pub has_cache_nodes: bool,
+    /// There is only `-v`, which is verbose in memcached but prints the version in Redis.
+    pub is_only_verbose: bool,
 }
+
+/// The settings that `-h` shows.
+const COMMON: [&str; 20] = [
+    "bind",
+    "resp-port",
+    "memcached-port",
+    "http-port",
+    "tls-port",
+    "tls-cert-file",
+    "tls-key-file",
+    "requirepass",
+    "max-memory",
+    "eviction",
+    "colocate-databases",
+    "keep-databases",
+    "shards",
+    "peers",
+    "join",
+    "cluster-secret-file",
+    "node-id",
+    "data-dir",
+    "appendonly",
+    "log-level",
+];
 
 /// Flags that are not in the settings table.
 const GENERAL: [&str; 4] = ["config", "check-config", "help", "version"];
 
 /// Parses the arguments; the first one is the program's name.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, ConfigError> {
-    let mut command = command();
     // Invalid UTF-8 becomes replacement characters, which then match no file or valid value.
     let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let program = args.next().unwrap_or_default();
@@ -46,7 +71,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     if args.first().is_some_and(|first| first == "help" || first == "version") {
         args[0].insert_str(0, "--");
     }
-    let mut found = Arguments::default();
+    let mut command = command(args.iter().any(|arg| arg == "-h"));
+    let mut found = Arguments { is_only_verbose: args == ["-v"], ..Arguments::default() };
     let is_file = |word: &String| !word.starts_with('-') && word.contains(['.', '/']);
     if args.first().is_some_and(is_file) {
         let file = args.remove(0);
@@ -158,7 +184,7 @@ fn normalise_dashes(arg: String) -> String {
     if known { format!("-{arg}") } else { arg }
 }
 
-fn command() -> Command {
+fn command(is_help_short: bool) -> Command {
     let defaults = Config::default();
     let mut command = Command::new("velodrome")
         .version(crate::version::text())
@@ -172,7 +198,10 @@ fn command() -> Command {
         .disable_version_flag(true)
         .after_help(AFTER_HELP);
     for (heading, setting) in flags() {
-        command = command.arg(flag(setting, heading, &defaults));
+        command = command.arg(
+            flag(setting, heading, &defaults)
+                .hide(is_help_short && !COMMON.contains(&setting.name)),
+        );
         for alias in setting.aliases {
             let hidden = Arg::new(alias.name).long(alias.name).hide(true);
             command = command.arg(hidden.conflicts_with(setting.name).action(action(setting)));
@@ -187,7 +216,14 @@ fn command() -> Command {
     command
         .arg(general("config", ArgAction::Set, config).value_name("FILE"))
         .arg(general("check-config", ArgAction::SetTrue, check))
-        .arg(general("help", ArgAction::Help, "Print help").short('h'))
+        .arg(
+            general(
+                "help",
+                ArgAction::Help,
+                "Print the common settings with -h, and all with --help",
+            )
+            .short('h'),
+        )
         .arg(general("version", ArgAction::Version, "Print the version").short('V'))
 }
 
@@ -321,6 +357,14 @@ mod tests {
             assert!(problems[0].contains(fragment), "{problems:?}");
             assert!(!problems[0].contains('\n'), "{problems:?}");
         }
+    }
+
+    #[test]
+    fn short_help_has_only_the_common_settings() {
+        let help = read(&["-h"]).unwrap().print.unwrap();
+        let shown =
+            flags().map(|(_, it)| it.name).filter(|it| help.contains(&format!("\n      --{it} ")));
+        assert_eq!(shown.collect::<Vec<_>>(), COMMON);
     }
 
     #[test]

@@ -163,6 +163,11 @@ impl Config {
         loaded.apply_flags(&arguments);
         loaded.close_default_ports(arguments.has_port_zero);
         loaded.report_ignored("the command line", arguments.ignored.clone());
+        if arguments.is_only_verbose {
+            loaded
+                .notices
+                .push("-v starts a node, as in memcached: --version prints the version".into());
+        }
         if let Some(nodes) = env.get(INVITATION_VAR) {
             let origin = Origin::Environment(INVITATION_VAR.into());
             loaded.apply(settings::named("peers"), nodes, origin);
@@ -413,7 +418,7 @@ impl Loaded {
     /// eviction, and snapshots.
     fn apply_redis_conf(&mut self, path: &str, text: &str, read_file: ReadFile<'_>) {
         self.config.eviction = velodrome_engine::Policy::NoEviction;
-        let (mut unused, mut save) = (Vec::new(), None);
+        let (mut unused, mut lists) = (Vec::new(), BTreeMap::new());
         let directives = redis_conf::read(path, text, read_file, INCLUDES_MAX, &mut self.problems);
         let sets_password =
             directives.iter().any(|it| it.name == "requirepass" && !it.words.concat().is_empty());
@@ -428,11 +433,11 @@ impl Loaded {
             }
             let origin = directive.origin;
             match redis_conf::translate(&directive.name, &directive.words) {
-                // `save` lines accumulate, and an empty one clears the earlier rules.
-                Translation::Sets("save", rules) => {
-                    let all: &mut String = save.get_or_insert_default();
-                    *all = if rules.is_empty() { rules } else { format!("{all} {rules}") };
-                    self.apply(settings::named("save"), all, origin);
+                Translation::Sets(name, text) if redis_conf::ACCUMULATING.contains(&name) => {
+                    let all: &mut String = lists.entry(name).or_default();
+                    let clears = text.is_empty() || text.eq_ignore_ascii_case("none");
+                    *all = if clears { String::new() } else { format!("{all} {text}") };
+                    self.apply(settings::named(name), all, origin);
                 }
                 Translation::Sets(name, text) => self.apply(settings::named(name), &text, origin),
                 Translation::Ignored => unused.push(directive.name),
@@ -440,14 +445,14 @@ impl Loaded {
             }
         }
         let config = &mut self.config;
-        if save.is_none() && config.data_dir.is_some() {
+        if !lists.contains_key("save") && config.data_dir.is_some() {
             config.save = super::SaveRules::parse(redis_conf::SAVE_DEFAULT)
                 .expect("the default rules are valid");
         }
         if config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty()) {
             config.data_dir = Some(PathBuf::from("."));
         }
-        if save.is_none() && config.data_dir.is_none() {
+        if !lists.contains_key("save") && config.data_dir.is_none() {
             self.warnings.push(format!(
                 "{path} has neither save nor dir: Redis would write snapshots, but this node does not. Add a dir line to keep the data"
             ));
@@ -860,6 +865,24 @@ mod tests {
         let problems = file::entries("zero", &text).unwrap_err();
         assert!(problems[0].1.contains("longer than"), "{problems:?}");
         assert!(read_to_limit(Path::new("/nonexistent/velodrome.toml")).is_err());
+    }
+
+    #[test]
+    fn lines_of_kept_databases_add_up() {
+        for (last, expected) in [("2", "1,2"), ("\"\"", ""), ("none", "")] {
+            let text = format!("keep-databases 1\nkeep-databases {last}\n");
+            let kept = load(&[], &[], Some(&text)).unwrap().config.keep_databases;
+            assert_eq!(crate::kept::show_databases(kept), expected);
+        }
+    }
+
+    #[test]
+    fn a_lone_v_starts_the_node_and_names_the_flag_for_the_version() {
+        for (flags, is_named) in [(&["-v"][..], true), (&["-v", "-m", "64"], false)] {
+            let loaded = load(flags, &[], None).unwrap();
+            assert!(matches!(loaded.action, Action::Start));
+            assert_eq!(loaded.notices.iter().any(|it| it.contains("--version")), is_named);
+        }
     }
 
     #[test]

@@ -32,6 +32,9 @@ pub(crate) struct Directive {
     pub origin: Origin,
 }
 
+/// The settings whose lines add up. An empty one clears the earlier ones.
+pub(crate) const ACCUMULATING: [&str; 2] = ["save", "keep-databases"];
+
 /// Redis's default snapshot schedule.
 pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
 /// Maximum depth of `include` directives.

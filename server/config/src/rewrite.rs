@@ -120,9 +120,9 @@ fn with_directive(text: &str, setting: &Setting, current: &Config) -> String {
         }
     }
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    // Its rules would add to those of an included file.
-    if has_include && setting.name == "save" && !value.is_empty() {
-        line = format!("save \"\"{newline}{line}");
+    // Its values would add to those of an included file.
+    if has_include && redis_conf::ACCUMULATING.contains(&setting.name) && !value.is_empty() {
+        line = format!("{} \"\"{newline}{line}", setting.name);
     }
     lines.insert(place.unwrap_or(lines.len()), line);
     lines.join(newline) + newline

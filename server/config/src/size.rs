@@ -36,8 +36,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
         ((number, "" | "b"), _) => (number, 1),
         ((number, unit), _) => (number, scale_of(unit).ok_or_else(expected)?),
     };
-    // Redis rejects a fraction, and Kubernetes has no unit that ends in `b`.
-    let with_fraction = number.split_once('.').filter(|_| scale > 1 && !lower.ends_with('b'));
+    let with_fraction = number.split_once('.').filter(|_| scale > 1);
     let (whole, fraction) = with_fraction.unwrap_or((number, ""));
     let digits = [whole, fraction].concat();
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -173,6 +172,7 @@ mod tests {
             ("129e6", 129_000_000),
             ("4g", 4_000_000_000),
             (" 2 mb ", 2 << 20),
+            ("1.5GB", 3 << 29),
         ] {
             assert_eq!(parse(text), Ok(bytes), "{text}");
         }
@@ -180,7 +180,7 @@ mod tests {
             "",
             "gb",
             "-1",
-            "1.5gb",
+            "1.5b",
             "1x",
             "0x10",
             "18446744073709551615kb",
