@@ -320,9 +320,15 @@ pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
         })
     });
     let gains: Vec<String> = gains.collect();
-    match gains.is_empty() {
+    let plan = match gains.is_empty() {
         true => format!("no data would move if node {} left", leaving_node.info.name),
         false => gains.join("\n"),
+    };
+    match after.nodes.values().filter(|state| !state.is_leaving).count() {
+        ..3 => format!(
+            "{plan}\nwarning: automatic failover needs three nodes: afterwards, the loss of a node can stop all writes"
+        ),
+        _ => plan,
     }
 }
 

@@ -734,11 +734,15 @@ fn a_node_leaves() {
     assert!(stays.unwrap_err().contains("not leaving"));
     let leave = |dry_run| Operation::Leave { node: leaving_node.name.clone(), dry_run };
     let Ok(SimpleReply::Text(text)) = fourth.operate(leave(true)) else { panic!("it may leave") };
-    assert!(text.contains("node d gets"), "{text}");
+    assert!(text.contains("node d gets") && !text.contains("failover"), "{text}");
     fourth.operate(leave(false)).expect("it may leave");
     leaving_node.wait("end", |observed| observed.exit.clone()?.ok());
     let rest = |cluster: &Cluster| is_served_by(cluster, 3) && is_fully_replicated(cluster, 3);
     fourth.wait_cluster("cluster of three", rest);
+    let plan = fourth.operate(Operation::Leave { node: fourth.name.clone(), dry_run: true });
+    assert!(
+        matches!(plan, Ok(SimpleReply::Text(text)) if text.contains("failover needs three nodes"))
+    );
     // A supervisor restarts it, but it has not been readmitted yet.
     let name = leaving_node.name.clone();
     drop(leaving_node);
