@@ -1,5 +1,5 @@
-//! `FT.INFO`. RedisVL rebuilds its schema from the attributes by position, so these are exactly
-//! Redis's.
+//! `FT.INFO`, with the fields of Redis 8 in its order, because clients read them by position. Those
+//! about inverted indexes, garbage collection, cursors and usage are 0.
 
 use velodrome_protocol::resp::{Encoded, Encoder};
 
@@ -64,7 +64,7 @@ pub fn write_info(name: &[u8], schema: &Schema, parts: &[Vec<u8>], out: &mut Enc
     let mut census = Census::default();
     parts.iter().for_each(|part| census.add(part));
     let mebibytes = |bytes: i64| bytes as f64 / f64::from(1 << 20);
-    out.map(11 + usize::from(matches!(schema.stop_words, StopWords::Custom(_))));
+    out.map(34 + usize::from(matches!(schema.stop_words, StopWords::Custom(_))));
     out.field("index_name").bulk(name);
     out.field("index_options").array(0);
     out.field("index_definition").map(4);
@@ -75,14 +75,31 @@ pub fn write_info(name: &[u8], schema: &Schema, parts: &[Vec<u8>], out: &mut Enc
     out.field("attributes").array(schema.fields.len());
     schema.fields.iter().for_each(|field| write_attribute(field, out));
     out.field("num_docs").integer(census.documents);
+    out.field("max_doc_id").integer(census.documents + census.rejected);
+    write_zeros("num_terms num_records", out);
+    write_zero_doubles("inverted_sz_mb", out);
     out.field("vector_index_sz_mb").double(mebibytes(census.vector_bytes));
+    write_zeros("total_inverted_index_blocks", out);
+    write_zero_doubles("offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb", out);
+    write_zero_doubles("key_table_size_mb tag_overhead_sz_mb text_overhead_sz_mb", out);
     out.field("total_index_memory_sz_mb").double(mebibytes(census.bytes));
+    write_zero_doubles("geoshapes_sz_mb records_per_doc_avg bytes_per_record_avg", out);
+    write_zero_doubles("offsets_per_term_avg offset_bits_per_record_avg", out);
     out.field("hash_indexing_failures").integer(census.rejected);
+    write_zero_doubles("total_indexing_time", out);
     out.field("indexing").integer((census.incomplete > 0).into());
     out.field("percent_indexed").double(1.0 - census.incomplete as f64 / parts.len().max(1) as f64);
+    write_zeros("number_of_uses cleaning", out);
+    out.field("gc_stats").map(7);
+    write_zero_doubles("bytes_collected total_ms_run total_cycles average_cycle_time_ms", out);
+    write_zero_doubles("last_run_time_ms gc_numeric_trees_missed gc_blocks_denied", out);
+    out.field("cursor_stats").map(4);
+    write_zeros("global_idle global_total index_capacity index_total", out);
     if let StopWords::Custom(words) = &schema.stop_words {
         out.field("stopwords_list").bulks(words.iter());
     }
+    out.field("dialect_stats").map(4);
+    write_zeros("dialect_1 dialect_2 dialect_3 dialect_4", out);
     let example =
         census.example.and_then(|(at, key)| Some((mismatch(schema.fields.get(at as usize)?), key)));
     let (error, key) = example.unwrap_or_else(|| ("N/A".into(), "N/A".into()));
@@ -92,6 +109,20 @@ pub fn write_info(name: &[u8], schema: &Schema, parts: &[Vec<u8>], out: &mut Enc
     out.field("last indexing error key").bulk(&key);
     let status = if census.incomplete > 0 { "OOM failure" } else { "OK" };
     out.field("background indexing status").simple(status);
+    out.field("field statistics").array(schema.fields.len());
+    for field in &schema.fields {
+        out.map(2);
+        out.field("identifier").bulk(&field.location.identifier);
+        out.field("attribute").bulk(&field.name);
+    }
+}
+
+fn write_zeros(names: &str, out: &mut Encoder<'_>) {
+    names.split(' ').for_each(|name| out.field(name).integer(0));
+}
+
+fn write_zero_doubles(names: &str, out: &mut Encoder<'_>) {
+    names.split(' ').for_each(|name| out.field(name).double(0.0));
 }
 
 fn write_attribute(field: &Field, out: &mut Encoder<'_>) {
