@@ -51,6 +51,8 @@ pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
 /// A request with more arguments is received like a large value, and its transaction reads them in
 /// place.
 pub(crate) const COPIED_ARGUMENTS_MAX: usize = 8192;
+/// A transaction also reads its arguments in place if they are longer than this.
+pub(crate) const COPIED_BYTES_MAX: usize = 1 << 20;
 /// Most keys of a command that one shard processes in one step.
 ///
 /// An MGET of 1,000 keys takes 0.5 of Valkey's time in such steps, and 1.46 key by key. Large
@@ -221,6 +223,8 @@ pub(crate) const MEMORY_REQUEST_MS_MAX: u64 = 20;
 
 /// Rounds of `FT.DROPINDEX DD`, each of which deletes thousands of documents on every shard.
 pub(crate) const DROP_INDEX_ROUNDS_MAX: usize = 1 << 16;
+/// How long a search may take if its client has stopped sending. One like `nc -N` still reads.
+pub(crate) const HUNG_UP_SEARCH_MS_MAX: u64 = 500;
 
 /// Steps of KEYS and KEYTREE in one turn.
 pub(crate) const SWEEP_STEPS_PER_TURN_MAX: usize = 8;

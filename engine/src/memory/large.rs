@@ -223,7 +223,7 @@ fn out_of_memory(needed: usize) -> EngineError {
 ///
 /// The request is contiguous, as the parser requires, and [`Engine::offer`](crate::Engine::offer)
 /// lets the value be stored zero-copy.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LargeRequest {
     pub(crate) value: Arc<LargeValue>,
 }

@@ -58,6 +58,7 @@ const CLUSTER_WIDE: &[(&str, Sharing)] = &[
     ("default-ttl", Sharing::OnceSet),
     ("value-len-max", Sharing::OnceSet),
     ("stream-node-max-entries", Sharing::OnceSet),
+    ("search-timeout", Sharing::OnceSet),
     (COLOCATE_DATABASES, Sharing::Always),
     (KEEP_DATABASES, Sharing::Always),
     ("keep-memory-max", Sharing::Always),

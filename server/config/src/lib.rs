@@ -158,6 +158,8 @@ pub struct Config {
     pub latency_threshold_ms: u64,
     /// Clients get `BUSY` while a script has run for this many milliseconds; 0 disables that.
     pub busy_reply_threshold_ms: u64,
+    /// The time limit of searches without `TIMEOUT`; 0 means none.
+    pub search_timeout_ms: u64,
     /// The most entries in a block of approximate stream trimming; 0 means no limit.
     pub stream_node_entries_max: u16,
     /// The properties of Bloom filters that are created without any.
@@ -295,6 +297,7 @@ impl Default for Config {
             large_reply_entries_max: 128,
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
+            search_timeout_ms: 0,
             stream_node_entries_max: 100,
             bloom: BloomConfig::default(),
             tracking_keys_max: 1_000_000,

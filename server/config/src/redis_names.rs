@@ -47,6 +47,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("busy-reply-threshold", Mutable("busy-reply-threshold")),
     ("lua-time-limit", Mutable("busy-reply-threshold")),
     ("stream-node-max-entries", Mutable("stream-node-max-entries")),
+    ("search-timeout", Mutable("search-timeout")),
     ("bf-error-rate", Mutable("bf-error-rate")),
     ("bf-initial-size", Mutable("bf-initial-size")),
     ("bf-expansion-factor", Mutable("bf-expansion-factor")),

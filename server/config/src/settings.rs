@@ -182,7 +182,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 21] = [
+const CLIENTS: [Setting; 22] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -299,6 +299,12 @@ const CLIENTS: [Setting; 21] = [
         "Record commands and event-loop iterations slower than this many milliseconds in the \
          latency monitor (LATENCY); 0 disables it",
         field!(latency_threshold_ms, |text| parse_integer(text, 0, DURATION_MS_MAX)),
+    ),
+    Setting::new(
+        "search-timeout",
+        "MS",
+        "Fail a search without TIMEOUT after this many milliseconds; 0 means never",
+        field!(search_timeout_ms, |text| parse_integer(text, 0, DURATION_MS_MAX)),
     ),
     Setting::new(
         "busy-reply-threshold",

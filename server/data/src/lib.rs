@@ -77,7 +77,7 @@ pub use simd::vectorised;
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};
 pub use types::keys::PackedRun;
-pub use types::long::LongPacked;
+pub use types::long::{LongPacked, may_be_long_on_short_value};
 pub use types::run::{Earlier, Reversal};
 pub use types::{BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, modules};
 

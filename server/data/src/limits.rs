@@ -15,7 +15,9 @@ pub(crate) const REMOVALS_PER_STEP_MAX: u64 = 64;
 
 /// A command of a packed type is long if it must scan more than this.
 pub(crate) const PACKED_SHORT_BYTES_MAX: usize = 256 << 10;
-/// Bytes that such a command scans between two pauses.
+/// A command that may be long is tried for one step if its value and its arguments are this short.
+pub(crate) const PACKED_TRIAL_BYTES_MAX: usize = 8 << 10;
+/// Bytes that a long command scans between two pauses.
 pub(crate) const PACKED_STEP_BYTES: usize = 64 << 10;
 
 /// Longest value that LCS compares. Redis also accepts longer ones if the other value is short.
@@ -53,9 +55,11 @@ pub(crate) const JSON_PATH_BYTES_MAX: usize = 16 << 10;
 /// Levels of filters and parentheses in such a path. Each takes stack.
 pub(crate) const JSON_FILTER_DEPTH_MAX: usize = 32;
 
-/// A JSON command may scan its document and its arguments this many times, and at least these bytes.
-pub(crate) const JSON_WORK_FACTOR_MAX: usize = 1024;
-pub(crate) const JSON_WORK_BYTES_MIN: usize = 64 << 20;
+/// The estimated CPU time after which a JSON command is refused. Unit tests reach a lower one.
+pub(crate) const JSON_WORK_NS_MAX: usize = if cfg!(test) { 64_000_000 } else { 500_000_000 };
+/// Parsing, and a path with one match, may always take this long for each byte, so that a document of
+/// any size can be used.
+pub(crate) const JSON_LINEAR_NS_MAX: usize = 96;
 
 /// Largest regular expression in a path, as text and compiled.
 pub(crate) const JSON_REGEX_BYTES_MAX: usize = 64 << 10;

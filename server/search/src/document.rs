@@ -1,25 +1,33 @@
 //! The fields of one hash or JSON document.
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
 
 use smallvec::SmallVec;
+use velodrome_collections::steps::complete;
 use velodrome_collections::{Kind, View};
-use velodrome_data::{ExecContext, Failure, JsonValue};
-use velodrome_engine::{Item, ValueRef};
+use velodrome_data::{Budget, ExecContext, Failure, JsonValue};
+use velodrome_engine::{Item, LongValue};
 use velodrome_protocol::resp::parse_f64;
 
-use crate::limits::{MATCHES_FACTOR_MAX, VALUES_PER_FIELD_MAX};
+use crate::limits::{LOOKUP_NS, MATCHES_FACTOR_MAX, STEP_NS, VALUES_PER_FIELD_MAX};
 use crate::schema::{Field, FieldKind, Location};
-use crate::vector;
+use crate::{text, vector};
 
-/// A document that borrows its item.
+/// A document as it was when it was read.
+#[derive(Clone, Debug)]
 pub(crate) struct Document<'a> {
-    item: Item<'a>,
-    /// The value, which is decompressed only if a field is read.
-    bytes: OnceCell<Cow<'a, [u8]>>,
+    value: Value<'a>,
+    is_hash: bool,
     seed: u64,
-    ctx: &'a ExecContext,
+    wall_ms: u64,
+    pub(crate) budget: Budget,
+}
+
+#[derive(Clone, Debug)]
+enum Value<'a> {
+    Bytes(Cow<'a, [u8]>),
+    /// A write to its key leaves it unchanged.
+    Shared(LongValue),
 }
 
 /// A value does not have its field's type, or there are too many. That keeps the whole document out
@@ -32,23 +40,48 @@ pub(crate) type Values<T> = Result<SmallVec<[T; 1]>, Mismatch>;
 
 impl<'a> Document<'a> {
     /// The item must be a hash or a JSON document.
-    pub(crate) fn of(item: Item<'a>, seed: u64, ctx: &'a ExecContext) -> Self {
-        Self { item, bytes: OnceCell::new(), seed, ctx }
+    pub(crate) fn of(item: Item<'a>, seed: u64, ctx: &ExecContext) -> Self {
+        let value = LongValue::of(item.value, 0)
+            .map_or_else(|| Value::Bytes(item.value.as_bytes()), Value::Shared);
+        let (wall_ms, budget) = (ctx.wall_ms(), ctx.result_limit.budget());
+        Self { value, is_hash: item.tag == Kind::Hash.tag(), seed, wall_ms, budget }
+    }
+
+    /// A snapshot. A large value is shared with its key.
+    pub(crate) fn into_owned(self) -> Document<'static> {
+        let Self { value, is_hash, seed, wall_ms, budget } = self;
+        let value = match value {
+            Value::Bytes(bytes) => Value::Bytes(bytes.into_owned().into()),
+            Value::Shared(shared) => Value::Shared(shared),
+        };
+        Document { value, is_hash, seed, wall_ms, budget }
     }
 
     /// The length of all its fields.
     pub(crate) fn len(&self) -> usize {
-        self.item.value.len()
+        match &self.value {
+            Value::Bytes(bytes) => bytes.len(),
+            Value::Shared(shared) => shared.as_value().len(),
+        }
+    }
+
+    /// The estimated time to find the values at a location. Filters and their like count as a whole step.
+    pub(crate) fn lookup_ns(&self, location: &Location) -> usize {
+        match &location.path {
+            None => LOOKUP_NS,
+            Some(path) if path.is_plain() => LOOKUP_NS + self.len(),
+            Some(_) => STEP_NS,
+        }
     }
 
     /// Its fields that have not expired, if it is a hash.
     pub(crate) fn hash(&self) -> Option<View<'_>> {
-        let view = match self.item.value {
-            _ if self.item.tag != Kind::Hash.tag() => return None,
-            ValueRef::Collection(collection) => collection.view(),
+        let view = match &self.value {
+            _ if !self.is_hash => return None,
+            Value::Shared(LongValue::Collection(collection)) => collection.view(),
             _ => View::flat(Kind::Hash, self.seed, self.bytes()),
         };
-        Some(view.at(self.ctx.wall_ms()))
+        Some(view.at(self.wall_ms))
     }
 
     /// Whether it is a hash all of whose fields have expired, which counts as a missing key.
@@ -76,6 +109,17 @@ impl<'a> Document<'a> {
         self.scalars(&field.location, |bytes| Some(bytes.into()), of_json)
     }
 
+    /// The tags of a field, in lower case unless that is case-sensitive.
+    pub(crate) fn tags(&self, field: &Field) -> Values<Box<[u8]>> {
+        let FieldKind::Tag { separator, is_case_sensitive } = field.kind else {
+            return Err(Mismatch);
+        };
+        let strings = self.strings(field)?;
+        let tags = strings.iter().flat_map(|string| text::tags(string, separator));
+        let normalise = if is_case_sensitive { <[u8]>::to_vec } else { text::lower_case };
+        all(tags, |tag| Some(normalise(tag).into()))
+    }
+
     pub(crate) fn numbers(&self, field: &Field) -> Values<f64> {
         self.scalars(&field.location, parse_f64, |value| parse_f64(value.text()))
     }
@@ -94,16 +138,19 @@ impl<'a> Document<'a> {
                 all(row.into_iter(), |row| vector::decode(row.value, dimensions))
             }
             None => all(
-                self.matches(&field.location).or(Err(Mismatch))?.into_iter().filter(is_present),
+                complete(self.matches(&field.location))
+                    .or(Err(Mismatch))?
+                    .into_iter()
+                    .filter(is_present),
                 of_json,
             ),
         }
     }
 
     /// What a path selects in a JSON document.
-    pub(crate) fn matches(&self, location: &Location) -> Result<Vec<JsonValue<'_>>, Failure> {
+    pub(crate) async fn matches(&self, location: &Location) -> Result<Vec<JsonValue<'_>>, Failure> {
         let path = location.path.as_ref().expect("an index of JSON documents has paths");
-        let matches = path.select(self.json(), self.ctx.result_limit.budget())?;
+        let matches = path.select(self.json(), self.budget).await?;
         match matches.iter().map(|it| it.text().len()).sum::<usize>() / MATCHES_FACTOR_MAX {
             len if len <= self.len() => Ok(matches),
             _ => {
@@ -123,13 +170,17 @@ impl<'a> Document<'a> {
         if let Some(hash) = self.hash() {
             return all(hash.get(&location.identifier).into_iter(), |row| of_hash(row.value));
         }
-        let matches = self.matches(location).or(Err(Mismatch))?.into_iter();
+        let matches = complete(self.matches(location)).or(Err(Mismatch))?.into_iter();
         let values = matches.flat_map(|value| value.elements().unwrap_or_else(|| vec![value]));
         all(values.filter(is_present), of_json)
     }
 
     fn bytes(&self) -> &[u8] {
-        self.bytes.get_or_init(|| self.item.value.as_bytes())
+        match &self.value {
+            Value::Bytes(bytes) => bytes,
+            Value::Shared(LongValue::String(string)) => string,
+            Value::Shared(LongValue::Collection(_)) => unreachable!("it is read as a hash"),
+        }
     }
 }
 
@@ -138,10 +189,7 @@ fn is_present(value: &JsonValue<'_>) -> bool {
 }
 
 /// Parses the values of a field.
-pub(crate) fn all<V, T>(
-    values: impl Iterator<Item = V>,
-    parse: impl Fn(V) -> Option<T>,
-) -> Values<T> {
+fn all<V, T>(values: impl Iterator<Item = V>, parse: impl Fn(V) -> Option<T>) -> Values<T> {
     let parse = |(at, value)| parse(value).filter(|_| at < VALUES_PER_FIELD_MAX).ok_or(Mismatch);
     values.enumerate().map(parse).collect()
 }

@@ -1,38 +1,45 @@
 //! The best documents that one shard has found for a query.
 //!
-//! A hit gets its fields at the end of the step that found it, before its key can change. So a
+//! A hit gets a snapshot at the end of the step that found it, before its key can change. So a
 //! document that is deleted later in the scan leaves no gap among the best, and most hits that better
 //! ones displace are never copied.
 
+use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
 
-use velodrome_data::{Failure, JsonValue};
-use velodrome_protocol::resp::{Encoder, Proto, format_significant};
+use velodrome_data::Failure;
+use velodrome_protocol::resp::{Encoder, Proto};
 
 use crate::document::Document;
-use crate::index::{Index, Number, Work};
-use crate::limits::{CLAUSE_NS, COMPONENTS_PER_NS, LOOKUP_NS};
-use crate::query::{Candidate, Content, Order, Probe, Property, Query, Returned};
+use crate::fields;
+use crate::index::{Index, Number};
+use crate::limits::{COMPONENTS_PER_NS, LOOKUP_NS};
+use crate::query::{Content, Order, Probe, Property, Query, Rank, Reading};
 use crate::schema::FieldKind;
 use crate::source::{Obstacle, Source};
 use crate::text::lower_case;
+use crate::work::{Task, Work};
 
 /// The memory of a hit besides its rank, its key and its fields.
 const HIT_BYTES: usize = 128;
-/// The digits of a distance in a reply, as in Redis.
-const DISTANCE_DIGITS: usize = 12;
 
-/// Bytes that compare as the results are ordered, and the key that breaks ties.
-type Rank = (Vec<u8>, Box<[u8]>);
+type Encoding = Task<Result<Vec<u8>, Failure>>;
 
 #[derive(Debug)]
 pub(crate) struct Hits {
-    query: Query,
+    query: Arc<Query>,
     /// The number of matches. With `KNN`, only `best` counts.
     total: u64,
     best: BTreeMap<Rank, Hit>,
-    /// The hits of this step, which have no fields yet.
-    recent: Vec<Rank>,
+    /// The test of a document that has outlasted its step. It ends with the document if that matches.
+    reading: Option<Task<Option<(Match<'static>, Document<'static>)>>>,
+    /// The hits of this step, with the snapshots of those that were tested on one.
+    recent: Vec<(Rank, Option<Document<'static>>)>,
+    /// The hits whose fields are being encoded.
+    unencoded: Vec<(Rank, Encoding)>,
     /// With `KNN`: the distance of the last of k hits.
     distance_max: f32,
     bytes: usize,
@@ -48,10 +55,27 @@ struct Hit {
     fields: Vec<u8>,
 }
 
+/// What the index has of a matching document.
+struct Match<'a> {
+    slot: u16,
+    key: Cow<'a, [u8]>,
+    /// Its value of the `SORTBY` field, if that is numeric.
+    sorted_number: Option<f64>,
+}
+
 impl Hits {
     pub(crate) fn new(query: Query) -> Self {
-        let (total, best, recent, bytes) = Default::default();
-        Self { query, total, best, recent, distance_max: f32::INFINITY, bytes }
+        let (total, best, reading, recent, unencoded, bytes) = Default::default();
+        Self {
+            query: query.into(),
+            total,
+            best,
+            reading,
+            recent,
+            unencoded,
+            distance_max: f32::INFINITY,
+            bytes,
+        }
     }
 
     pub(crate) fn query(&self) -> &Query {
@@ -67,11 +91,11 @@ impl Hits {
         work: &mut Work,
     ) -> Result<(), Obstacle> {
         let query = &self.query;
-        work.add(query.filter_ns);
         let matches = match query.filter.is_star() {
             true => Some(true),
-            false => query.filter.test(&Candidate::new((index, number), &query.probes, None)),
+            false => query.filter.test((index, number), &query.probes, work),
         };
+        work.add(query.filter_ns);
         let may_be_near = |probe: &Probe| {
             work.add(probe.dimensions() / COMPONENTS_PER_NS);
             probe.lower_bound(index, number).is_some_and(|it| it <= self.distance_max)
@@ -94,48 +118,89 @@ impl Hits {
         // A change of its TTL has not made it dirty.
         source.check_committed(entry.slot)?;
         work.add(LOOKUP_NS);
-        let document = source.live(&query.schema, entry.slot, &entry.key);
-        let Some(document) = document.filter(|it| !(entry.has_expiring_fields() && it.is_empty()))
-        else {
+        let Some(item) = source.live(&query.schema, entry.slot, &entry.key) else { return Ok(()) };
+        if entry.has_expiring_fields() && source.open(item).is_empty() {
             return Ok(());
-        };
-        if !is_match {
-            work.add(document.len() * query.filter_ns / CLAUSE_NS);
-            let candidate = Candidate::new((index, number), &query.probes, Some(&document));
-            if query.filter.test(&candidate) != Some(true) {
-                return Ok(());
-            }
         }
+        let sorted_number = match query.order {
+            Some(Order { by: Property::Field(at), .. }) => {
+                index.column(at).numbers(number).first().copied()
+            }
+            _ => None,
+        };
+        if is_match {
+            let found = Match { slot: entry.slot, key: entry.key[..].into(), sorted_number };
+            let added = self.offer(&found, &LazyCell::new(|| source.open(item)), work);
+            work.add(if added.is_some() { item.value.len() } else { 0 });
+            self.recent.extend(added.map(|rank| (rank, None)));
+            return Ok(());
+        }
+        let found = Match { slot: entry.slot, key: entry.key.to_vec().into(), sorted_number };
+        let (query, document) = (Arc::clone(query), source.open(item).into_owned());
+        work.add(document.len() / 4);
+        self.reading = Some(Task::new(document.len(), async move {
+            let (matches, work) = Reading::test(&query, &document).await;
+            (matches.then_some((found, document)), work)
+        }));
+        self.resume_reading(work);
+        Ok(())
+    }
+
+    /// Continues the test of a document, if one has paused.
+    pub(crate) fn resume_reading(&mut self, work: &mut Work) {
+        let Some(outcome) = self.reading.as_mut().and_then(|it| it.resume(work)) else { return };
+        self.reading = None;
+        if let Some((found, document)) = outcome
+            && let Some(rank) = self.offer(&found, &&document, work)
+        {
+            self.recent.push((rank, Some(document)));
+        }
+    }
+
+    /// Counts a match. Returns its rank if it is among the best so far, and needs its fields.
+    fn offer<'d>(
+        &mut self,
+        found: &Match<'_>,
+        document: &impl Deref<Target = Document<'d>>,
+        work: &mut Work,
+    ) -> Option<Rank> {
+        let query = &self.query;
         self.total += 1;
         if query.kept() == 0 {
-            return Ok(());
+            return None;
         }
         if query.nearest.is_some() || query.order.is_some() {
             work.add(document.len() / if query.schema.is_json { 1 } else { 4 });
         }
-        let order_of = |it| sort_key(query, it, (index, number), &document);
-        let mut order = query.order.map_or_else(Vec::new, order_of);
-        let (rank, distance) = match query.knn().map(|it| it.distance(&query.schema, &document)) {
-            Some(Some(distance)) => (comparable(distance.into()).into(), distance),
-            Some(None) => return Ok(()),
+        let mut order =
+            query.order.map_or_else(Vec::new, |it| sort_key(query, it, found, document));
+        let (rank, distance) = match query.knn() {
+            Some(probe) => probe
+                .distance(&query.schema, document)
+                .map(|it| (comparable(it.into()).into(), it))?,
             None => (std::mem::take(&mut order), f32::INFINITY),
         };
-        let is_worse = |(last, _): (&Rank, _)| (&rank, &entry.key) > (&last.0, &last.1);
-        if self.best.len() < query.kept() || !self.best.last_key_value().is_some_and(is_worse) {
-            work.add(LOOKUP_NS + document.len());
-            let hit = Hit { slot: entry.slot, distance, order, fields: Vec::new() };
-            self.add((rank, entry.key.clone()), hit);
+        let is_behind = |other: &Rank| (&rank, &*found.key) > (&other.0, &*other.1);
+        let is_worse = self.best.len() >= query.kept()
+            && self.best.last_key_value().is_some_and(|it| is_behind(it.0));
+        if is_worse || !query.after.as_ref().is_none_or(is_behind) {
+            return None;
         }
-        Ok(())
+        work.add(LOOKUP_NS);
+        self.add(
+            (rank, found.key[..].into()),
+            Hit { slot: found.slot, distance, order, fields: Vec::new() },
+        )
     }
 
-    fn add(&mut self, rank: Rank, hit: Hit) {
+    fn add(&mut self, rank: Rank, hit: Hit) -> Option<Rank> {
         // The key was deleted and written again during the scan.
         if self.best.contains_key(&rank) {
-            return;
+            return None;
         }
         self.bytes += hit.bytes(&rank);
-        self.recent.push(rank.clone());
+        let has_fields = self.query.limit > 0 && !matches!(self.query.content, Content::Nothing);
+        let added = has_fields.then(|| rank.clone());
         self.best.insert(rank, hit);
         if self.best.len() > self.query.kept()
             && let Some((rank, last)) = self.best.pop_last()
@@ -147,53 +212,75 @@ impl Hits {
         {
             self.distance_max = last.distance;
         }
+        added
     }
 
-    /// Copies the fields of the hits that this step has found.
+    /// Takes snapshots of the hits that this step has found, and encodes fields for another step.
     pub(crate) fn end_step(&mut self, source: &Source<'_>, proto: Proto) -> Result<(), Failure> {
-        let (query, budget) = (&self.query, source.ctx.result_limit.budget());
-        for rank in self.recent.drain(..) {
-            if let Content::Values { named, is_whole } = &query.content
-                && query.limit > 0
-                && let Some(hit) = self.best.get_mut(&rank)
-            {
-                let document = source.live(&query.schema, hit.slot, &rank.1);
-                let document = document.expect("nothing changes during a step");
-                let mut fields = Fields { query, document: &document, count: 0, bytes: Vec::new() };
-                for (name, returned) in named {
-                    fields.add(name, returned, proto)?;
-                    budget.check(self.bytes + fields.bytes.len())?;
-                }
-                if *is_whole {
-                    fields.add_whole(named, proto);
-                }
-                let mut out = Encoder::new(&mut hit.fields, proto);
-                out.map(fields.count);
-                out.encoded(&fields.bytes);
-                self.bytes += hit.fields.len();
-            }
-            budget.check(self.bytes)?;
+        for (rank, snapshot) in self.recent.drain(..) {
+            let Some(hit) = self.best.get(&rank) else { continue };
+            let query = Arc::clone(&self.query);
+            let document = snapshot.unwrap_or_else(|| {
+                let item = source.live(&query.schema, hit.slot, &rank.1);
+                source.open(item.expect("nothing changes during a step")).into_owned()
+            });
+            let encoding = Task::new(document.len(), async move {
+                let mut work = Work::default();
+                (fields::encode(&query, &document, proto, &mut work).await, work)
+            });
+            self.unencoded.push((rank, encoding));
         }
-        Ok(())
+        let work = &mut Work::default();
+        while !work.is_used_up()
+            && let Some((rank, encoding)) = self.unencoded.last_mut()
+            && let Some(fields) = encoding.resume(work).transpose()?
+        {
+            // A test that had paused may have displaced it.
+            if let Some(hit) = self.best.get_mut(rank) {
+                self.bytes += fields.len();
+                hit.fields = fields;
+            }
+            self.unencoded.pop();
+        }
+        Ok(source.ctx.result_limit.budget().check(self.bytes)?)
+    }
+
+    /// Whether work on a document has paused. The scan does not advance meanwhile.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.reading.is_some() || !self.unencoded.is_empty()
     }
 
     /// Their memory.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        let snapshots = self
+            .reading
+            .iter()
+            .map(Task::bytes)
+            .chain(self.unencoded.iter().map(|it| it.1.bytes()));
+        self.bytes + snapshots.sum::<usize>()
     }
 
-    /// The keys of the hits, with their slots.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = (u16, &[u8])> {
-        self.best.iter().map(|((_, key), hit)| (hit.slot, &**key))
-    }
-
-    /// Writes the shard's part for `reply.rs`: the total, then four strings for each hit.
-    pub(crate) fn write(&self, out: &mut Encoder<'_>) {
-        out.array(1 + 4 * self.best.len());
-        out.integer(self.total as i64);
-        for ((rank, key), hit) in &self.best {
-            [rank, &key[..], &hit.order, &hit.fields].into_iter().for_each(|it| out.bulk(it));
+    /// Moves hits into the shard's part for `reply.rs`, which has the total and four strings for each,
+    /// and their slots and keys into `used`. Returns whether the part is complete.
+    pub(crate) fn write_step(
+        &mut self,
+        part: &mut Vec<u8>,
+        used: &mut Vec<(u16, Box<[u8]>)>,
+    ) -> bool {
+        let (out, work) = (&mut Encoder::new(part, Proto::Resp2), &mut Work::default());
+        if out.written_len() == 0 {
+            out.bytes().reserve(self.bytes);
+            out.array(1 + 4 * self.best.len());
+            out.integer(self.total as i64);
         }
+        while !work.is_used_up()
+            && let Some(((rank, key), hit)) = self.best.pop_first()
+        {
+            [&rank, &key[..], &hit.order, &hit.fields].into_iter().for_each(|it| out.bulk(it));
+            work.add(LOOKUP_NS + hit.fields.len() / 4);
+            used.extend((self.query.limit > 0).then_some((hit.slot, key)));
+        }
+        self.best.is_empty()
     }
 }
 
@@ -207,7 +294,7 @@ impl Hit {
 fn sort_key(
     query: &Query,
     Order { by, is_descending }: Order,
-    (index, number): (&Index, Number),
+    found: &Match<'_>,
     document: &Document<'_>,
 ) -> Vec<u8> {
     let value = match by {
@@ -215,7 +302,7 @@ fn sort_key(
             .distance(&query.schema, document)
             .map(|it| comparable(it.into()).into()),
         Property::Field(at) if matches!(query.schema.fields[at].kind, FieldKind::Numeric) => {
-            index.column(at).numbers(number).first().map(|it| comparable(*it).into())
+            found.sorted_number.map(|it| comparable(it).into())
         }
         Property::Field(at) => {
             let field = &query.schema.fields[at];
@@ -235,75 +322,4 @@ fn comparable(number: f64) -> [u8; 8] {
     // The addition turns -0 into 0.
     let bits = (number + 0.0).to_bits();
     (if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes()
-}
-
-/// The names and values of one result.
-struct Fields<'a> {
-    query: &'a Query,
-    document: &'a Document<'a>,
-    count: usize,
-    bytes: Vec<u8>,
-}
-
-impl Fields<'_> {
-    /// Adds a value, if the document has it.
-    fn add(&mut self, name: &[u8], returned: &Returned, proto: Proto) -> Result<(), Failure> {
-        let (schema, document) = (&self.query.schema, self.document);
-        let location = match returned {
-            Returned::Property(Property::Distance(at)) => {
-                if let Some(distance) = self.query.probes[*at].distance(schema, document) {
-                    let text = match distance.is_finite() {
-                        true => format_significant(distance.into(), DISTANCE_DIGITS),
-                        false => distance.to_string(),
-                    };
-                    self.begin(name, proto).bulk_str(&text);
-                }
-                return Ok(());
-            }
-            Returned::Property(Property::Field(at)) => &schema.fields[*at].location,
-            Returned::Other(location) => location,
-        };
-        match document.hash() {
-            Some(hash) => {
-                let row = hash.get(&location.identifier);
-                row.into_iter().for_each(|row| self.begin(name, proto).bulk(row.value));
-            }
-            None => self.add_json(name, &document.matches(location)?, proto),
-        }
-        Ok(())
-    }
-
-    /// Adds the whole document, apart from fields with names that were added before.
-    fn add_whole(&mut self, named: &[(Vec<u8>, Returned)], proto: Proto) {
-        let Some(hash) = self.document.hash() else {
-            return self.add_json(b"$", &[self.document.json()], proto);
-        };
-        for row in hash.rows().filter(|row| named.iter().all(|(name, _)| name != row.name)) {
-            self.begin(row.name, proto).bulk(row.value);
-        }
-    }
-
-    fn add_json(&mut self, name: &[u8], matches: &[JsonValue<'_>], proto: Proto) {
-        let Some(first) = matches.first() else { return };
-        let returns_array = self.query.returns_arrays;
-        let mut out = self.begin(name, proto);
-        match first.text() {
-            _ if returns_array => {
-                let texts: Vec<_> = matches.iter().map(|it| it.text()).collect();
-                out.bulk(&[b"[", &texts.join(&b',')[..], b"]"].concat());
-            }
-            _ if let Some(string) = first.string() => out.bulk(&string),
-            b"null" => out.null(),
-            b"true" => out.bulk(b"1"),
-            b"false" => out.bulk(b"0"),
-            text => out.bulk(text.strip_suffix(b".0").unwrap_or(text)),
-        }
-    }
-
-    fn begin(&mut self, name: &[u8], proto: Proto) -> Encoder<'_> {
-        self.count += 1;
-        let mut out = Encoder::new(&mut self.bytes, proto);
-        out.bulk(name);
-        out
-    }
 }

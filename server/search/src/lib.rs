@@ -12,11 +12,12 @@
 //! | `source`, `document` | reads a shard's keys, and the fields of one |
 //! | `text`, `vector`, `product` | words and tags; distances and their lower bounds |
 //! | `index` | what a shard stores, and how that follows the keys |
-//! | `scan`, `hits` | one shard's part of a command, in steps |
+//! | `scan`, `hits`, `fields`, `work` | one shard's part of a command, in steps |
 //! | `reply`, `info` | merges the parts of `FT.SEARCH` and of `FT.INFO` |
 
 mod arguments;
 mod document;
+mod fields;
 mod hits;
 mod index;
 mod info;
@@ -29,11 +30,12 @@ mod schema;
 mod source;
 mod text;
 mod vector;
+mod work;
 
 pub use index::Indexes;
 pub use info::write_info;
 pub use query::Query;
-pub use reply::write_results;
+pub use reply::{page_options, write_results};
 pub use scan::{Progress, Scan, keys_to_delete};
 pub use schema::{Schema, fingerprint};
 pub use source::Source;

@@ -25,14 +25,16 @@ pub const VECTOR_CLAUSES_MAX: usize = 8;
 /// Arguments of `RETURN`, and of `PARAMS`.
 pub const OPTION_ARGS_MAX: usize = 2048;
 /// The offset plus the number of results, and the `k` of `KNN`.
-pub const RESULTS_MAX: usize = 10_000;
+pub const RESULTS_MAX: usize = 1_000_000;
+/// Beyond this offset, a page takes two scans, so that the skipped documents are not copied.
+pub(crate) const COPIED_OFFSET_MAX: usize = 10_000;
 
 /// A clause with more tags scans all documents, which costs less than to merge their postings.
 pub(crate) const SOUGHT_TAGS_MAX: usize = 16;
 /// The length of the keys that a shard lists for one round of `FT.DROPINDEX DD`, with their overhead.
 pub(crate) const DELETED_BYTES_PER_ROUND_MAX: usize = 256 << 10;
 
-/// The estimated time of one step. A step ends only between two documents.
+/// The estimated time of one step.
 pub(crate) const STEP_NS: usize = 20_000;
 /// The estimated time to test one clause on one document, or to skip a document.
 pub(crate) const CLAUSE_NS: usize = 20;
@@ -40,3 +42,8 @@ pub(crate) const CLAUSE_NS: usize = 20;
 pub(crate) const LOOKUP_NS: usize = 200;
 /// Components of stored vectors that are scanned in a nanosecond.
 pub(crate) const COMPONENTS_PER_NS: usize = 8;
+/// The estimated time after which a test of indexed values gives way to one that can pause.
+pub(crate) const INDEXED_TEST_NS_MAX: usize = 500_000;
+/// Bytes of text that are split into words at once, and the estimated time for each.
+pub(crate) const SPLIT_BYTES: usize = 4 << 10;
+pub(crate) const SPLIT_BYTE_NS: usize = 8;

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use velodrome_collections::steps;
 use velodrome_protocol::resp::{Elements, Encoded, Encoder};
 
-use crate::query::{Content, Query};
+use crate::query::{AFTER, Content, Query};
 
 /// A hit as `Hits::write` has written it. Hits compare as their results are ordered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +54,17 @@ pub async fn write_results(query: &Query, parts: &[Vec<u8>], out: &mut Encoder<'
     out.field("warning").array(0);
 }
 
+/// The options to append for the second scan of a late page, given the parts of the first.
+pub async fn page_options(query: &Query, parts: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part).elements()).collect();
+    parts.iter_mut().for_each(|part| _ = part.next());
+    let mut options = vec!["LIMIT".into(), "0".into(), query.limit.to_string().into()];
+    if let Some(last) = best_of(parts, query.offset).await.last() {
+        options.extend([AFTER.as_bytes(), last.rank, last.key].map(Vec::from));
+    }
+    options
+}
+
 /// The best `count` hits of parts that are each in order.
 async fn best_of(mut parts: Vec<Elements<'_>>, count: usize) -> Vec<Hit<'_>> {
     let len = count.min(parts.iter().map(|part| part.count / 4).sum());
@@ -68,6 +79,7 @@ async fn best_of(mut parts: Vec<Elements<'_>>, count: usize) -> Vec<Hit<'_>> {
     let (mut keys, mut hits) = (BTreeSet::new(), Vec::with_capacity(len));
     let distinct = merged.filter(|hit| keys.insert(hit.key));
     steps::for_each(len, distinct.take(len), |hit| hits.push(hit)).await;
+    steps::for_each(len, keys.into_iter(), drop).await;
     hits
 }
 

@@ -10,18 +10,20 @@ use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 
 use crate::hits::Hits;
-use crate::index::{Index, Indexes, Number, State, Work};
+use crate::index::{Index, Indexes, Number, State};
 use crate::info::Census;
 use crate::limits::{CLAUSE_NS, DELETED_BYTES_PER_ROUND_MAX};
 use crate::query::Query;
 use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
+use crate::work::Work;
 
 /// The coordinator tries again, with the definition that its node then has.
 const INDEX_CHANGED: &str = "TRYAGAIN The search index is being created or dropped; try again";
-const NO_MEMORY: &str = "OOM there is no memory to build the search index: raise 'maxmemory', \
+const NO_MEMORY: &str = "OOM there is no memory to build the search index: raise 'maxmemory' or 'keep-memory-max', \
                          delete keys, or choose a policy that evicts";
-const TIMED_OUT: &str = "ERR Timeout limit was reached: raise TIMEOUT, or filter by a tag";
+const TIMED_OUT: &str =
+    "ERR Timeout limit was reached: raise TIMEOUT or search-timeout, or filter by a tag";
 /// The memory of a listed key besides its bytes.
 const KEY_BYTES: usize = 32;
 
@@ -32,17 +34,32 @@ pub struct Scan {
     schema: Arc<Schema>,
     goal: Goal,
     began_ms: u64,
+    /// For a query without `TIMEOUT`; 0 means none.
+    default_timeout_ms: u64,
     next: Number,
     /// Documents from this number on were added later. `None` until the index has caught up.
     end: Option<Number>,
+    /// The part of a query, from the end of its walk on.
+    part: Option<Vec<u8>>,
+    used: Vec<(u16, Box<[u8]>)>,
 }
 
 #[derive(Debug)]
 enum Goal {
     Search(Box<Hits>),
     Info(Census),
-    /// The first keys, with their memory.
-    Keys(Vec<Box<[u8]>>, usize),
+    Keys(FirstKeys),
+}
+
+/// The keys for one round of `FT.DROPINDEX DD`.
+#[derive(Debug, Default)]
+struct FirstKeys {
+    keys: Vec<Box<[u8]>>,
+    bytes: usize,
+    /// Up to this size the index lists keys even without free memory, since they are about to go.
+    index_bytes_max: Option<usize>,
+    /// That was not enough for all.
+    has_unlisted: bool,
 }
 
 /// How a step has ended.
@@ -74,12 +91,29 @@ impl Scan {
                 (query.schema.clone(), Goal::Search(Hits::new(query).into()))
             }
             SearchCommand::Info { index } => (schema_of(index)?, Goal::Info(Census::default())),
-            SearchCommand::Drop { index, .. } => (schema_of(index)?, Goal::Keys(Vec::new(), 0)),
+            SearchCommand::Drop { index, .. } => {
+                (schema_of(index)?, Goal::Keys(FirstKeys::default()))
+            }
             SearchCommand::Create { .. } | SearchCommand::List => {
                 return Err("ERR this command does not run on shards".into());
             }
         };
-        Ok(Self { schema, goal, began_ms: now_ms, next: 0, end: None })
+        Ok(Self {
+            schema,
+            goal,
+            began_ms: now_ms,
+            default_timeout_ms: 0,
+            next: 0,
+            end: None,
+            part: None,
+            used: Vec::new(),
+        })
+    }
+
+    /// Limits the time of a query that has no `TIMEOUT`.
+    #[must_use]
+    pub fn with_default_timeout(self, default_timeout_ms: u64) -> Self {
+        Self { default_timeout_ms, ..self }
     }
 
     /// Does a bounded amount of work. Fields are encoded in the client's protocol.
@@ -93,13 +127,24 @@ impl Scan {
         proto: Proto,
     ) -> Result<Progress, Failure> {
         let index = indexes.get(&self.schema).ok_or(INDEX_CHANGED)?;
-        let walked = self.walk(index, source, &mut Work::default());
+        let walked = if self.part.is_some() {
+            Ok(true)
+        } else {
+            self.walk(index, source, &mut Work::default())
+        };
         match (&mut self.goal, walked) {
             (Goal::Search(hits), _) => {
                 hits.end_step(source, proto)?;
                 let took_ms = source.ctx.now_ms.saturating_sub(self.began_ms);
-                if hits.query().timeout_ms.is_some_and(|timeout_ms| took_ms > timeout_ms) {
+                let timeout_ms = hits.query().timeout_ms.unwrap_or(self.default_timeout_ms);
+                if timeout_ms > 0 && took_ms > timeout_ms {
                     return Err(TIMED_OUT.into());
+                }
+                if matches!(walked, Ok(true))
+                    && (hits.is_busy()
+                        || !hits.write_step(self.part.get_or_insert_default(), &mut self.used))
+                {
+                    return Ok(Progress::Paused);
                 }
             }
             (Goal::Info(census), Ok(true) | Err(Obstacle::NoMemory)) => {
@@ -122,24 +167,26 @@ impl Scan {
         match &self.goal {
             Goal::Search(hits) => hits.bytes(),
             Goal::Info(_) => 0,
-            Goal::Keys(_, bytes) => *bytes,
+            Goal::Keys(first) => first.bytes,
         }
     }
 
-    /// The keys that count as used, with their slots.
-    pub fn results(&self) -> impl Iterator<Item = (u16, &[u8])> {
-        let hits = if let Goal::Search(hits) = &self.goal { Some(hits) } else { None };
-        hits.filter(|it| it.query().limit > 0).into_iter().flat_map(|it| it.keys())
+    /// Takes the keys that count as used so far, with their slots.
+    pub fn take_used(&mut self) -> impl Iterator<Item = (u16, Box<[u8]>)> {
+        self.used.drain(..)
     }
 
     /// Writes the shard's part, once the scan is done.
-    pub fn write(&self, out: &mut Encoder<'_>) {
-        match &self.goal {
-            Goal::Search(hits) => hits.write(out),
+    pub fn write(self, out: &mut Encoder<'_>) {
+        match self.goal {
+            Goal::Search(_) => {
+                assert_eq!(out.written_len(), 0, "the part is a whole reply");
+                *out.bytes() = self.part.expect("it is done");
+            }
             Goal::Info(census) => census.write(out),
-            Goal::Keys(keys, bytes) => {
+            Goal::Keys(FirstKeys { keys, bytes, has_unlisted, .. }) => {
                 out.array(2);
-                out.integer((*bytes >= DELETED_BYTES_PER_ROUND_MAX).into());
+                out.integer((has_unlisted || bytes >= DELETED_BYTES_PER_ROUND_MAX).into());
                 out.bulks(keys.iter());
             }
         }
@@ -152,7 +199,7 @@ impl Scan {
         source: &Source<'_>,
         work: &mut Work,
     ) -> Result<bool, Obstacle> {
-        if !index.catch_up(source, work)? {
+        if !self.catch_up(index, source, work)? {
             return Ok(false);
         }
         let (end, wall_ms) = (*self.end.get_or_insert(index.len()), source.ctx.wall_ms());
@@ -181,6 +228,31 @@ impl Scan {
         Ok(false)
     }
 
+    /// Continues what must be done before the next document. Returns whether that is complete.
+    fn catch_up(
+        &mut self,
+        index: &mut Index,
+        source: &Source<'_>,
+        work: &mut Work,
+    ) -> Result<bool, Obstacle> {
+        match &mut self.goal {
+            Goal::Search(hits) => {
+                hits.resume_reading(work);
+                Ok(!hits.is_busy() && index.catch_up(source, work)?)
+            }
+            Goal::Info(_) => index.catch_up(source, work),
+            Goal::Keys(FirstKeys { has_unlisted: true, .. }) => Ok(true),
+            Goal::Keys(FirstKeys { index_bytes_max, has_unlisted, .. }) => {
+                let mut source = *source;
+                source.may_list |= index.bytes()
+                    < *index_bytes_max.get_or_insert(index.bytes() + DELETED_BYTES_PER_ROUND_MAX);
+                let caught_up = index.catch_up(&source, work);
+                *has_unlisted = matches!(caught_up, Err(Obstacle::NoMemory));
+                Ok(*has_unlisted || caught_up?)
+            }
+        }
+    }
+
     /// The next document that can matter.
     #[inline]
     fn seek(&self, index: &Index) -> Number {
@@ -190,7 +262,7 @@ impl Scan {
                 next if next == self.next => next,
                 next => index.first_dirty(self.next).map_or(next, |dirty| dirty.min(next)),
             },
-            Goal::Keys(_, DELETED_BYTES_PER_ROUND_MAX..) => Number::MAX,
+            Goal::Keys(FirstKeys { bytes: DELETED_BYTES_PER_ROUND_MAX.., .. }) => Number::MAX,
             Goal::Keys(..) | Goal::Info(_) => self.next,
         }
     }
@@ -209,7 +281,7 @@ impl Scan {
             }
             (Goal::Search(hits), _) => work.add(hits.query().filter_ns),
             (Goal::Info(census), state) => census.count(&entry.key, state),
-            (Goal::Keys(keys, bytes), State::Indexed) => {
+            (Goal::Keys(FirstKeys { keys, bytes, .. }), State::Indexed) => {
                 keys.push(entry.key.clone());
                 *bytes += KEY_BYTES + entry.key.len();
             }

@@ -6,6 +6,10 @@ use velodrome_engine::{Effects, Engine, Item};
 use crate::document::Document;
 use crate::schema::Schema;
 
+/// Lists of keys may exceed the limit of a kept database by 1/N. After a restart, the values in one
+/// shard's index may take the memory before another shard has its list.
+const KEPT_EXCESS_SHARE: u64 = 4;
+
 /// A shard's keys during one step. They cannot change meanwhile.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
@@ -14,6 +18,8 @@ pub struct Source<'a> {
     is_uncommitted: &'a dyn Fn(u16) -> bool,
     /// There is memory for the indexes to grow, or it can be freed.
     pub(crate) may_grow: bool,
+    /// The same for their lists of keys, without which queries fail.
+    pub(crate) may_list: bool,
 }
 
 /// Why a step cannot go on.
@@ -40,8 +46,20 @@ impl<'a> Source<'a> {
         is_uncommitted: &'a dyn Fn(u16) -> bool,
     ) -> Self {
         // During CLIENT PAUSE nothing may be evicted.
-        let may_grow = !engine.is_full() && !engine.is_expiry_paused();
-        Self { items: engine, ctx, is_uncommitted, may_grow }
+        let has_memory = !engine.is_full() && !engine.is_expiry_paused();
+        let limit = engine.limits().kept_bytes_max;
+        let excess = match engine.kept_databases().contains(0) {
+            true => engine.node_kept_charge_bytes().checked_sub(limit),
+            false => None,
+        };
+        let may_list = has_memory && excess < Some(limit / KEPT_EXCESS_SHARE);
+        Self {
+            items: engine,
+            ctx,
+            is_uncommitted,
+            may_grow: has_memory && excess.is_none(),
+            may_list,
+        }
     }
 
     pub(crate) fn check_committed(&self, slot: u16) -> Result<(), Obstacle> {
@@ -49,14 +67,14 @@ impl<'a> Source<'a> {
     }
 
     /// A key's document, unless that has expired.
-    pub(crate) fn live(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Document<'a>> {
-        self.document(schema, self.items.item(slot, key, self.ctx.now_ms)?)
+    pub(crate) fn live(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Item<'a>> {
+        self.items.item(slot, key, self.ctx.now_ms).filter(|item| item.tag == schema.tag())
     }
 
     /// A key's document, expired or not. A primary with an earlier clock may still extend its TTL,
     /// which indexes do not follow.
-    pub(crate) fn stored(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Document<'a>> {
-        self.document(schema, self.items.item(slot, key, 0)?)
+    pub(crate) fn stored(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Item<'a>> {
+        self.items.item(slot, key, 0).filter(|item| item.tag == schema.tag())
     }
 
     /// Visits some keys of a slot with their type tags, from position `from` on, where 0 is the
@@ -74,8 +92,9 @@ impl<'a> Source<'a> {
         self.items.is_replica(slot)
     }
 
-    fn document(&self, schema: &Schema, item: Item<'a>) -> Option<Document<'a>> {
-        (item.tag == schema.tag()).then(|| Document::of(item, self.items.seed(), self.ctx))
+    /// Decompresses a document if need be.
+    pub(crate) fn open(&self, item: Item<'a>) -> Document<'a> {
+        Document::of(item, self.items.seed(), self.ctx)
     }
 }
 

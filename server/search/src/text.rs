@@ -1,6 +1,10 @@
 //! Words and tags: how they are split, compared and matched.
 
 use memchr::memmem;
+use velodrome_collections::steps::complete;
+
+use crate::limits::{CLAUSE_NS, SPLIT_BYTE_NS, SPLIT_BYTES, STEP_NS};
+use crate::work::Work;
 
 /// Redis's default stop words, in ascending order.
 const ENGLISH: [&str; 33] = [
@@ -43,10 +47,6 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    pub(crate) fn exact(text: Vec<u8>) -> Self {
-        Self { text, is_open_before: false, is_open_after: false }
-    }
-
     pub(crate) fn is_exact(&self) -> bool {
         !self.is_open_before && !self.is_open_after
     }
@@ -89,14 +89,49 @@ pub(crate) fn take_character(text: &mut &[u8], is_plain: impl Fn(u8) -> bool) ->
     Some(byte)
 }
 
-/// The words of a text in lower case, without stop words. A zero byte follows each.
-#[derive(Debug)]
+/// The words of texts in lower case, without stop words. There is a zero byte around each word, and
+/// two between texts, so a phrase or a wildcard is a substring.
+#[derive(Debug, Default)]
 pub(crate) struct Words(Vec<u8>);
 
 impl Words {
     pub(crate) fn of(text: &[u8], stop_words: &StopWords) -> Self {
-        let (text, mut words) = (lower_case(text), Vec::with_capacity(text.len() + 1));
-        let mut rest = &text[..];
+        let mut words = Self::default();
+        complete(words.add(text, stop_words, &mut Work::default()));
+        words
+    }
+
+    pub(crate) async fn add(&mut self, mut text: &[u8], stop_words: &StopWords, work: &mut Work) {
+        self.0.reserve(text.len() + 2);
+        self.0.push(0);
+        while !text.is_empty() {
+            let is_between_words =
+                |at: &usize| !is_in_word(text[*at]) && !text[at - 1..=*at].contains(&b'\\');
+            let len = (SPLIT_BYTES..text.len()).find(is_between_words).unwrap_or(text.len());
+            self.split(&lower_case(&text[..len]), stop_words);
+            text = &text[len..];
+            work.spend(CLAUSE_NS + len * SPLIT_BYTE_NS).await;
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.split(|byte| *byte == 0).filter(|word| !word.is_empty())
+    }
+
+    pub(crate) async fn contain(&self, phrase: &Phrase, work: &mut Work) -> bool {
+        for start in (0..self.0.len()).step_by(STEP_NS) {
+            let window =
+                &self.0[start..self.0.len().min(start + STEP_NS + phrase.0.needle().len())];
+            work.spend(CLAUSE_NS + window.len()).await;
+            if phrase.0.find(window).is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn split(&mut self, mut rest: &[u8], stop_words: &StopWords) {
+        let words = &mut self.0;
         while !rest.is_empty() {
             let start = words.len();
             words.extend(std::iter::from_fn(|| take_character(&mut rest, is_in_word)));
@@ -106,23 +141,24 @@ impl Words {
             }
             rest = rest.get(1..).unwrap_or_default();
         }
-        Self(words)
+    }
+}
+
+/// What a clause looks for in [`Words`].
+#[derive(Debug)]
+pub(crate) struct Phrase(Box<memmem::Finder<'static>>);
+
+impl Phrase {
+    /// These words in a row.
+    pub(crate) fn of_words(words: &Words) -> Self {
+        Self(memmem::Finder::new(&words.0).into_owned().into())
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        self.0.split(|byte| *byte == 0).filter(|word| !word.is_empty())
-    }
-
-    /// Whether it has words in a row that match these patterns, of which there is at least one.
-    pub(crate) fn has_phrase(&self, phrase: &[Pattern]) -> bool {
-        let mut words = self.iter();
-        while let Some(first) = words.next() {
-            let mut row = [first].into_iter().chain(words.clone());
-            if phrase.iter().all(|pattern| row.next().is_some_and(|word| pattern.matches(word))) {
-                return true;
-            }
-        }
-        false
+    pub(crate) fn of_pattern(pattern: &Pattern) -> Self {
+        let end = |is_open| if is_open { &[][..] } else { &[0] };
+        Self::of_words(&Words(
+            [end(pattern.is_open_before), &pattern.text, end(pattern.is_open_after)].concat(),
+        ))
     }
 }
 

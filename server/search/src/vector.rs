@@ -112,12 +112,13 @@ impl<T: Copy> Quantised<T> {
 }
 
 impl Target {
-    /// `None` for a zero vector under the cosine metric.
-    pub(crate) fn new(exact: Vec<f32>, metric: Metric) -> Option<Self> {
+    /// As in Valkey, a zero vector has a cosine distance of 1 to every other.
+    pub(crate) fn new(exact: Vec<f32>, metric: Metric) -> Self {
         // The inner product of the integers must not overflow.
         let integer_max = i32::MAX / i32::from(i8::MAX) / exact.len() as i32;
         let rounded = Quantised::new(&exact, integer_max.min(i16::MAX.into()), |it| it as i16);
-        (metric != Metric::Cosine || rounded.norm > 0.0).then_some(Self { metric, exact, rounded })
+        let has_no_angle = metric == Metric::Cosine && rounded.norm == 0.0;
+        Self { metric: if has_no_angle { Metric::InnerProduct } else { metric }, exact, rounded }
     }
 
     pub(crate) fn dimensions(&self) -> usize {
@@ -220,7 +221,7 @@ mod tests {
         for dimensions in (1..100).chain([128, 300, 1536]) {
             let [one, other] = [(); 2].map(|()| random_vector(rng, dimensions, 1.0));
             for metric in Metric::ALL {
-                let target = Target::new(one.clone(), metric).unwrap();
+                let target = Target::new(one.clone(), metric);
                 let (found, expected) =
                     (target.distance(&other).unwrap(), scalar_distance(metric, &one, &other));
                 assert!((f64::from(found) - expected).abs() <= 1e-6 * (1.0 + expected.abs()));
@@ -241,7 +242,7 @@ mod tests {
             if round % 7 == 0 {
                 other = one.iter().map(|it| it * rng.random_range(0.999_99..1.0)).collect();
             }
-            for target in Metric::ALL.iter().filter_map(|it| Target::new(one.clone(), *it)) {
+            for target in Metric::ALL.map(|it| Target::new(one.clone(), it)) {
                 let (bound, distance) =
                     (target.lower_bound(&Quantised::of(&other), None), target.distance(&other));
                 assert!(bound.is_some() == distance.is_some(), "{target:?} {other:?}");
@@ -258,7 +259,7 @@ mod tests {
             [(); 2].map(|()| vec![1.0; DIMENSIONS_MAX]),
         ];
         for [one, other] in pairs {
-            let target = Target::new(one.clone(), Metric::Cosine).unwrap();
+            let target = Target::new(one.clone(), Metric::Cosine);
             let bound = target.lower_bound(&Quantised::of(&other), None).unwrap();
             assert!((0.0..0.01).contains(&(target.distance(&other).unwrap() - bound)));
             assert_eq!(target.distance(&one), Some(0.0));

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
+use velodrome_engine::LargeRequest;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
-use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{LockSet, Position};
 
 use crate::mail::batch::{Caller, Request, TransactionId};
@@ -40,13 +41,23 @@ pub(crate) struct TransactionStep {
     /// The participant commits at once, unless that has further consequences.
     pub(crate) may_commit: bool,
     pub(crate) args: ArgumentBuffer,
+    /// The buffer that has the bytes of `args`, if the step is one command that is too large to copy.
+    pub(crate) received: Option<LargeRequest>,
     pub(crate) ops: Vec<Op>,
 }
 
 impl TransactionStep {
+    /// The arguments of one of its operations.
+    pub(crate) fn args_of(&self, op: &Op) -> Args<'_> {
+        match &self.received {
+            Some(received) => self.args.get_within(op.request.args, received.as_bytes()),
+            None => self.args.get(op.request.args),
+        }
+    }
+
     /// How much work the operation at `index` is, counting about one for each key or pair.
     pub(crate) fn weight_of(&self, index: usize) -> usize {
-        (self.args.get(self.ops[index].request.args).len() / 2).max(1)
+        (self.args_of(&self.ops[index]).len() / 2).max(1)
     }
 
     /// How many keys it writes, if it is a part of a command like `MSET` or `DEL` with very many.
@@ -55,7 +66,7 @@ impl TransactionStep {
         let [KeySpec { find: FindKeys::ToEnd { step: args_per_key }, .. }] = spec.keys else {
             return None;
         };
-        let args: usize = self.ops.iter().map(|op| self.args.get(op.request.args).len()).sum();
+        let args: usize = self.ops.iter().map(|op| self.args_of(op).len()).sum();
         Some(args / args_per_key).filter(|keys| *keys > SHORT_ROWS_MAX)
     }
 
@@ -71,6 +82,7 @@ impl TransactionStep {
             Task::CheckPrimary(_) => false,
         };
         self.locks.whole_mode().is_none()
+            && self.received.is_none()
             && self.args.len_bytes() < HEAVY_VALUE_BYTES
             && self.ops.iter().all(is_light)
     }
@@ -87,6 +99,7 @@ impl TransactionStep {
             may_wait: true,
             may_commit: false,
             args: ArgumentBuffer::default(),
+            received: None,
             ops: Vec::new(),
         }
     }

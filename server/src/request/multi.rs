@@ -222,14 +222,14 @@ impl Shard {
         (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
     }
 
-    /// Whether a queued command is long with the keys as they are before the transaction.
+    /// Whether a queued command is long with the keys as they are, or may become so.
     #[inline(never)]
     fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
         decoded(queued).filter(data::may_be_long).any(|command| {
-            let first = keys_of(&command).next();
-            first.is_some_and(|key| {
-                self.is_long_in(self.env.routes.shard_of_key(db, key), &command, db)
-            })
+            let owners: ShardSet =
+                keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key)).collect();
+            queued.may_write() && data::may_be_long_on_short_value(&command) || { owners }
+                .any(|shard| self.is_long_in(shard, &command, db))
         })
     }
 

@@ -208,7 +208,8 @@ impl Shard {
         let (all, db) = (stores.all, Some(caller.db));
         if writes && { all }.any(|it| self.acquired_store(it).is_tight(db, written_bytes as u64))
             || !is_own && self.reads_much(command, caller.db)
-            || only.is_some_and(|shard| self.is_long_in(shard, command, caller.db))
+            || (only.is_some() || matches!(command, Command::PackedKeys { .. })) && { all }
+                .any(|shard| self.is_long_in(shard, command, caller.db))
         {
             return Err(Obstacle::Other);
         }

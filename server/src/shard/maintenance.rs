@@ -75,6 +75,7 @@ impl Shard {
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.end_overdue_rounds();
+        self.cancel_abandoned_searches(wire);
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
         self.relocate(wire);

@@ -49,7 +49,8 @@ pub(crate) fn scan(
     let mut current = match paused.take() {
         Some(current) => current,
         None => Box::new((
-            with_indexes(engine, env, |indexes, _| Scan::new(command, indexes, now_ms))?,
+            with_indexes(engine, env, |indexes, _| Scan::new(command, indexes, now_ms))?
+                .with_default_timeout(env.config.search_timeout_ms),
             SweptBytes::new(env.node_state.client_usage.swept_bytes.clone()),
         )),
     };
@@ -57,6 +58,9 @@ pub(crate) fn scan(
     let end_ns = env.budget.scan_end_ns(wire.now_ns());
     let progress = loop {
         let progress = with_indexes(engine, env, |it, source| scan.step(it, source, caller.proto))?;
+        for (slot, key) in scan.take_used().filter(|_| !caller.no_touch) {
+            engine.touch(&engine.hasher().key(0, slot, &key), now_ms);
+        }
         let now_ns = wire.now_ns();
         env.budget.check_time(now_ns);
         if progress == Progress::Paused && now_ns >= end_ns {
@@ -67,10 +71,7 @@ pub(crate) fn scan(
         }
     };
     if progress == Progress::Done {
-        for (slot, key) in scan.results().filter(|_| !caller.no_touch) {
-            engine.touch(&engine.hasher().key(0, slot, key), now_ms);
-        }
-        scan.write(out);
+        current.0.write(out);
     } else if env.client_budget.allows_sweep(bytes.set(scan.bytes())) {
         *paused = Some(current);
     } else {

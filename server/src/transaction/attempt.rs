@@ -10,6 +10,7 @@ use velodrome_data::{
     EachKey, ExecContext, Failure, FastPaths, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY,
     Operation, Output, ZeroCopyValue, write_long_reply,
 };
+use velodrome_engine::LargeRequest;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
@@ -22,9 +23,10 @@ use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
+use crate::transaction::arguments::Arguments;
 use crate::transaction::exchange::{Action, ExchangeHandle, LocalCommand, LongScript};
 use crate::transaction::job::{
-    Job, locks_of, locks_of_blocked, mode_of, uses_other_slots, writes_to,
+    Job, Work, locks_of, locks_of_blocked, mode_of, uses_other_slots, writes_to,
 };
 use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::reply_size::HeldBytes;
@@ -70,6 +72,8 @@ pub(super) struct Attempt {
     has_flushed: bool,
     /// The script discards the reply to its running command.
     pub(super) ignores_reply: bool,
+    /// The buffer that has the client's request, if that was too large to copy.
+    received: Option<LargeRequest>,
 }
 
 /// The blocked clients that an attempt serves.
@@ -105,6 +109,12 @@ impl Attempt {
                 caller: job.caller,
                 client_shard: job.client_shard,
                 is_timed: false,
+            },
+            received: match &job.work {
+                Work::Command { args: Arguments::InPlace { request, .. }, .. } => {
+                    Some(request.clone())
+                }
+                _ => None,
             },
             side_effects: SideEffects::default(),
             id,
@@ -206,6 +216,12 @@ impl Attempt {
         let is_logged =
             call.source == Source::Script && self.rounds.view().thresholds.logs_script_calls;
         let origin = Origin { is_timed: call.source == Source::Multi || is_logged, ..self.origin };
+        if matches!((&call.command, call.source), (Command::Packed { .. }, Source::Client))
+            && let Some(received) = self.received.take()
+            && self.rounds.add_in_place(place, origin, call.args, received)
+        {
+            return;
+        }
         self.rounds.reserve_arguments(place.0, call.args.len(), call.args.lens().sum());
         self.rounds.add_command(place, origin, call.args.iter());
     }
@@ -366,9 +382,10 @@ impl Transaction for Attempt {
                 let first = self.shard_of(self.slots().of(keys.key(0)));
                 // A long bulk command is cut into pieces, so that other clients run in between.
                 let is_long = keys.len() > KEYS_PER_OP_MAX && velodrome_data::is_bulk(command);
-                let is_read_by_value = matches!(command, Command::MGet { .. });
+                let runs_key_by_key =
+                    matches!(command, Command::MGet { .. } | Command::PackedKeys { .. });
                 !is_long
-                    && !is_read_by_value
+                    && !runs_key_by_key
                     && keys.iter().all(|(key, _)| self.shard_of(self.slots().of(key)) == first)
             }
             _ => false,

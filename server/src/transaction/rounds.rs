@@ -4,8 +4,9 @@
 //! (`mail/distributed.rs`). A command that needs no isolation across shards sends `Run` instead.
 
 use smallvec::SmallVec;
+use velodrome_engine::LargeRequest;
 use velodrome_protocol::command::{Spec, flags};
-use velodrome_protocol::resp::{ArgumentRange, Proto};
+use velodrome_protocol::resp::{Args, ArgumentRange, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
@@ -234,6 +235,25 @@ impl Rounds {
     ) {
         let args = self.step(shard).args.push(args);
         self.add((shard, slot), origin, Task::Run, args);
+    }
+
+    /// Adds the only command of a round without copying it out of the buffer that has received it.
+    /// Returns false if it must be copied.
+    pub(super) fn add_in_place(
+        &mut self,
+        place: (u16, u16),
+        origin: Origin,
+        args: Args<'_>,
+        received: LargeRequest,
+    ) -> bool {
+        if self.len > 0 || !self.is_isolated() || !self.view.routes.is_local(place.0) {
+            return false;
+        }
+        let step = self.step(place.0);
+        let Some(range) = step.args.push_within(args, received.as_bytes()) else { return false };
+        step.received = Some(received);
+        self.add(place, origin, Task::Run, range);
+        true
     }
 
     /// Makes room for the arguments of commands that the next round will have for a shard.

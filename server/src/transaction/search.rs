@@ -1,11 +1,15 @@
 //! The coordinator of `FT.*`. The crate `velodrome_search` parses the commands and merges their parts.
 
 use std::iter;
+use std::sync::Arc;
 
 use velodrome_data::Failure;
 use velodrome_protocol::command::{Command, SearchCommand, find};
+use velodrome_protocol::resp::Encoder;
 use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
-use velodrome_search::{Query, Schema, fingerprint, keys_to_delete, write_info, write_results};
+use velodrome_search::{
+    Query, Schema, fingerprint, keys_to_delete, page_options, write_info, write_results,
+};
 use velodrome_transactions::{Call, Reply, Transaction};
 
 use crate::limits::DROP_INDEX_ROUNDS_MAX;
@@ -52,9 +56,8 @@ pub(super) async fn run(
     authorize(attempt, call, &schema, false)?;
     let words = [call.args.get(0), &id].into_iter().chain(call.args.slice(2).iter());
     match command {
-        SearchCommand::Search { query, .. } => {
-            let query = Query::parse(schema.into(), query.iter())?;
-            write_results(&query, &gather(attempt, words).await?, out).await;
+        SearchCommand::Search { .. } => {
+            search(attempt, schema.into(), &words.collect::<Vec<_>>(), out).await?
         }
         SearchCommand::Drop { deletes_documents, .. } => {
             if deletes_documents {
@@ -67,6 +70,30 @@ pub(super) async fn run(
         _ => write_info(name, &schema, &gather(attempt, words).await?, out),
     }
     Ok(())
+}
+
+/// Runs `FT.SEARCH`, given the words that the shards get.
+async fn search(
+    attempt: &mut Attempt,
+    schema: Arc<Schema>,
+    words: &[&[u8]],
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    let (mut query, mut options) =
+        (Query::parse(schema.clone(), with(&words[2..], &[]))?, Vec::new());
+    if let Some(skipping) = query.skipping_options() {
+        options = page_options(&query, &gather(attempt, with(words, &skipping)).await?).await;
+        query = Query::parse(schema, with(&words[2..], &options))?;
+    }
+    write_results(&query, &gather(attempt, with(words, &options)).await?, out).await;
+    Ok(())
+}
+
+fn with<'a>(
+    words: &'a [&'a [u8]],
+    options: &'a [Vec<u8>],
+) -> impl Iterator<Item = &'a [u8]> + Clone {
+    words.iter().copied().chain(options.iter().map(Vec::as_slice))
 }
 
 /// Whether a command that has succeeded takes all indexes with it, as a flush does in Redis.
@@ -88,9 +115,12 @@ pub(super) async fn edit(attempt: &mut Attempt, edit: IndexEdit) -> Result<(), F
     }
 }
 
-/// Libraries look for either half of this text.
+/// It has the words of each release of Redis and Valkey, because libraries look for them.
 fn unknown_index(name: &[u8]) -> String {
-    format!("ERR Unknown index name '{:.128}': no such index", String::from_utf8_lossy(name))
+    format!(
+        "ERR Unknown index name '{:.128}': no such index (index not found)",
+        String::from_utf8_lossy(name)
+    )
 }
 
 /// Checks that the user may read, or write, all keys that an index covers.

@@ -36,10 +36,12 @@ pub fn may_be_long(command: &Command<'_>) -> bool {
     }
     matches!(
         command,
-        Command::Hash {
-            command: HashCommand::Read(HashRead::GetAll | HashRead::Keys | HashRead::Values),
-            ..
-        } | Command::SetMembers { command: SetCommand::All, .. }
+        Command::PackedKeys { .. }
+            | Command::Hash {
+                command: HashCommand::Read(HashRead::GetAll | HashRead::Keys | HashRead::Values),
+                ..
+            }
+            | Command::SetMembers { command: SetCommand::All, .. }
             | Command::List { command: ListCommand::Range { .. }, .. }
             | Command::SortedSet {
                 command: SortedSetCommand::Range(_) | SortedSetCommand::RemoveRange(_),
@@ -85,6 +87,9 @@ fn has_long_work(
         Command::Packed { key, command } => {
             types::long::is_long(engine, command, (db, key), now_ms)
         }
+        Command::PackedKeys { keys, command } => {
+            types::long::is_long_on_keys(engine, command, (db, keys), now_ms)
+        }
         _ => has_many_rows(command, &|key| paged_view(engine, (db, key), now_ms)),
     }
 }
@@ -100,6 +105,7 @@ pub fn is_long_read(
         command,
         Command::SortedSet { command: SortedSetCommand::RemoveRange(_), .. }
             | Command::Packed { .. }
+            | Command::PackedKeys { .. }
     );
     !keeps_lock && !merges_or_sorts(command) && is_long(engine, command, db, now_ms)
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use velodrome_collections::{Kind, View};
 use velodrome_engine::{Engine, Key, is_string_tag};
-use velodrome_protocol::command::{End, MoveBatch, StreamId};
+use velodrome_protocol::command::{Command, End, MoveBatch, StreamId};
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 
 use super::Failure;
@@ -236,6 +236,13 @@ impl<'a> Operation<'a> {
             | Action::Discard(_)
             | Action::CheckStream { .. } => Access::Unrecorded,
         }
+    }
+
+    /// The command on its key, if it is a part of one of a packed type.
+    #[must_use]
+    pub fn packed_command(&self) -> Option<(Command<'_>, PackedRun)> {
+        let Action::Packed { request, mode } = &self.action else { return None };
+        Some((Command::decode(request.all()).ok()?, *mode))
     }
 
     /// About the length of the value that it stores, if that may be long.

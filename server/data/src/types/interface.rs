@@ -40,7 +40,7 @@ pub(crate) trait PackedType {
         out: &mut Encoder<'_>,
     ) -> impl Future<Output = Result<Outcome, Failure>> + Send;
 
-    /// About how many bytes a command must scan if the value has `value_len`. If they are many, the
+    /// The most bytes that a command may scan if the value has `value_len`. If they are many, the
     /// shard serves other clients whenever the command's [`Pace`] pauses.
     fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize;
 

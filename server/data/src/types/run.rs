@@ -92,13 +92,23 @@ pub(crate) fn run_trial(
 ) -> Result<(), Failure> {
     let bytes = of_type(engine.peek(key, ctx.now_ms), command)?.map(|item| item.value.as_bytes());
     let request = Request { value: bytes.as_deref(), ..request_of(engine, command, ctx) };
-    let old_len = request.value.map_or(0, <[u8]>::len);
-    let len = match complete(run_command(command.tag, request, out))? {
+    let outcome = complete(run_command(command.tag, request, out))?;
+    check_outcome(engine, key, request.value.map(<[u8]>::len), &outcome)
+}
+
+/// Fails unless an outcome could be stored in place of a value of `old_len`, given enough memory.
+pub(super) fn check_outcome(
+    engine: &Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    old_len: Option<usize>,
+    outcome: &Outcome,
+) -> Result<(), Failure> {
+    let len = match outcome {
         Outcome::Store(value) => value.len(),
-        Outcome::Splice(splices) => old_len + splices.as_list().growth(),
+        Outcome::Splice(splices) => old_len.unwrap_or(0) + splices.as_list().growth(),
         Outcome::Unchanged | Outcome::Send(..) | Outcome::Delete => return Ok(()),
     };
-    if request.value.is_none() {
+    if old_len.is_none() {
         check_creation(engine)?;
     }
     engine.check(key.bytes.len(), len).map_err(|error| engine_failure(engine, &error))

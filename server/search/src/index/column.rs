@@ -5,9 +5,8 @@ use smallvec::SmallVec;
 use super::pages::Pages;
 use super::postings::Postings;
 use super::{Number, allocated};
-use crate::document::{self, Document, Mismatch};
+use crate::document::{Document, Mismatch};
 use crate::schema::{Field, FieldKind};
-use crate::text::{self, lower_case};
 use crate::vector::Quantised;
 
 /// A document's values. One needs no allocation of its own.
@@ -69,11 +68,8 @@ impl Column {
         document: &Document<'_>,
     ) -> Result<(), Mismatch> {
         match (&mut self.cells, field.kind) {
-            (Cells::Tags(cells, postings), FieldKind::Tag { separator, is_case_sensitive }) => {
-                let strings = document.strings(field)?;
-                let tags = strings.iter().flat_map(|string| text::tags(string, separator));
-                let normalise = if is_case_sensitive { <[u8]>::to_vec } else { lower_case };
-                cells[number] = document::all(tags, |tag| Some(normalise(tag).into()))?;
+            (Cells::Tags(cells, postings), _) => {
+                cells[number] = document.tags(field)?;
                 cells[number].iter().for_each(|tag| postings.insert(tag, number));
             }
             (Cells::Numbers(cells), _) => cells[number] = document.numbers(field)?,

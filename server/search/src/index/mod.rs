@@ -24,9 +24,9 @@ use velodrome_engine::{Change, Effect};
 use velodrome_ring::indexes::IndexDefinitions;
 
 pub(crate) use self::table::{Index, State};
-use crate::limits::STEP_NS;
 use crate::schema::{Schema, fingerprint};
 use crate::source::Source;
+use crate::work::Work;
 
 /// The number of a document in an index.
 pub(crate) type Number = u32;
@@ -140,24 +140,6 @@ impl Indexes {
     /// The index that owns this schema, unless it was dropped.
     pub(crate) fn get(&mut self, schema: &Arc<Schema>) -> Option<&mut Index> {
         self.live.iter_mut().map(|(_, index)| index).find(|it| Arc::ptr_eq(it.schema(), schema))
-    }
-}
-
-/// The estimated time of the current step.
-#[derive(Debug, Default)]
-pub(crate) struct Work {
-    ns: usize,
-}
-
-impl Work {
-    #[inline]
-    pub(crate) fn add(&mut self, ns: usize) {
-        self.ns += ns;
-    }
-
-    #[inline]
-    pub(crate) fn is_used_up(&self) -> bool {
-        self.ns >= STEP_NS
     }
 }
 

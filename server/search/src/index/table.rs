@@ -12,10 +12,11 @@ use velodrome_engine::SLOT_COUNT;
 use super::column::Column;
 use super::pages::Pages;
 use super::postings::Postings;
-use super::{Number, Work, allocated};
+use super::{Number, allocated};
 use crate::limits::{CLAUSE_NS, LOOKUP_NS};
 use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
+use crate::work::Work;
 
 /// The memory of a number in a set whose nodes are half full.
 const SET_ENTRY_BYTES: usize = 12;
@@ -223,17 +224,19 @@ impl Index {
     ) -> Result<(), Obstacle> {
         let Entry { key, slot, .. } = &self.entries[number];
         source.check_committed(*slot)?;
-        work.add((2 + self.columns.len()) * LOOKUP_NS);
-        let Some(document) = source.stored(&self.schema, *slot, key) else {
+        work.add(2 * LOOKUP_NS);
+        let Some(item) = source.stored(&self.schema, *slot, key) else {
             self.remove(number);
             return Ok(());
         };
+        let document = source.open(item);
         work.add(document.len());
         self.mark_dirty(number);
         self.dirty.remove(&number);
         let mut state = State::Indexed;
         // A rejected document gets its other tags too, in case the bad field expires.
         for ((at, column), field) in (0..).zip(&mut self.columns).zip(&self.schema.fields) {
+            work.add(document.lookup_ns(&field.location));
             if column.fill(number, field, &document).is_err() && state == State::Indexed {
                 state = State::Rejected { field: at };
             }
@@ -306,7 +309,7 @@ impl Index {
             work.add(LOOKUP_NS);
             if tag == self.schema.tag() && self.schema.covers(key) && self.find(slot, key).is_none()
             {
-                match source.may_grow {
+                match source.may_list {
                     true => self.insert(slot, key),
                     false => outcome = Err(Obstacle::NoMemory),
                 }

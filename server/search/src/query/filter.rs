@@ -1,14 +1,14 @@
 //! The condition that a query puts on documents.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
 use super::Probe;
-use crate::document::Document;
 use crate::index::{Index, Number};
-use crate::limits::{CLAUSE_NS, COMPONENTS_PER_NS, LOOKUP_NS, SOUGHT_TAGS_MAX};
-use crate::text::{Pattern, Words};
+use crate::limits::{
+    CLAUSE_NS, COMPONENTS_PER_NS, INDEXED_TEST_NS_MAX, LOOKUP_NS, SOUGHT_TAGS_MAX,
+};
+use crate::text::{Pattern, Phrase};
+use crate::work::Work;
 
 #[derive(Debug)]
 pub(crate) enum Filter {
@@ -30,21 +30,10 @@ pub(crate) enum Filter {
     /// One of the fields has these words in a row. There is at least one.
     Words {
         fields: Vec<usize>,
-        phrase: Vec<Pattern>,
+        phrase: Phrase,
     },
     /// The document is within the radius of the probe with this number.
     Near(usize),
-}
-
-/// A document that a filter is tested on.
-pub(crate) struct Candidate<'a> {
-    index: &'a Index,
-    number: Number,
-    probes: &'a [Probe],
-    /// `None` while only its indexed values are used.
-    document: Option<&'a Document<'a>>,
-    /// By field: the words of each value, once a clause has needed them.
-    words: RefCell<BTreeMap<usize, Vec<Words>>>,
 }
 
 impl Filter {
@@ -67,34 +56,54 @@ impl Filter {
         }
     }
 
-    /// Whether a candidate matches; `None` if only its document can tell.
-    pub(crate) fn test(&self, candidate: &Candidate<'_>) -> Option<bool> {
-        let Candidate { index, number, probes, document, .. } = *candidate;
+    /// Whether a document's indexed values match. `None` if only a [`Reading`](super::Reading) can tell,
+    /// or if there are too many of them for one step.
+    pub(crate) fn test(
+        &self,
+        (index, number): (&Index, Number),
+        probes: &[Probe],
+        work: &mut Work,
+    ) -> Option<bool> {
         match self {
-            Self::All(all) => test_until(all, candidate, false),
-            Self::Any(any) => test_until(any, candidate, true),
-            Self::Not(filter) => filter.test(candidate).map(|matches| !matches),
+            _ if work.ns() > INDEXED_TEST_NS_MAX => None,
+            Self::All(clauses) | Self::Any(clauses) => {
+                let decisive = matches!(self, Self::Any(_));
+                let mut result = Some(!decisive);
+                for clause in clauses {
+                    match clause.test((index, number), probes, work) {
+                        Some(matches) if matches == decisive => return Some(decisive),
+                        Some(_) => {}
+                        None => result = None,
+                    }
+                }
+                result
+            }
+            Self::Not(filter) => filter.test((index, number), probes, work).map(|matches| !matches),
             Self::Tags { field, exact, wildcards } => {
-                Some(index.column(*field).tags(number).iter().any(|tag| {
-                    exact.binary_search_by(|it| it[..].cmp(tag)).is_ok()
-                        || wildcards.iter().any(|pattern| pattern.matches(tag))
-                }))
+                for tag in index.column(*field).tags(number) {
+                    let ns = CLAUSE_NS + wildcards.len() * (CLAUSE_NS + tag.len());
+                    if work.ns() + ns > INDEXED_TEST_NS_MAX {
+                        return None;
+                    }
+                    work.add(ns);
+                    if has_tag(exact, tag) || wildcards.iter().any(|pattern| pattern.matches(tag)) {
+                        return Some(true);
+                    }
+                }
+                Some(false)
             }
             Self::Range { field, bounds } => {
-                Some(index.column(*field).numbers(number).iter().any(|it| bounds.contains(it)))
+                let numbers = index.column(*field).numbers(number);
+                work.add(numbers.len());
+                Some(numbers.iter().any(|it| bounds.contains(it)))
             }
-            Self::Words { fields, phrase } => {
-                let document = document?;
-                Some(fields.iter().any(|field| candidate.has_phrase(document, *field, phrase)))
+            Self::Words { .. } => None,
+            Self::Near(at) => {
+                let may_be_near = probes[*at]
+                    .lower_bound(index, number)
+                    .is_some_and(|it| it <= probes[*at].radius);
+                (!may_be_near).then_some(false)
             }
-            Self::Near(at) => match (&probes[*at], document) {
-                (probe, Some(document)) => Some(probe.distance(index.schema(), document).is_some()),
-                (probe, None) => {
-                    let may_be_near =
-                        probe.lower_bound(index, number).is_some_and(|it| it <= probe.radius);
-                    (!may_be_near).then_some(false)
-                }
-            },
         }
     }
 
@@ -105,7 +114,7 @@ impl Filter {
                 Self::All(all) | Self::Any(all) => all.iter().map(|it| it.cost_ns(probes)).sum(),
                 Self::Not(filter) => filter.cost_ns(probes),
                 Self::Tags { exact, .. } if self.has_postings() => exact.len() * LOOKUP_NS,
-                Self::Tags { wildcards, .. } => LOOKUP_NS + wildcards.len() * CLAUSE_NS,
+                Self::Tags { .. } => LOOKUP_NS,
                 Self::Near(at) => probes[*at].dimensions() / COMPONENTS_PER_NS,
                 Self::Range { .. } | Self::Words { .. } => 0,
             }
@@ -117,35 +126,6 @@ impl Filter {
     }
 }
 
-/// Tests clauses until one has the result that decides for all.
-fn test_until(clauses: &[Filter], candidate: &Candidate<'_>, decisive: bool) -> Option<bool> {
-    let mut result = Some(!decisive);
-    for clause in clauses {
-        match clause.test(candidate) {
-            Some(matches) if matches == decisive => return Some(decisive),
-            Some(_) => {}
-            None => result = None,
-        }
-    }
-    result
-}
-
-impl<'a> Candidate<'a> {
-    #[inline]
-    pub(crate) fn new(
-        (index, number): (&'a Index, Number),
-        probes: &'a [Probe],
-        document: Option<&'a Document<'a>>,
-    ) -> Self {
-        Self { index, number, probes, document, words: RefCell::default() }
-    }
-
-    fn has_phrase(&self, document: &Document<'_>, field: usize, phrase: &[Pattern]) -> bool {
-        let (schema, mut words) = (self.index.schema(), self.words.borrow_mut());
-        let values = words.entry(field).or_insert_with(|| {
-            let strings = document.strings(&schema.fields[field]).into_iter().flatten();
-            strings.map(|string| Words::of(&string, &schema.stop_words)).collect()
-        });
-        values.iter().any(|words| words.has_phrase(phrase))
-    }
+pub(super) fn has_tag(sorted: &[Vec<u8>], tag: &[u8]) -> bool {
+    sorted.binary_search_by(|it| it[..].cmp(tag)).is_ok()
 }

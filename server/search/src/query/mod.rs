@@ -2,22 +2,30 @@
 
 mod filter;
 mod parse;
+mod reading;
 
 use std::sync::Arc;
 
 use velodrome_data::Failure;
 
-pub(crate) use self::filter::{Candidate, Filter};
+pub(crate) use self::filter::Filter;
+pub(crate) use self::reading::Reading;
 use crate::arguments::{Arguments, quoted, unsupported};
 use crate::document::Document;
 use crate::index::{Index, Number};
-use crate::limits::{OPTION_ARGS_MAX, RESULTS_MAX};
+use crate::limits::{COPIED_OFFSET_MAX, OPTION_ARGS_MAX, RESULTS_MAX};
 use crate::schema::{FieldKind, Location, Schema};
 use crate::vector::Target;
 
 const SEARCH: &str = "FT.SEARCH";
 /// How many documents ahead a scan prefetches vectors.
 const PREFETCH_DISTANCE: Number = 2;
+
+/// The option with which a coordinator sends [`Query::after`].
+pub(crate) const AFTER: &str = "_AFTER";
+
+/// Bytes that compare as the results are ordered, and the key that breaks ties.
+pub(crate) type Rank = (Vec<u8>, Box<[u8]>);
 
 /// A parsed `FT.SEARCH`.
 #[derive(Debug)]
@@ -34,6 +42,9 @@ pub struct Query {
     pub(crate) content: Content,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
+    /// Only documents behind this one are results; see [`Query::skipping_options`].
+    pub(crate) after: Option<Rank>,
+    /// 0 means none, and `None` the node's default.
     pub(crate) timeout_ms: Option<u64>,
     /// From dialect 3 on, a JSON field is returned as an array of all its matches.
     pub(crate) returns_arrays: bool,
@@ -90,7 +101,8 @@ struct Options<'a> {
     returned: Option<Vec<&'a [u8]>>,
     sort_by: Option<(&'a [u8], bool)>,
     limit: Option<(usize, usize)>,
-    timeout_ms: usize,
+    after: Option<Rank>,
+    timeout_ms: Option<u64>,
     /// Names and values in turn.
     parameters: Vec<&'a [u8]>,
     dialect: Option<usize>,
@@ -107,7 +119,8 @@ impl Query {
     ) -> Result<Self, Failure> {
         let mut args = Arguments::new(words);
         let (text, options) = (args.value(SEARCH)?, Options::parse(&mut args)?);
-        let dialect = options.dialect.unwrap_or(1);
+        // Redis has parameters only from dialect 2 on, which is the default in Valkey.
+        let dialect = options.dialect.unwrap_or(if options.parameters.is_empty() { 1 } else { 2 });
         let parsed = parse::query(text, &schema, &options.parameters, dialect)?;
         let (offset, limit) = options.limit.unwrap_or((0, 10));
         if offset.saturating_add(limit) > RESULTS_MAX || parsed.nearest > Some(RESULTS_MAX) {
@@ -124,7 +137,8 @@ impl Query {
             content: Content::Nothing,
             offset,
             limit,
-            timeout_ms: (options.timeout_ms > 0).then_some(options.timeout_ms as u64),
+            after: options.after,
+            timeout_ms: options.timeout_ms,
             returns_arrays: dialect >= 3,
         };
         query.order = options.sort_by.map(|it| query.order_of(it)).transpose()?;
@@ -132,6 +146,15 @@ impl Query {
             query.content = query.content_of(options.returned)?;
         }
         Ok(query)
+    }
+
+    /// For a late page: the options to append for a first scan, which ranks the documents before
+    /// the page without copying them. [`page_options`](crate::page_options) reads its parts.
+    #[must_use]
+    pub fn skipping_options(&self) -> Option<Vec<Vec<u8>>> {
+        let copies = self.limit > 0 && !matches!(self.content, Content::Nothing);
+        (copies && self.nearest.is_none() && self.offset > COPIED_OFFSET_MAX)
+            .then(|| ["NOCONTENT", "LIMIT", "0", &self.offset.to_string()].map(Vec::from).into())
     }
 
     /// The clause of `KNN`.
@@ -232,7 +255,10 @@ impl<'a> Options<'a> {
                     options.sort_by = Some((name, !args.accept("ASC") && args.accept("DESC")));
                 }
                 "LIMIT" => options.limit = Some((args.count(&option)?, args.count(&option)?)),
-                "TIMEOUT" => options.timeout_ms = args.count(&option)?,
+                "TIMEOUT" => options.timeout_ms = Some(args.count(&option)? as u64),
+                AFTER => {
+                    options.after = Some((args.value(AFTER)?.into(), args.value(AFTER)?.into()))
+                }
                 "PARAMS" => options.parameters = args.list(&option, OPTION_ARGS_MAX)?,
                 "DIALECT" => options.dialect = Some(args.count(&option)?),
                 // Nothing is stemmed, and the count is always exact.

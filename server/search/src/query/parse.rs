@@ -11,7 +11,7 @@
 //! A minus directly before a digit is the sign of a number, which is a word.
 //!
 //! This is the precedence of Redis's dialect 2. Dialect 1 binds `|`, `-` and field names differently,
-//! so there a query that depends on it is refused.
+//! so there a query that depends on it is refused, apart from `@field:two words`. And it has no `'phrase'`.
 
 use std::ops::Bound;
 
@@ -22,7 +22,7 @@ use super::{Filter, Probe, SEARCH};
 use crate::arguments::{self, quoted, unsupported};
 use crate::limits::{QUERY_BYTES_MAX, QUERY_CLAUSES_MAX, QUERY_DEPTH_MAX, VECTOR_CLAUSES_MAX};
 use crate::schema::{FieldKind, Schema};
-use crate::text::{Pattern, Words, is_in_word, lower_case, take_character};
+use crate::text::{Pattern, Phrase, Words, is_in_word, lower_case, take_character};
 use crate::vector::{self, Target};
 
 const AMBIGUOUS: &str = "ERR dialects 1 and 2 read this query differently: add parentheses around \
@@ -179,7 +179,11 @@ impl<'a> Parser<'a> {
         self.expect(":")?;
         let is_text = |at: &usize| matches!(self.schema.fields[*at].kind, FieldKind::Text { .. });
         if fields.iter().all(is_text) && !matches!(self.peek(), Some(b'{' | b'[')) {
-            return self.clause(Some(&fields));
+            return if self.is_dialect_1 {
+                self.run_of_words(&fields)
+            } else {
+                self.clause(Some(&fields))
+            };
         }
         self.count_clauses(1)?;
         let field = &self.schema.fields[fields[0]];
@@ -202,6 +206,27 @@ impl<'a> Parser<'a> {
         let (name, kind) = (quoted(&field.name), field.kind.name());
         Err(format!("ERR Syntax error: '{name}' is a {kind} field, so write @{name}:{expected}")
             .into())
+    }
+
+    /// In dialect 1, a field name covers the plain words that follow it, unless one of the first two is
+    /// a stop word.
+    fn run_of_words(&mut self, fields: &[usize]) -> Clause {
+        let (mut all, mut count, mut scope) = (Vec::new(), 0, Some(fields));
+        while self.is_at_plain_word() {
+            all.extend(self.clause(scope)?);
+            count += 1;
+            if count <= 2 && all.len() < count {
+                scope = None;
+            }
+        }
+        if count == 0 { self.clause(scope) } else { Ok(join(all, Filter::All)) }
+    }
+
+    fn is_at_plain_word(&mut self) -> bool {
+        self.skip_separators();
+        let mut rest = self.rest;
+        while take_character(&mut rest, is_in_word).is_some() {}
+        rest.len() < self.rest.len() && !rest.starts_with(b"*")
     }
 
     fn field(&mut self) -> Result<usize, Failure> {
@@ -244,17 +269,16 @@ impl<'a> Parser<'a> {
         }
         let pattern = Pattern { text: lower_case(&text), is_open_before, is_open_after };
         let is_ignored = pattern.is_exact() && self.schema.stop_words.contains(&pattern.text);
-        Ok((!is_ignored).then(|| self.words_in(scope, vec![pattern])))
+        Ok((!is_ignored).then(|| self.words_in(scope, Phrase::of_pattern(&pattern))))
     }
 
     fn phrase(&mut self, scope: Option<&[usize]>) -> Clause {
         let words = Words::of(self.in_quotes()?, &self.schema.stop_words);
         self.count_clauses(words.iter().count())?;
-        let phrase: Vec<_> = words.iter().map(|word| Pattern::exact(word.into())).collect();
-        Ok((!phrase.is_empty()).then(|| self.words_in(scope, phrase)))
+        Ok(words.iter().next().map(|_| self.words_in(scope, Phrase::of_words(&words))))
     }
 
-    fn words_in(&self, scope: Option<&[usize]>, phrase: Vec<Pattern>) -> Filter {
+    fn words_in(&self, scope: Option<&[usize]>, phrase: Phrase) -> Filter {
         let is_text = |at: &usize| matches!(self.schema.fields[*at].kind, FieldKind::Text { .. });
         let all = || (0..self.schema.fields.len()).filter(is_text).collect();
         Filter::Words { fields: scope.map_or_else(all, <[usize]>::to_vec), phrase }
@@ -381,9 +405,7 @@ impl<'a> Parser<'a> {
                  {expected} bytes; it has {len} bytes"
             )
         })?;
-        let target =
-            Target::new(vector, metric).ok_or("ERR a zero vector has no cosine distance")?;
-        Ok(Probe { field, target, radius, name: None })
+        Ok(Probe { field, target: Target::new(vector, metric), radius, name: None })
     }
 
     fn attributes(&mut self, probe: &mut Probe) -> Result<(), Failure> {
@@ -497,7 +519,10 @@ impl<'a> Parser<'a> {
     }
 
     fn skip_separators(&mut self) {
-        while self.peek().is_some_and(|byte| SEPARATORS.contains(&byte)) {
+        while self
+            .peek()
+            .is_some_and(|byte| SEPARATORS.contains(&byte) || self.is_dialect_1 && byte == b'\'')
+        {
             self.rest = &self.rest[1..];
         }
     }

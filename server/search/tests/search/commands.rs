@@ -187,7 +187,7 @@ fn info_has_the_attributes_of_redis_and_names_a_rejected_document() {
          SEPARATOR ; CASESENSITIVE identifier n attribute n type NUMERIC SORTABLE UNF identifier",
         "type TEXT WEIGHT 2 SORTABLE NOSTEM identifier v attribute v type VECTOR algorithm FLAT \
          data_type FLOAT32 dim 2 distance_metric COSINE num_docs 4 ",
-        "hash_indexing_failures 1 indexing 0 percent_indexed 1 ",
+        "hash_indexing_failures 1 total_indexing_time 0 indexing 0 percent_indexed 1 ",
         "Field 'n' is not a number, or has too many values last indexing error key d:bad",
     ] {
         assert!(info.contains(expected), "{expected} is not in {info}");
@@ -225,12 +225,11 @@ fn errors_name_their_cause() {
         ("FT.SEARCH i '@n:[1 x]'".into(), "expected a number"),
         ("FT.SEARCH i (fox".into(), "near the end"),
         ("FT.SEARCH i * SORTBY none".into(), "`none` not loaded nor in schema"),
-        ("FT.SEARCH i * LIMIT 1 10000".into(), "limited to 10000"),
-        ("FT.SEARCH i '*=>[KNN 10001 @v $x]' PARAMS 2 x <1,0>".into(), "limited to 10000"),
+        ("FT.SEARCH i * LIMIT 1 1000000".into(), "limited to 1000000"),
+        ("FT.SEARCH i '*=>[KNN 1000001 @v $x]' PARAMS 2 x <1,0>".into(), "limited to 1000000"),
         ("FT.SEARCH i '*=>[KNN 1 @v $x]'".into(), "No such parameter `x`"),
         ("FT.SEARCH i '*=>[KNN 1 @v $x]' PARAMS 2 x <1>".into(), "8 bytes; it has 4"),
         ("FT.SEARCH i '*=>[KNN 1 @v $x]' PARAMS 2 x <1,NaN>".into(), "finite"),
-        ("FT.SEARCH i '*=>[KNN 1 @v $x]' PARAMS 2 x <0,0>".into(), "zero vector"),
         (format!("FT.SEARCH i {}", "(".repeat(65)), "at most 64 levels"),
         (format!("FT.SEARCH i {}", "-".repeat(60_000)), "at most 64 levels"),
         (format!("FT.SEARCH i {}", "x".repeat(65_537)), "64 KiB"),
@@ -247,7 +246,7 @@ fn dialect_1_refuses_only_what_dialect_2_reads_differently() {
     let mut shard = hashes();
     let mut run =
         |query, dialect| shard.send(&format!("FT.SEARCH i '{query}' NOCONTENT {dialect}"));
-    for query in ["a1 b1 | c1", "-fox quick", "-fox | quick", "@text:quick fox", "@text:fox|dogs"] {
+    for query in ["a1 b1 | c1", "-fox quick", "-fox | quick", "@text:quick fo*", "@text:fox|dogs"] {
         assert!(run(query, "").contains("send DIALECT 2"), "{query}");
         assert!(!run(query, "DIALECT 2").starts_with('-'), "{query}");
     }
@@ -260,6 +259,28 @@ fn dialect_1_refuses_only_what_dialect_2_reads_differently() {
     ] {
         assert_eq!(run(query, ""), run(query, "DIALECT 2"), "{query}");
     }
+}
+
+#[test]
+fn in_dialect_1_a_field_covers_a_run_of_words() {
+    let mut shard = hashes();
+    for (query, expected) in [
+        ("@text:fox quick", "1 d:1"),
+        ("@text:dogs b", "0"),
+        ("@text:dogs of b", "1 d:2"),
+        ("@text:brown quick @n:[2 3]", "1 d:2"),
+        ("(@text:'fox quick')", "1 d:1"),
+        ("(@text:'do*')", "1 d:2"),
+    ] {
+        assert_eq!(shard.send(&format!("FT.SEARCH i \"{query}\" NOCONTENT")), expected, "{query}");
+    }
+    assert_eq!(shard.send("FT.SEARCH i '@text:dogs b' NOCONTENT DIALECT 2"), "1 d:2");
+}
+
+#[test]
+fn a_zero_vector_lists_the_documents_at_distance_1() {
+    let request = "FT.SEARCH i '-@tag:{red}=>[KNN 9 @v $x AS d]' PARAMS 2 x <0,0> RETURN 1 d";
+    assert_eq!(hashes().send(request), "2 d:2 d 1 d:4 d 1");
 }
 
 #[test]

@@ -5,3 +5,4 @@ mod hostile;
 mod memory;
 mod model;
 mod shard;
+mod work;

@@ -18,7 +18,7 @@ use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 use crate::admin::{self, After};
 use crate::cluster::ledger;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
-use crate::mail::batch::{Message, Request, SERVED_PART, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Message, Request, SERVED_PART, Ticket, TransactionId};
 use crate::mail::client::Identity;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
@@ -69,6 +69,7 @@ impl Shard {
     ) -> Outcome {
         let (caller, client, conn) =
             (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
+        let caller = Caller { proto: super::search::reply_proto(session, &work), ..caller };
         let job = Job { work, caller, client_shard: self.env.id, client };
         let (id, start) = self.create(job, Recipient::Client { conn, reply_index: None }, start);
         self.worker.transaction(id).exchange.get().written_groups =
@@ -435,7 +436,13 @@ impl Shard {
         }
     }
 
-    fn send_for(&mut self, id: TransactionId, mut to: u16, message: Message, wire: &mut impl Wire) {
+    pub(super) fn send_for(
+        &mut self,
+        id: TransactionId,
+        mut to: u16,
+        message: Message,
+        wire: &mut impl Wire,
+    ) {
         let mut message = match message {
             Message::Commit(request)
                 if Some(request.id.coordinator) == self.store.replication().me

@@ -510,6 +510,11 @@ impl<'s, W: Wire> Direct<'s, W> {
         let (slot, writes) =
             (self.slots().select(operation.db).of(&operation.key), operation.writes());
         let owner = self.enter(slot, Mode::of(writes))?;
+        if let Some((command, _)) = operation.packed_command()
+            && self.shard.is_long_in(owner, &command, operation.db)
+        {
+            return Err(Waits);
+        }
         let spec = self.running.as_ref().map(|call| call.spec);
         let output = self.operate((owner, slot, writes), spec, |shard, participant, op, ctx| {
             step::apply(

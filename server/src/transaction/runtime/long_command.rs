@@ -4,8 +4,10 @@
 //! meanwhile. A read only takes a snapshot here, from which its coordinator writes the reply
 //! without a lock. A removal, and a command of a packed type, proceed in steps under their lock.
 
-use velodrome_data::{self as data, ExecContext, Failure, ItemTransfer, LongPacked, Removal};
-use velodrome_engine::Key;
+use velodrome_data::{
+    self as data, ExecContext, Failure, ItemTransfer, LongPacked, Output, PackedRun, Removal,
+};
+use velodrome_engine::{Key, LargeRequest};
 use velodrome_protocol::command::{Command, Route};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;
@@ -36,11 +38,12 @@ impl Shard {
         &self,
         participant: &Participant,
         (command, caller): (&Command<'_>, Caller),
+        received: Option<&LargeRequest>,
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Option<LongOperation> {
         let (engine, db, now_ms) = (self.store.engine(), caller.db, ctx.now_ms);
-        if let Some(work) = LongPacked::of(engine, command, (db, caller.proto), ctx) {
+        if let Some(work) = LongPacked::of(engine, command, (db, caller.proto), received, ctx) {
             return Some(LongOperation::Packed { work: Box::new(work), began_ns: wire.now_ns() });
         }
         if let Some(removal) = Removal::of(engine, command, db, now_ms) {
@@ -92,6 +95,45 @@ impl Shard {
         Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
     }
 
+    /// Continues the part of a command that concerns one of its keys, such as that of `JSON.MGET`.
+    pub(super) fn run_long_part(
+        &mut self,
+        participant: &mut Participant,
+        long: &mut LongOperation,
+        (command, caller): (&Command<'_>, Caller),
+        mode: PackedRun,
+        ctx: &ExecContext,
+        wire: &impl Wire,
+    ) -> Result<OpResult, Stop> {
+        if let (PackedRun::Trial, LongOperation::Packed { work, .. }, Route::Key(key)) =
+            (mode, &mut *long, command.route())
+        {
+            self.step_packed(work, wire)?;
+            let (engine, key) =
+                (self.store.engine(), data::hash_key(self.store.engine(), caller.db, key));
+            return Ok(OpResult::Output(
+                work.finish_trial(engine, &key, ctx).map(|()| Output::Done),
+            ));
+        }
+        match self.run_long(participant, long, (command, caller), ctx, wire)? {
+            OpResult::Reply { bytes, value: None, .. } => {
+                Ok(OpResult::Output(Ok(Output::Reply(bytes))))
+            }
+            _ => unreachable!("a part replies with an array or a status"),
+        }
+    }
+
+    /// Runs a command until only its end is left, or until the time slice is over.
+    fn step_packed(&mut self, work: &mut LongPacked, wire: &impl Wire) -> Result<(), Stop> {
+        while !work.step() {
+            self.env.budget.check_time(wire.now_ns());
+            if self.env.budget.slice_expired() {
+                return Err(Stop::Paused);
+            }
+        }
+        Ok(())
+    }
+
     fn run_packed(
         &mut self,
         participant: &mut Participant,
@@ -100,13 +142,8 @@ impl Shard {
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
+        self.step_packed(work, wire)?;
         let Self { store, env, .. } = self;
-        while !work.step() {
-            env.budget.check_time(wire.now_ns());
-            if env.budget.slice_expired() {
-                return Err(Stop::Paused);
-            }
-        }
         let writes = match command {
             Command::Packed { command, .. } if command.writes => Writes::OneKey,
             _ => Writes::Nothing,

@@ -24,6 +24,7 @@ mod participate;
 mod pipelining;
 mod relocation;
 mod remote;
+mod search;
 mod swap;
 mod validated_read;
 mod watch;

@@ -49,7 +49,7 @@ impl Shard {
         let outcome = match participant.failure {
             Some(_) if may_abort => Err(Stop::Unavailable(Unavailable::Retry)),
             Some(text) => Err(Stop::Failed(text.into())),
-            None if self.is_displaced_op(participant, op, &step.step.args) => {
+            None if self.is_displaced_op(participant, op, &step.step) => {
                 Err(Stop::Unavailable(Unavailable::Retry))
             }
             None => self.perform(participant, step, wire),
@@ -111,7 +111,24 @@ impl Shard {
         let ctx = ExecContext { now_ms, ..self.env.context_of(&caller) };
         let minds_eviction = step.step.rollback == Rollback::AlsoForEviction;
         let args = match task {
-            Task::Run => step.step.args.get(request.args),
+            Task::Run => step.step.args_of(op),
+            Task::Apply(operation)
+                if let Some((command, mode)) = operation.packed_command()
+                    && let call = (&command, caller)
+                    && let Some(mut long) = step
+                        .long
+                        .take()
+                        .or_else(|| self.long_operation(participant, call, None, &ctx, wire)) =>
+            {
+                let result = self
+                    .store
+                    .admit_operation(&mut self.env, participant, op, operation, minds_eviction)
+                    .and_then(|()| {
+                        self.run_long_part(participant, &mut long, call, mode, &ctx, wire)
+                    });
+                step.long = matches!(result, Err(Stop::Paused)).then_some(long);
+                return result;
+            }
             Task::Apply(operation) => {
                 let store = (&mut *self.store, participant);
                 let output = apply(&mut self.env, store, (op, operation), (&ctx, minds_eviction))?;
@@ -150,7 +167,15 @@ impl Shard {
         {
             return Ok(OpResult::LongValues);
         }
-        let begin = || self.long_operation(participant, (command, caller), &ctx, wire);
+        let begin = || {
+            self.long_operation(
+                participant,
+                (command, caller),
+                step.step.received.as_ref(),
+                &ctx,
+                wire,
+            )
+        };
         if let Some(mut long) = step.long.take().or_else(begin) {
             self.admit_data_command(participant, op, call, minds_eviction)?;
             let result = self.run_long(participant, &mut long, (command, caller), &ctx, wire);

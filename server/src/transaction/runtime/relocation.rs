@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use velodrome_control::ControlRequest;
 use velodrome_protocol::command::Command;
-use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
+use velodrome_protocol::resp::Encoded;
 use velodrome_ring::colocation::{MoveEnd, Relocated};
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
 use crate::mail::batch::Request;
-use crate::mail::step::{Op, Task};
+use crate::mail::step::{Op, Task, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::Shard;
 use crate::transaction::attempt::failure_of;
@@ -25,7 +25,7 @@ impl Shard {
         &self,
         participant: &Participant,
         op: &Op,
-        args: &ArgumentBuffer,
+        step: &TransactionStep,
     ) -> bool {
         let (colocation, Request { caller, slot, .. }) = (&self.env.routes.colocation, &op.request);
         if let Some(generation) = generation_of(caller) {
@@ -47,7 +47,7 @@ impl Shard {
             }
             Task::Run
                 if let Ok(Call { spec, command, .. }) =
-                    Call::decode(args.get(op.request.args), Source::Client) =>
+                    Call::decode(step.args_of(op), Source::Client) =>
             {
                 let watched = if let Command::Watch { keys } = command {
                     Some(slots.of(keys.key(0)))

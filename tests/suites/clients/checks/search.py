@@ -89,6 +89,22 @@ def info_has_the_layout_that_redisvl_reads_by_position(node: Node, protocol: int
 
 
 @check
+def info_has_the_positions_that_node_redis_4_reads(node: Node) -> None:
+    with indexed(node) as conn:
+        info = call(conn, "FT.INFO index")
+    equal((len(info), info[9]), (68, DOCUMENTS))
+
+
+@check
+def glide_gets_arrays_in_resp3(node: Node) -> None:
+    with indexed(node, 3) as conn, RawClient(node) as resp2:
+        equal(call(conn, "CLIENT SETINFO LIB-NAME GlidePy"), b"+OK")
+        for request in ("FT.SEARCH", "index", "*"), ("FT.INFO", "index"):
+            equal(conn.call(*request), resp2.call(*request))
+        equal(conn.call("HGETALL", "doc:1")[:1], b"%")
+
+
+@check
 def the_node_reports_the_module(node: Node) -> None:
     with indexed(node) as conn:
         equal(call(conn, "FT.SEARCH index * LIMIT 0 0"), [DOCUMENTS])
@@ -105,6 +121,7 @@ def errors_name_their_cause(node: Node, protocol: int) -> None:
             # Libraries match these texts.
             (CREATE, "Index already exists"),
             ("FT.INFO none", "Unknown index name"),
+            ("FT.INFO none", "not found"),
             ("FT.SEARCH none *", "no such index"),
             ("FT.DROPINDEX none", "no such index"),
             ("FT.SEARCH index * SCORER BM25", "does not support the option SCORER"),
@@ -128,8 +145,8 @@ def each_limit_is_reached_but_not_exceeded(node: Node) -> None:
         for maximum, line_of in [
             (128, lambda n: "FT.CREATE wide SCHEMA " + " ".join(f"f{it} TAG" for it in range(n))),
             (32_768, lambda n: f"FT.CREATE long SCHEMA v {VECTOR.replace('DIM 2', f'DIM {n}')}"),
-            (10_000, lambda n: f"FT.SEARCH index * LIMIT 1 {n - 1}"),
-            (10_000, lambda n: f"FT.SEARCH index '*=>[KNN {n} @v $v]' PARAMS 2 v AAAAAAAA DIALECT 2"),
+            (1_000_000, lambda n: f"FT.SEARCH index * LIMIT 1 {n - 1}"),
+            (1_000_000, lambda n: f"FT.SEARCH index '*=>[KNN {n} @v $v]' PARAMS 2 v AAAAAAAA DIALECT 2"),
             (64, lambda n: f"FT.SEARCH index {'(' * n}row{')' * n}"),
             (64, lambda n: f"FT.SEARCH index {'x' * (n << 10)}"),
         ]:

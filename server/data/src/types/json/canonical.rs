@@ -207,6 +207,7 @@ impl Parser<'_> {
         self.string(meter).await?;
         let name = &self.value.text[start..];
         let name_hash = xxhash_rust::xxh3::xxh3_64(name) as u32;
+        meter.reserve(&mut self.members, 1).await;
         self.members.push(Member { start, name_len: name.len() as u32, name_hash });
         meter.advance(name.len().min(PACKED_STEP_BYTES)).await?;
         if self.token(EOF_IN_OBJECT)? != b':' {

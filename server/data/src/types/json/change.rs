@@ -73,7 +73,10 @@ impl Change {
         edits: &mut Edits,
         meter: &mut Meter,
     ) -> Result<Vec<Report>, Failure> {
-        let (mut reports, mut order) = (Vec::with_capacity(matches.len()), Vec::new());
+        meter.count_changes(matches.len()).await?;
+        edits.expect(matches.len(), 0);
+        let (mut reports, mut order) =
+            (Vec::with_capacity(matches.len()), Vec::with_capacity(matches.len()));
         for_each(matches.len(), 0..matches.len(), |index| {
             reports.push(Report::Skipped);
             order.extend(kind.is_none_or(|kind| matches[index].kind() == kind).then_some(index));
@@ -141,7 +144,7 @@ impl Change {
             Self::Toggle => {
                 let range = node.range(meter).await?;
                 let is_set = node.text()[range.start] == b'f';
-                edits.replace(range, if is_set { b"true" } else { b"false" })?;
+                edits.replace(range, if is_set { b"true" } else { b"false" }, meter).await?;
                 Ok(Report::Boolean(is_set))
             }
             Self::Add(operand) | Self::Multiply(operand) => {
@@ -149,19 +152,20 @@ impl Change {
                 let result = self.calculate(Number::of(&node.text()[range.clone()]), operand)?;
                 let mut text = Vec::new();
                 result.write(&mut text);
-                edits.replace(range, &text)?;
+                edits.replace(range, &text, meter).await?;
                 Ok(Report::Number(result))
             }
             Self::AppendText(ref suffix) => {
                 let old = node.bytes(meter).await?;
-                edits.insert(node.start() + old.len() - 1, &[&suffix[1..suffix.len() - 1]])?;
+                edits
+                    .insert(node.start() + old.len() - 1, &[&suffix[1..suffix.len() - 1]], meter)
+                    .await?;
                 let old_len = unquote(old, meter).await?.len();
                 Ok(Report::Len(old_len + unquote(suffix, meter).await?.len()))
             }
             Self::Insert { index, ref elements, count } => {
                 elements.check_depth(node.depth())?;
                 let len = insert(node, index, &elements.text, edits, meter).await?;
-                meter.count_copy(elements.text.len()).await;
                 Ok(Report::Len(len + count))
             }
             Self::Pop { index } => pop(node, index, edits, meter).await,
@@ -204,9 +208,9 @@ async fn insert(
         None => None,
     };
     match next {
-        Some(next) => edits.insert(next.start(), &[elements, b","])?,
-        None if len == 0 => edits.insert(end, &[elements])?,
-        None => edits.insert(end, &[b",", elements])?,
+        Some(next) => edits.insert(next.start(), &[elements, b","], meter).await?,
+        None if len == 0 => edits.insert(end, &[elements], meter).await?,
+        None => edits.insert(end, &[b",", elements], meter).await?,
     }
     Ok(len)
 }

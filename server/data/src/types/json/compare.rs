@@ -8,6 +8,11 @@ use super::number::Number;
 use super::string::unquote;
 use crate::Failure;
 
+/// Entering two containers, or advancing in them.
+const LEVEL_NS: usize = 50;
+/// Parsing a number.
+const PARSE_NS: usize = 50;
+
 /// Whether `3` equals `3.0`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Numbers {
@@ -39,11 +44,15 @@ pub(super) async fn equal<'a>(
             }
             kind => {
                 let (one, other) = (one.bytes(meter).await?, other.bytes(meter).await?);
-                let is_equal = match (kind, numbers) {
-                    (Kind::Number, Numbers::ByValue) => {
-                        Number::of(one).compare(Number::of(other)).is_eq()
-                    }
-                    (Kind::Number, Numbers::ByTypeAndValue) => Number::of(one) == Number::of(other),
+                let is_integer = |text: &[u8]| !text.iter().any(|it| matches!(it, b'.' | b'e'));
+                // An integer has one spelling.
+                let must_parse = kind == Kind::Number && !(is_integer(one) && is_integer(other));
+                if must_parse {
+                    meter.advance(2 * PARSE_NS).await?;
+                }
+                let is_equal = match (must_parse, numbers) {
+                    (true, Numbers::ByValue) => Number::of(one).compare(Number::of(other)).is_eq(),
+                    (true, Numbers::ByTypeAndValue) => Number::of(one) == Number::of(other),
                     _ => one == other,
                 };
                 if !is_equal {
@@ -52,6 +61,9 @@ pub(super) async fn equal<'a>(
             }
         }
         (one, other) = loop {
+            if !open.is_empty() {
+                meter.advance(LEVEL_NS).await?;
+            }
             let pair = match open.last_mut() {
                 None => return Ok(true),
                 Some(Pairs::Members(ones, others)) => (ones.pop(), others.pop()),
@@ -80,7 +92,10 @@ pub(super) async fn order(
     }
     let (one, other) = (one.bytes(meter).await?, other.bytes(meter).await?);
     Ok(Some(match kind {
-        Kind::Number => Number::of(one).compare(Number::of(other)),
+        Kind::Number => {
+            meter.advance(2 * PARSE_NS).await?;
+            Number::of(one).compare(Number::of(other))
+        }
         Kind::String => unquote(one, meter).await?.cmp(&unquote(other, meter).await?),
         // `false` precedes `true` as text too.
         _ => one.cmp(other),

@@ -62,7 +62,7 @@ pub(super) async fn clear(
         match (node.kind(), &document[range.clone()]) {
             (_, b"[]" | b"{}" | b"0" | b"0.0" | b"-0.0") => continue,
             (Kind::Array | Kind::Object, _) => edits.remove(range.start + 1..range.end - 1),
-            (Kind::Number, _) => edits.replace(range, b"0")?,
+            (Kind::Number, _) => edits.replace(range, b"0", meter).await?,
             _ => continue,
         }
         cleared += 1;

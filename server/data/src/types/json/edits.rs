@@ -7,6 +7,7 @@ use velodrome_engine::Splices;
 
 use super::meter::Meter;
 use super::node::Node;
+use crate::limits::PACKED_STEP_BYTES;
 use crate::types::{Outcome, Request};
 use crate::{Budget, Failure, TOO_LONG};
 
@@ -25,7 +26,17 @@ impl Edits {
         Self { splices: Splices::default(), grown: 0, value_len_max, budget }
     }
 
-    pub(super) fn replace(&mut self, range: Range<usize>, bytes: &[u8]) -> Result<(), Failure> {
+    /// Makes room for so many changes of about `len` bytes, so that their buffer need not move.
+    pub(super) fn expect(&mut self, count: usize, len: usize) {
+        self.splices.reserve(count, (count * len).min(self.value_len_max));
+    }
+
+    pub(super) async fn replace(
+        &mut self,
+        mut range: Range<usize>,
+        bytes: &[u8],
+        meter: &mut Meter,
+    ) -> Result<(), Failure> {
         let growth = bytes.len().saturating_sub(range.len());
         self.grown += growth;
         if self.grown > self.value_len_max {
@@ -33,12 +44,28 @@ impl Edits {
         }
         // Only repetition multiplies data, so the longest piece is free.
         self.budget.check(self.grown - growth)?;
-        self.splices.push(range, bytes);
+        self.splices.reserve(bytes.len() / PACKED_STEP_BYTES + 2, bytes.len());
+        for step in bytes.chunks(PACKED_STEP_BYTES) {
+            self.splices.push(range.clone(), step);
+            range.start = range.end;
+            meter.count_copy(step.len()).await;
+        }
+        if bytes.is_empty() {
+            self.remove(range);
+        }
         Ok(())
     }
 
-    pub(super) fn insert(&mut self, at: usize, pieces: &[&[u8]]) -> Result<(), Failure> {
-        pieces.iter().try_for_each(|piece| self.replace(at..at, piece))
+    pub(super) async fn insert(
+        &mut self,
+        at: usize,
+        pieces: &[&[u8]],
+        meter: &mut Meter,
+    ) -> Result<(), Failure> {
+        for piece in pieces {
+            self.replace(at..at, piece, meter).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn remove(&mut self, range: Range<usize>) {
@@ -74,6 +101,7 @@ pub(super) async fn outermost<'a>(
     mut matches: Vec<Node<'a>>,
     meter: &mut Meter,
 ) -> Result<Vec<(Node<'a>, Range<usize>)>, Failure> {
+    meter.count_changes(matches.len()).await?;
     sort_by(&mut matches, |one, other| one.start().cmp(&other.start())).await;
     let (mut outermost, mut end) = (Vec::with_capacity(matches.len()), 0);
     for node in matches {

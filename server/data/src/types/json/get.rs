@@ -11,7 +11,11 @@ use super::path::Path;
 use super::string::quote;
 use super::{NO_PATH, check_format, wrong_arity};
 use crate::Failure;
+use crate::limits::JSON_PATH_BYTES_MAX;
 use crate::types::{Outcome, Request};
+
+/// Parsing a byte of a path.
+const PATH_BYTE_NS: usize = 20;
 
 /// The white space of a reply.
 #[derive(Default)]
@@ -34,6 +38,13 @@ pub(super) fn whole_document(args: Args<'_>) -> Option<Outcome> {
         Some(b".") => Some(Outcome::Send("", "")),
         _ => args.is_empty().then_some(Outcome::Send("", "")),
     }
+}
+
+/// Whether the arguments of `JSON.GET` ask for white space.
+pub(super) fn has_style(args: Args<'_>) -> bool {
+    args.iter().any(|arg| {
+        ["INDENT", "NEWLINE", "SPACE"].iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()))
+    })
 }
 
 pub(super) async fn get(
@@ -124,6 +135,7 @@ impl Text<'_> {
         is_legacy: bool,
         meter: &mut Meter,
     ) -> Result<Option<()>, Failure> {
+        meter.advance(path.len().min(JSON_PATH_BYTES_MAX) * PATH_BYTE_NS).await?;
         let mut matches = Path::parse(path)?.select(self.document, meter).await?;
         if is_legacy {
             matches.truncate(1);

@@ -18,7 +18,7 @@ pub(super) fn merge<'a>(
         if target.kind() != Kind::Object || patch.kind() != Kind::Object {
             let mut text = Vec::new();
             write_without_nulls(patch, &mut text, meter).await?;
-            return edits.replace(target.range(meter).await?, &text);
+            return edits.replace(target.range(meter).await?, &text, meter).await;
         }
         let changes = patch.sorted_members(meter).await?;
         let mut is_applied = vec![false; changes.len()];
@@ -54,7 +54,7 @@ pub(super) fn merge<'a>(
             text.extend_from_slice(member.label());
             write_without_nulls(member, &mut text, meter).await?;
         }
-        edits.insert(members.end(meter).await?, &[&text])
+        edits.insert(members.end(meter).await?, &[&text], meter).await
     })
 }
 

@@ -11,6 +11,7 @@
 //! copies the matches, and a write turns them into splices (`edits.rs`). Every loop counts its work
 //! on the command's `Meter`.
 
+mod bound;
 mod canonical;
 mod change;
 mod compare;
@@ -38,12 +39,13 @@ use std::pin::Pin;
 use velodrome_protocol::command::CommandError;
 use velodrome_protocol::resp::{Args, Encoder, parse_i64};
 
+use self::bound::Reach;
 use self::meter::Meter;
-use self::path::Path;
 use self::query::Query;
 use super::{Outcome, PackedType, Request};
 use crate::dump::module::{ModuleReader, ModuleWriter};
 use crate::dump::read::RestoreError;
+use crate::limits::PACKED_SHORT_BYTES_MAX;
 use crate::{Failure, IS_JSON};
 
 const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't exist";
@@ -69,7 +71,10 @@ impl PackedType for Json {
         if let ("json.get", Some(_), Some(send)) = (name, value, get::whole_document(args)) {
             return Ok(send);
         }
-        let len = value.map_or(0, <[u8]>::len) + args.lens().sum::<usize>();
+        let is_linear = |it: &&[u8]| {
+            it.len() > PACKED_SHORT_BYTES_MAX && Reach::of_command(name, args) < Reach::Many
+        };
+        let len = value.filter(is_linear).map_or(0, <[u8]>::len) + args.lens().sum::<usize>();
         let (request, meter) = (&request, &mut Meter::new(len, budget));
         let query = match name {
             "json.get" => return get::get(request, out, meter).await.map(|()| Outcome::Unchanged),
@@ -93,14 +98,7 @@ impl PackedType for Json {
     }
 
     fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize {
-        let path = path_or_root(args);
-        let passes = match name {
-            "json.get" if get::whole_document(args).is_some() => 0,
-            "json.get" => args.iter().map(Path::passes).sum(),
-            "json.set" | "json.mset" | "json.del" | "json.forget" if Path::is_root(path) => 0,
-            _ => Path::passes(path),
-        };
-        value_len.saturating_mul(passes).saturating_add(args.lens().sum())
+        bound::work_ns(name, args, value_len) / bound::BYTE_NS
     }
 
     fn on_wrong_type(name: &str) -> Result<(), Failure> {

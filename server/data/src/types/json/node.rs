@@ -7,7 +7,11 @@ use velodrome_collections::steps::sort_by;
 use super::meter::{Meter, TooMuchWork};
 use super::string::{flat_len, plain_len};
 use crate::Failure;
-use crate::limits::PACKED_STEP_BYTES;
+
+/// Skipping a bracket, an escape or the end of a string.
+const MARK_NS: usize = 16;
+/// Bytes that are skipped at once. All of them may be marks.
+const SKIPPED_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -122,8 +126,10 @@ impl<'a> Node<'a> {
         let (mut members, mut sorted) = (self.children(), Vec::new());
         while let Some(member) = members.next(meter).await? {
             meter.budget.check(2 * size_of_val(&sorted[..]))?;
+            meter.reserve(&mut sorted, 1).await;
             sorted.push(member);
         }
+        meter.count_sort(sorted.len()).await?;
         sort_by(&mut sorted, |one, other| one.name().cmp(other.name())).await;
         Ok(sorted)
     }
@@ -205,9 +211,9 @@ pub(super) async fn take_token<'a>(
 async fn value_end(text: &[u8], start: usize, meter: &mut Meter) -> Result<usize, TooMuchWork> {
     let mut skip = Skip { at: start, depth: 0, is_in_string: false };
     loop {
-        let from = skip.at;
-        let has_ended = skip.step(text);
-        meter.advance(skip.at - from).await?;
+        let (from, mut marks) = (skip.at, 0);
+        let has_ended = skip.step(text, &mut marks);
+        meter.advance(skip.at - from + marks * MARK_NS).await?;
         if has_ended {
             return Ok(skip.at);
         }
@@ -222,14 +228,14 @@ struct Skip {
 }
 
 impl Skip {
-    /// Skips a bounded number of bytes. Returns whether the value has ended.
-    fn step(&mut self, text: &[u8]) -> bool {
+    /// Skips a bounded number of bytes, and counts the marks at which it stops. Returns whether the value has ended.
+    fn step(&mut self, text: &[u8], marks: &mut usize) -> bool {
         let Self { mut at, mut depth, mut is_in_string } = *self;
         if depth == 0 && !is_in_string && !matches!(text[at], b'"' | b'[' | b'{') {
             self.at += text[at..].iter().take_while(|it| !matches!(it, b',' | b']' | b'}')).count();
             return true;
         }
-        let step = &text[..text.len().min(at + PACKED_STEP_BYTES)];
+        let step = &text[..text.len().min(at + SKIPPED_BYTES_MAX)];
         while at < step.len() {
             if depth > 0 {
                 // Inside a container, strings matter only for the brackets that they hide.
@@ -239,6 +245,7 @@ impl Skip {
             } else if is_in_string {
                 at += plain_len(&step[at..]);
             }
+            *marks += 1;
             match step.get(at) {
                 None => break,
                 Some(b'"') => is_in_string = !is_in_string,

@@ -14,6 +14,10 @@ use super::{NO_KEY, NO_PATH, NOT_A_STRING, NOT_AN_ARRAY, integer, path_or_root, 
 use crate::Failure;
 use crate::types::Request;
 
+/// The time to write an element of a reply, and the most that one other than a string takes.
+const ELEMENT_NS: usize = 20;
+const ELEMENT_BYTES: usize = 64;
+
 const NOT_AN_OBJECT: &str = "ERR Path does not exist or not an object";
 
 #[derive(Debug)]
@@ -69,7 +73,8 @@ impl Query {
         let start = out.written_len();
         for node in matches {
             meter.budget.check((out.written_len() - start).saturating_sub(document.len()))?;
-            meter.visit().await?;
+            meter.advance(ELEMENT_NS).await?;
+            meter.reserve(out.bytes(), ELEMENT_BYTES).await;
             match self.check_kind(node) {
                 Ok(()) => self.write(node, out, meter).await?,
                 Err(_) => out.null(),
@@ -189,6 +194,8 @@ async fn write_as_resp(
     loop {
         let node = Node::root(text);
         let Some(token) = take_token(&mut text, meter).await? else { return Ok(()) };
+        meter.advance(ELEMENT_NS).await?;
+        meter.reserve(out.bytes(), ELEMENT_BYTES).await;
         match token[0] {
             b',' | b':' | b']' | b'}' => {}
             b'[' => {

@@ -1,20 +1,28 @@
-//! Stored documents for code outside this type, which reads them without pauses.
+//! Stored documents for code outside this type.
 
 use std::borrow::Cow;
 
 use velodrome_collections::steps::complete;
 
 use super::Json;
+use super::bound::Reach;
 use super::meter::Meter;
 use super::node::Node;
 use super::path::Path;
 use super::string::unquote;
+use crate::limits::JSON_LINEAR_NS_MAX;
 use crate::types::PackedType;
 use crate::{Budget, Failure, ResultLimit};
 
+/// The time that a path may take on any document.
+const WORK_NS_MIN: usize = 2_000_000;
+
 /// A parsed JSONPath.
 #[derive(Debug)]
-pub struct JsonPath(Path);
+pub struct JsonPath {
+    path: Path,
+    is_plain: bool,
+}
 
 /// A value in a stored document, as its canonical text.
 #[derive(Clone, Copy, Debug)]
@@ -26,25 +34,30 @@ impl JsonPath {
     /// # Errors
     /// The error to send to the client.
     pub fn parse(text: &[u8]) -> Result<Self, Failure> {
-        Path::parse(text).map(Self)
+        Ok(Self { path: Path::parse(text)?, is_plain: Reach::of(text) == Reach::One(1) })
     }
 
-    /// The matches in a document.
+    /// Whether it takes one pass over a document at most.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+
+    /// The matches in a document. It pauses, but its work is linear in the document, for callers that cannot.
     ///
     /// # Errors
     /// If the path visits the document too many times, or has too many matches.
-    pub fn select<'a>(
+    pub async fn select<'a>(
         &self,
         document: JsonValue<'a>,
         budget: Budget,
     ) -> Result<Vec<JsonValue<'a>>, Failure> {
-        complete(async {
-            let (meter, mut values) = (&mut Meter::new(document.0.len(), budget), Vec::new());
-            for node in self.0.select(document.0, meter).await? {
-                values.push(JsonValue(node.bytes(meter).await?));
-            }
-            Ok(values)
-        })
+        let limit_ns = WORK_NS_MIN + document.0.len() * JSON_LINEAR_NS_MAX;
+        let (meter, mut values) = (&mut Meter::with_limit(limit_ns, budget), Vec::new());
+        for node in self.path.select(document.0, meter).await? {
+            values.push(JsonValue(node.bytes(meter).await?));
+        }
+        Ok(values)
     }
 }
 

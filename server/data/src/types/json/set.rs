@@ -82,10 +82,10 @@ async fn put(
     if request.name == "json.merge" && exists {
         Change::Merge(value).apply_to_all(&matches, None, &mut edits, meter).await?;
     } else if condition == Condition::Existing || (exists && condition == Condition::Always) {
+        edits.expect(matches.len(), value.text.len());
         for (node, range) in outermost(matches, meter).await? {
             value.check_depth(node.depth())?;
-            edits.replace(range, &value.text)?;
-            meter.count_copy(value.text.len()).await;
+            edits.replace(range, &value.text, meter).await?;
         }
     } else {
         match path.into_target() {
@@ -98,7 +98,7 @@ async fn put(
                     value.check_depth(object.depth() + 1)?;
                     let range = object.range(meter).await?;
                     let comma: &[u8] = if range.len() == b"{}".len() { b"" } else { b"," };
-                    edits.insert(range.end - 1, &[comma, &name, b":", &value.text])?;
+                    edits.insert(range.end - 1, &[comma, &name, b":", &value.text], meter).await?;
                 }
             }
         }

@@ -11,12 +11,12 @@
 //! ```
 
 mod parse;
+mod pattern;
 mod select;
 
 use super::meter::Meter;
 use super::node::Node;
 use crate::Failure;
-use crate::limits::JSON_PATH_BYTES_MAX;
 
 /// A parsed path.
 #[derive(Debug)]
@@ -96,17 +96,6 @@ impl Path {
 
     pub(super) fn is_root(text: &[u8]) -> bool {
         matches!(text, b"$" | b".")
-    }
-
-    /// About how many times a path scans a document.
-    pub(crate) fn passes(text: &[u8]) -> usize {
-        let passes = |pair: &[u8]| match pair {
-            [b',' | b'?' | b'&' | b'|', _] => 1,
-            b".." => 3,
-            b"=~" => 16,
-            _ => 0,
-        };
-        1 + text.windows(2).take(JSON_PATH_BYTES_MAX).map(passes).sum::<usize>()
     }
 
     /// The matches, in the order of the selectors. They can repeat, and contain each other.

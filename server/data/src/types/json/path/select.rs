@@ -1,31 +1,33 @@
 //! Evaluates a path, one segment at a time for all matches so far.
 
 use std::cmp::Ordering;
-
-use regex_lite::{Regex, RegexBuilder};
+use std::sync::Arc;
 
 use super::super::Recursive;
 use super::super::compare::{Numbers, equal, order};
 use super::super::meter::Meter;
 use super::super::node::{Kind, Node};
 use super::super::string::unquote;
+use super::pattern::Pattern;
 use super::{Filter, Operand, Operator, Segment, Selector, position};
 use crate::Failure;
-use crate::limits::{JSON_REGEX_BYTES_MAX, JSON_REGEX_SUBJECT_BYTES_MAX};
 
 /// Compiled regular expressions that one evaluation keeps.
 const REGEXES_MAX: usize = 16;
-/// Matching a byte takes about as long as skipping this many, and more with a longer pattern.
-const REGEX_COST: usize = 32;
-/// The same for testing a value against one condition.
-const TEST_COST: usize = 32;
+/// Testing a value against one condition, beside the operands.
+const TEST_NS: usize = 60;
+/// Comparing two values, beside reading them.
+const COMPARISON_NS: usize = 20;
+/// Collecting the values of an operand.
+const OPERAND_NS: usize = 80;
 
 pub(super) async fn matches<'a>(
     segments: &[Segment],
     root: Node<'a>,
     meter: &mut Meter,
 ) -> Result<Vec<Node<'a>>, Failure> {
-    let mut selection = Selection { root, meter, absolute: Vec::new(), regexes: Vec::new() };
+    let mut selection =
+        Selection { root, meter, absolute: Vec::new(), absolute_bytes: 0, regexes: Vec::new() };
     selection.follow(segments, root).await
 }
 
@@ -33,9 +35,10 @@ struct Selection<'a, 'm> {
     root: Node<'a>,
     meter: &'m mut Meter,
     /// The values of the absolute operands, by ID. Each is evaluated once.
-    absolute: Vec<Option<Vec<Node<'a>>>>,
-    /// By pattern. `None` for an invalid one, which matches nothing.
-    regexes: Vec<(Vec<u8>, Option<Regex>)>,
+    absolute: Vec<Option<Arc<Vec<Node<'a>>>>>,
+    /// Their memory, which outlasts the test that has charged it.
+    absolute_bytes: usize,
+    regexes: Vec<Pattern>,
 }
 
 impl<'a> Selection<'a, '_> {
@@ -45,6 +48,7 @@ impl<'a> Selection<'a, '_> {
         from: Node<'a>,
     ) -> Result<Vec<Node<'a>>, Failure> {
         let (mut found, mut parents) = (vec![from], Vec::new());
+        let budget = self.meter.budget;
         for segment in segments {
             std::mem::swap(&mut found, &mut parents);
             found.clear();
@@ -54,8 +58,13 @@ impl<'a> Selection<'a, '_> {
                     self.apply(segment, *parent, &mut found).await?;
                 }
             }
+            // The parents are no longer needed.
+            self.meter.budget = budget;
+            self.meter.budget.charge(size_of_val(&found[..]))?;
+            if found.is_empty() {
+                break;
+            }
         }
-        self.meter.budget.charge(size_of_val(&found[..]))?;
         Ok(found)
     }
 
@@ -98,8 +107,8 @@ impl<'a> Selection<'a, '_> {
     ) -> Result<(), Failure> {
         let (start, end, step) = match (selector, parent.kind()) {
             (Selector::Name(name), Kind::Object) => {
-                let member = parent.member(name, self.meter).await?;
-                return member.map_or(Ok(()), |member| self.add(member, found));
+                let Some(member) = parent.member(name, self.meter).await? else { return Ok(()) };
+                return self.add(member, found).await;
             }
             (&Selector::Index(index), Kind::Array) => (index, None, 1),
             (&Selector::Slice { start, end, step }, Kind::Array) => (start, Some(end), step),
@@ -123,20 +132,22 @@ impl<'a> Selection<'a, '_> {
                     continue;
                 }
             }
-            self.add(child, found)?;
+            self.add(child, found).await?;
         }
         Ok(())
     }
 
-    fn add(&mut self, node: Node<'a>, found: &mut Vec<Node<'a>>) -> Result<(), Failure> {
-        self.meter.budget.check((found.len() + 1) * size_of::<Node<'_>>())?;
+    async fn add(&mut self, node: Node<'a>, found: &mut Vec<Node<'a>>) -> Result<(), Failure> {
+        self.meter.budget.charge(size_of::<Node<'_>>())?;
+        self.meter.budget.check(self.absolute_bytes)?;
+        self.meter.reserve(found, 1).await;
         found.push(node);
-        Ok(())
+        Ok(self.meter.visit().await?)
     }
 
     fn holds<'f>(&'f mut self, filter: &'f Filter, node: Node<'a>) -> Recursive<'f, bool> {
         Box::pin(async move {
-            self.meter.advance(TEST_COST).await?;
+            self.meter.advance(TEST_NS).await?;
             match filter {
                 Filter::Any(filters) | Filter::All(filters) => {
                     let decisive = matches!(filter, Filter::Any(_));
@@ -151,9 +162,9 @@ impl<'a> Selection<'a, '_> {
                 Filter::Compare(left, operator, right) => {
                     let lefts = self.values(left, node).await?;
                     let rights = self.values(right, node).await?;
-                    for left in lefts {
-                        for right in &rights {
-                            if self.compare(left, *operator, *right).await? {
+                    for left in lefts.iter().take_while(|_| !rights.is_empty()) {
+                        for right in rights.iter() {
+                            if self.compare(*left, *operator, *right).await? {
                                 return Ok(*operator != Operator::NotEqual);
                             }
                         }
@@ -168,26 +179,22 @@ impl<'a> Selection<'a, '_> {
         &mut self,
         operand: &'f Operand,
         node: Node<'a>,
-    ) -> Result<Vec<Node<'f>>, Failure>
+    ) -> Result<Arc<Vec<Node<'f>>>, Failure>
     where
         'a: 'f,
     {
+        self.meter.advance(OPERAND_NS).await?;
         match *operand {
-            Operand::Literal(ref text) => Ok(vec![Node::root(text)]),
-            Operand::Relative(ref segments) => self.follow(segments, node).await,
+            Operand::Literal(ref text) => Ok(vec![Node::root(text)].into()),
+            Operand::Relative(ref segments) => self.follow(segments, node).await.map(Arc::new),
+            Operand::Absolute { id, .. } if let Some(Some(values)) = self.absolute.get(id) => {
+                Ok(Arc::clone(values))
+            }
             Operand::Absolute { id, ref segments } => {
+                let values = self.follow(segments, self.root).await?;
+                self.absolute_bytes += size_of_val(&values[..]);
                 self.absolute.resize(self.absolute.len().max(id + 1), None);
-                let values = match self.absolute[id].take() {
-                    Some(values) => values,
-                    None => {
-                        let values = self.follow(segments, self.root).await?;
-                        let kept = self.absolute.iter().flatten().chain([&values]);
-                        self.meter.budget.check(kept.map(|it| size_of_val(&it[..])).sum())?;
-                        values
-                    }
-                };
-                self.meter.advance(values.len()).await?;
-                Ok(self.absolute[id].insert(values).clone())
+                Ok(Arc::clone(self.absolute[id].insert(values.into())))
             }
         }
     }
@@ -199,7 +206,7 @@ impl<'a> Selection<'a, '_> {
         operator: Operator,
         right: Node<'_>,
     ) -> Result<bool, Failure> {
-        self.meter.visit().await?;
+        self.meter.advance(COMPARISON_NS).await?;
         let accepts = match operator {
             Operator::Equal | Operator::NotEqual => {
                 return equal(left, right, Numbers::ByValue, self.meter).await;
@@ -220,37 +227,11 @@ impl<'a> Selection<'a, '_> {
         let meter = &mut *self.meter;
         let subject = unquote(subject.bytes(meter).await?, meter).await?;
         let pattern = unquote(pattern.bytes(meter).await?, meter).await?;
-        // Matching cannot pause.
-        if subject.len() > JSON_REGEX_SUBJECT_BYTES_MAX {
-            let limit = JSON_REGEX_SUBJECT_BYTES_MAX;
-            return Err(format!("ERR =~ cannot search a string of more than {limit} bytes").into());
-        }
-        meter.advance(subject.len().saturating_mul(REGEX_COST + pattern.len())).await?;
-        if !self.regexes.iter().any(|(known, _)| *known == *pattern) {
-            meter.advance(pattern.len().saturating_add(REGEX_COST) * REGEX_COST).await?;
+        let known = self.regexes.iter().position(|it| it.is(&pattern));
+        if known.is_none() {
             self.regexes.truncate(REGEXES_MAX - 1);
-            self.regexes.insert(0, (pattern.to_vec(), compile(&pattern)?));
+            self.regexes.insert(0, Pattern::compile(&pattern, meter).await?);
         }
-        let regex = self.regexes.iter().find(|(known, _)| *known == *pattern);
-        let regex = regex.and_then(|(_, regex)| regex.as_ref());
-        Ok(regex.is_some_and(|it| it.is_match(&String::from_utf8_lossy(&subject))))
-    }
-}
-
-/// An invalid pattern matches nothing, as in Redis. One that only Redis could run is an error.
-fn compile(pattern: &[u8]) -> Result<Option<Regex>, Failure> {
-    if pattern.len() > JSON_REGEX_BYTES_MAX {
-        return Err("ERR unsupported regular expression: it is too long".into());
-    }
-    let pattern = String::from_utf8_lossy(pattern);
-    match RegexBuilder::new(&pattern).size_limit(JSON_REGEX_BYTES_MAX).build() {
-        Ok(regex) => Ok(Some(regex)),
-        Err(error) => {
-            let error = error.to_string();
-            match error.contains("not supported") || error.contains("size limit") {
-                true => Err(format!("ERR unsupported regular expression: {error}").into()),
-                false => Ok(None),
-            }
-        }
+        self.regexes[known.unwrap_or(0)].is_match(&subject, meter).await
     }
 }

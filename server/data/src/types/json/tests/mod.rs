@@ -4,7 +4,9 @@
 mod input;
 mod limits;
 mod model;
+mod work;
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
 
@@ -18,6 +20,15 @@ use super::Json;
 use crate::Budget;
 use crate::types::{Outcome, PackedSettings, PackedType, Request};
 
+thread_local! {
+    /// What the meter has counted since the last pause.
+    static STEP_NS: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(super) fn count_work(ns: usize) {
+    STEP_NS.set(STEP_NS.get() + ns);
+}
+
 /// The value of one key.
 struct Key {
     value: Option<Vec<u8>>,
@@ -25,12 +36,21 @@ struct Key {
     value_len_max: usize,
     /// Of the last command.
     pauses: usize,
+    steps_ns: Vec<usize>,
+    bound_ns: usize,
 }
 
 impl Key {
     fn new(document: &str) -> Self {
         let budget = Budget::new(8 << 20);
-        let mut key = Self { value: None, budget, value_len_max: 64 << 20, pauses: 0 };
+        let mut key = Self {
+            value: None,
+            budget,
+            value_len_max: 64 << 20,
+            pauses: 0,
+            steps_ns: Vec::new(),
+            bound_ns: 0,
+        };
         assert_eq!(key.run(&["SET", "$", document]), "+OK");
         key
     }
@@ -58,15 +78,19 @@ impl Key {
             budget: self.budget,
             settings: PackedSettings::default(),
         };
-        let (mut out, mut polls) = (Encoder::new(&mut reply, Proto::Resp2), 0);
+        self.bound_ns =
+            super::bound::work_ns(request.name, request.args, request.value.map_or(0, <[u8]>::len));
+        self.steps_ns.clear();
+        let mut out = Encoder::new(&mut reply, Proto::Resp2);
         let outcome = {
             let mut work = pin!(Json::run(request, &mut out));
             complete(poll_fn(|context| {
-                polls += 1;
-                work.as_mut().poll(context)
+                let polled = work.as_mut().poll(context);
+                self.steps_ns.push(STEP_NS.take());
+                polled
             }))
         };
-        self.pauses = polls - 1;
+        self.pauses = self.steps_ns.len() - 1;
         match outcome {
             Err(failure) => return format!("-{failure}"),
             Ok(Outcome::Unchanged) => {}
