@@ -21,6 +21,8 @@ from cluster import (
     failover,
     growth,
     kept_databases,
+    kept_limit,
+    long_work,
     object_stores,
     one_primary,
     operating,
@@ -35,6 +37,7 @@ from cluster import (
 )
 from cluster.documents import documents_in_a_cluster
 from cluster.job_queues import FRAMEWORKS
+from cluster.topologies import everywhere
 from harness import Skipped, Tally, equal, eventually
 from node import Cluster
 from raw_client import RawClient, encode, parsed
@@ -94,7 +97,9 @@ def functions_reach_all_nodes(cluster):
     from redis import RedisCluster
 
     clients = [node.client() for node in cluster.nodes]
-    library = "#!lua name=lib\nredis.register_function('twice', function(keys) return redis.call('get', keys[1]) * 2 end)"
+    library = (
+        "#!lua name=lib\nredis.register_function('twice', function(keys) return redis.call('get', keys[1]) * 2 end)"
+    )
     clients[0].function_load(library)
     for node in cluster.nodes:
         with RawClient(node) as conn:
@@ -223,9 +228,7 @@ def survives_failover(command):
         if shutil.which(command[0]) is None:
             raise Skipped(f"{command[0]} is not installed")
         ports = [str(node.port) for node in cluster.nodes]
-        process = subprocess.Popen(
-            [*command, *ports], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-        )
+        process = subprocess.Popen([*command, *ports], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         lines = queue.Queue()
 
         def read():
@@ -310,7 +313,6 @@ CHECKS = {
 }
 
 
-
 def with_one_primary(check):
     """Returns a check on a default cluster, whose primary is the node that `survives_failover` kills."""
 
@@ -330,7 +332,13 @@ ISOLATED_CHECKS = {
     "one primary: no older node": one_primary.older_node_is_refused,
     **{
         f"one primary: {name}": with_one_primary(CHECKS[name])
-        for name in ("redis-cli", "redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster", "rolling restart")
+        for name in (
+            "redis-cli",
+            "redis-py's RedisCluster",
+            "ioredis' Cluster",
+            "node-redis' cluster",
+            "rolling restart",
+        )
     },
     "one primary: roles compared with Valkey": roles.are_those_of_valkey,
     "one primary: replica reads of redis-py": with_one_primary(
@@ -352,6 +360,10 @@ ISOLATED_CHECKS = {
     "kept databases: jobs on eight shards": kept_databases.on_one_node(8),
     "kept databases: jobs through a failover": kept_databases.through_a_failover,
     "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
+    "kept limit: items, workers and indexes": everywhere(kept_limit.run, *kept_limit.FLAGS),
+    "kept limit: a smaller replica": kept_limit.a_smaller_replica_sets_the_limit,
+    "kept limit: a shard full of replicas": kept_limit.a_shard_that_is_full_of_replicas_takes_writes,
+    "long JSON commands and searches": everywhere(long_work.run),
     **{f"growth: {name}": check for name, check in growth.CHECKS.items()},
     "several databases": databases.behave_like_valkey,
     "scripts, Bull and BullMQ through another node": scripts.have_one_cache,
@@ -439,7 +451,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     parser.add_argument("--only", default="", help="only checks whose name contains this")
-    parser.add_argument("--sample", type=int, metavar="SEED", help="of similar checks, only the one that this seed chooses")
+    parser.add_argument(
+        "--sample", type=int, metavar="SEED", help="of similar checks, only the one that this seed chooses"
+    )
     options = parser.parse_args()
     chosen = {name for name in CHECKS | ISOLATED_CHECKS if options.only in name} - left_out(options.sample)
     tally, shared = Tally(), SharedCluster(options.velodrome)
