@@ -75,6 +75,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// `None` if the splices do not fit the item.
+    #[inline(always)]
     fn plan_splices<'a>(
         &self,
         key: &'a Key<'a>,
@@ -103,6 +104,12 @@ impl<E: Effects> Engine<E> {
             self.check_kept(key.store, (len - old_len) as u64, write.source_version)?;
         }
         match found.map(|at| (at, self.item(at).value)) {
+            Some((at, ValueRef::Large(_))) if len == old_len && buffer_len == len => {
+                let number = self.segments.record(at).large_number().expect("it is large");
+                splices.write_to(self.large.grow_unshared(number, len)?, old_len);
+                self.finish_splices(write, at, now_ms);
+                Ok(())
+            }
             // A value that shrinks much gets a smaller mapping.
             Some((_, ValueRef::Large(value))) if 2 * len > value.mapped_len() => {
                 self.splice_large(write, Arc::clone(value), now_ms)

@@ -37,7 +37,7 @@ const FAST_COMMANDS: [(u8, &str); 3] = [
          del unlink exists touch getbit mcget mcset mctouch mccount mcdelete hget hset hsetnx hexists hdel \
          hincrby hstrlen hlen lpush rpush llen sadd sismember srem scard zadd zscore zincrby zrank zrem zcard",
     ),
-    (5, "xadd xack xlen"),
+    (5, "xadd xack xlen bf.add bf.exists"),
     (2, "mget lpop rpop spop zpopmin zpopmax"),
 ];
 

@@ -56,7 +56,17 @@ impl ChangedBits {
     /// Sorts the bits for [`Self::sorted`]. None may be added afterwards.
     #[inline]
     pub(super) async fn sort(&mut self) {
-        if self.tree.is_empty() {
+        if !self.first.spilled() && self.tree.is_empty() {
+            // An insertion sort without a branch on the bits, which are random.
+            let bits = &mut self.first[..];
+            for end in 1..bits.len() {
+                let mut carried = bits[end];
+                for bit in &mut bits[..end] {
+                    (*bit, carried) = (carried.min(*bit), carried.max(*bit));
+                }
+                bits[end] = carried;
+            }
+        } else if self.tree.is_empty() {
             self.first.sort_unstable();
         } else {
             Box::pin(self.sort_in_steps()).await;

@@ -5,7 +5,10 @@ use velodrome_collections::steps::{SHORT_ROWS_MAX, pause_if_long};
 use velodrome_engine::Splices;
 
 use super::changed::ChangedBits;
-use super::filter::{Bit, Bits, Filter, Hashes, LAYERS_MAX, Layer};
+use super::filter::{
+    Bit, Bits, ELEMENTS_AT, Filter, HEADER_LEN, Hashes, LAYER_ELEMENTS_AT, LAYERS_MAX, Layer,
+    u64_at,
+};
 use crate::Failure;
 
 /// About the memory that a changed bit takes here and as a splice.
@@ -80,9 +83,20 @@ impl<'a> Draft<'a> {
         let (mut splices, mut rest) = (Splices::default(), self.changed.sorted());
         splices.reserve(rest.len() + 2, 0);
         splices.append_zeros(self.filter.value_len() - self.stored.len());
-        self.push_header(0, &self.filter.header(), &mut splices);
+        let has_new_layer = self.filter.value_len() > self.stored.len();
+        match has_new_layer {
+            true => splices.push(0..HEADER_LEN, &self.filter.header()),
+            false => self.push_counter(ELEMENTS_AT, self.filter.elements, &mut splices),
+        }
         for layer in &self.filter.layers[self.first_open..] {
-            self.push_header(layer.offset, &layer.header(), &mut splices);
+            match layer.offset < self.stored.len() {
+                true => self.push_counter(
+                    layer.offset + LAYER_ELEMENTS_AT,
+                    layer.elements,
+                    &mut splices,
+                ),
+                false => splices.push(layer.offset..layer.bytes().start, &layer.header()),
+            }
             while !self.push_bytes(&mut rest, layer.bytes().end, &mut splices) {
                 pause_if_long(rest.len()).await;
             }
@@ -141,21 +155,13 @@ impl<'a> Draft<'a> {
         self.stored.get(offset).copied().unwrap_or(0)
     }
 
-    /// Pushes the part of a header that has changed, which is usually one byte of a counter.
-    fn push_header(&self, offset: usize, header: &[u8], splices: &mut Splices) {
-        let Some(stored) = self.stored.get(offset..offset + header.len()) else {
-            return splices.push(offset..offset + header.len(), header);
-        };
-        let words = stored.as_chunks().0.iter().zip(header.as_chunks().0);
-        for (index, (old, new)) in words.enumerate() {
-            let difference = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-            if let Some(highest_bit) = difference.checked_ilog2() {
-                let (start, len) = (offset + 8 * index, highest_bit as usize / 8 + 1);
-                match len {
-                    1 => splices.push_byte(start, new[0]),
-                    _ => splices.push(start..start + len, &new[..len]),
-                }
-            }
+    /// Pushes the part of a stored counter that has changed, which is usually one byte.
+    #[inline(always)]
+    fn push_counter(&self, offset: usize, count: u64, splices: &mut Splices) {
+        match u64_at(self.stored, offset) ^ count {
+            0 => {}
+            1..=0xff => splices.push_byte(offset, count as u8),
+            _ => splices.push(offset..offset + size_of::<u64>(), &count.to_le_bytes()),
         }
     }
 }

@@ -18,6 +18,9 @@ use crate::murmur;
 
 pub(super) const HEADER_LEN: usize = 24;
 pub(super) const LAYER_HEADER_LEN: usize = 48;
+/// Where these headers count their elements.
+pub(super) const ELEMENTS_AT: usize = 16;
+pub(super) const LAYER_ELEMENTS_AT: usize = 32;
 
 /// Options, with Redis's numbers. It also has sizes that are powers of two, and 32-bit hashes.
 pub(super) const EXACT_SIZES: u32 = 1;
@@ -74,7 +77,7 @@ impl Filter {
             layers.push(layer);
         }
         let (options, expansion) = (u32_at(value, 4), u32_at(value, 8));
-        Self { options, expansion, elements: u64_at(value, 16), layers }
+        Self { options, expansion, elements: u64_at(value, ELEMENTS_AT), layers }
     }
 
     pub(super) fn header(&self) -> [u8; HEADER_LEN] {
@@ -114,7 +117,7 @@ impl Layer {
             error: f64::from_bits(u64_at(header, 8)),
             bits_per_element: f64::from_bits(u64_at(header, 16)),
             bits: u64_at(header, 24),
-            elements: u64_at(header, 32),
+            elements: u64_at(header, LAYER_ELEMENTS_AT),
             hashes: u32_at(header, 40),
         }
     }
@@ -180,7 +183,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("a stored filter is valid"))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
+pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("a stored filter is valid"))
 }
 
