@@ -15,7 +15,7 @@ pub(crate) const REMOVALS_PER_STEP_MAX: u64 = 64;
 
 /// A command of a packed type is long if it must scan more than this.
 pub(crate) const PACKED_SHORT_BYTES_MAX: usize = 256 << 10;
-/// A command that may be long is tried for one step if its value and its arguments are this short.
+/// Any command that may be long is tried for one step if its value and its arguments are this short.
 pub(crate) const PACKED_TRIAL_BYTES_MAX: usize = 8 << 10;
 /// Bytes that a long command scans between two pauses.
 pub(crate) const PACKED_STEP_BYTES: usize = 64 << 10;
@@ -56,7 +56,7 @@ pub(crate) const JSON_PATH_BYTES_MAX: usize = 16 << 10;
 pub(crate) const JSON_FILTER_DEPTH_MAX: usize = 32;
 
 /// The estimated CPU time after which a JSON command is refused. Unit tests reach a lower one.
-pub(crate) const JSON_WORK_NS_MAX: usize = if cfg!(test) { 64_000_000 } else { 500_000_000 };
+pub(crate) const JSON_WORK_NS_MAX: usize = if cfg!(test) { 64_000_000 } else { 400_000_000 };
 /// Parsing, and a path with one match, may always take this long for each byte, so that a document of
 /// any size can be used.
 pub(crate) const JSON_LINEAR_NS_MAX: usize = 96;

@@ -78,7 +78,7 @@ pub(crate) fn is_long(
     let item = engine.peek(&hash_key(engine, db, key), now_ms);
     exceeds_bound(command, item)
         && item.is_none_or(|item| {
-            item.value.len() + command.args.lens().sum::<usize>() > PACKED_TRIAL_BYTES_MAX
+            !is_worth_trial(command, item.value)
                 || pauses(
                     command.tag,
                     request_of(engine, command, &ExecContext::default()),
@@ -110,6 +110,17 @@ pub(crate) fn is_long_on_keys(
 fn exceeds_bound(command: &Packed<'_>, item: Option<Item<'_>>) -> bool {
     item.is_none_or(|it| it.tag == command.tag)
         && is_long_with(command, item.map_or(0, |it| it.value.len()))
+}
+
+/// Most commands end early on a short value, and so does a simple one near the start of a long value.
+fn is_worth_trial(command: &Packed<'_>, value: ValueRef<'_>) -> bool {
+    let is_simple = || {
+        value.len() <= PACKED_SHORT_BYTES_MAX
+            && !is_long_with(command, PACKED_TRIAL_BYTES_MAX)
+            && !matches!(value, ValueRef::Compressed(_))
+    };
+    command.args.lens().sum::<usize>() <= PACKED_TRIAL_BYTES_MAX
+        && (value.len() <= PACKED_TRIAL_BYTES_MAX || is_simple())
 }
 
 /// Runs the first step of a command, and discards the result.

@@ -64,3 +64,11 @@ fn a_timeout_ends_a_query_within_its_document() {
     shard.ctx.now_ms += 6;
     assert!(shard.step(&mut running).is_err_and(|it| it.contains("Timeout")));
 }
+
+#[test]
+fn a_document_stays_in_an_index_whose_path_filters_many_elements() {
+    let mut shard = Shard::new(32 << 20);
+    let set = format!("JSON.SET d $ [{}9]", "1,".repeat(8_000));
+    shard.load(&["FT.CREATE i ON JSON SCHEMA $[?(@>5)] AS n NUMERIC", &set]);
+    assert_eq!(shard.send("FT.SEARCH i '@n:[9 9]' NOCONTENT"), "1 d");
+}

@@ -802,7 +802,7 @@ impl Shard {
     ) {
         let (is_long, is_local) =
             (reply.bytes.len() > REPLY_COPIED_BYTES_MAX, self.env.routes.is_local(to));
-        if is_long
+        if (is_long || reply.values.len() == 1 && reply.len_bytes() > REPLY_COPIED_BYTES_MAX)
             && is_local
             && let Ticket::Reply { conn, reply_index } = request.ticket
             && !is_forwarded(conn)

@@ -32,10 +32,7 @@ pub(crate) struct TooMuchWork;
 impl Meter {
     /// A meter for a command that needs a few passes over `linear_len` bytes in any case.
     pub(crate) fn new(linear_len: usize, budget: Budget) -> Self {
-        Self::with_limit((linear_len * JSON_LINEAR_NS_MAX).max(JSON_WORK_NS_MAX), budget)
-    }
-
-    pub(super) fn with_limit(left_ns: usize, budget: Budget) -> Self {
+        let left_ns = (linear_len * JSON_LINEAR_NS_MAX).max(JSON_WORK_NS_MAX);
         Self { pace: Pace::default(), left_ns, budget }
     }
 

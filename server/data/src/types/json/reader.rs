@@ -10,12 +10,8 @@ use super::meter::Meter;
 use super::node::Node;
 use super::path::Path;
 use super::string::unquote;
-use crate::limits::JSON_LINEAR_NS_MAX;
 use crate::types::PackedType;
 use crate::{Budget, Failure, ResultLimit};
-
-/// The time that a path may take on any document.
-const WORK_NS_MIN: usize = 2_000_000;
 
 /// A parsed JSONPath.
 #[derive(Debug)]
@@ -43,7 +39,7 @@ impl JsonPath {
         self.is_plain
     }
 
-    /// The matches in a document. It pauses, but its work is linear in the document, for callers that cannot.
+    /// The matches in a document.
     ///
     /// # Errors
     /// If the path visits the document too many times, or has too many matches.
@@ -52,8 +48,7 @@ impl JsonPath {
         document: JsonValue<'a>,
         budget: Budget,
     ) -> Result<Vec<JsonValue<'a>>, Failure> {
-        let limit_ns = WORK_NS_MIN + document.0.len() * JSON_LINEAR_NS_MAX;
-        let (meter, mut values) = (&mut Meter::with_limit(limit_ns, budget), Vec::new());
+        let (meter, mut values) = (&mut Meter::new(document.0.len(), budget), Vec::new());
         for node in self.path.select(document.0, meter).await? {
             values.push(JsonValue(node.bytes(meter).await?));
         }

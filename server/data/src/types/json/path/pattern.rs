@@ -18,6 +18,8 @@ pub(super) struct Pattern {
     /// An invalid pattern matches nothing, as in Redis.
     regex: Option<Regex>,
     states: usize,
+    /// The most characters that a match reads.
+    read_len_max: usize,
 }
 
 impl Pattern {
@@ -42,7 +44,12 @@ impl Pattern {
                 built => break built.ok(),
             }
         };
-        Ok(Self { text: text.to_vec(), regex, states })
+        // An anchored pattern without a loop reads a character for each state at most.
+        let is_finite = text.starts_with(b"^")
+            && !matches!(text.get(1), Some(b'?' | b'{'))
+            && !text.iter().any(|it| b"*+,|".contains(it));
+        let read_len_max = if is_finite { 2 * states } else { usize::MAX };
+        Ok(Self { text: text.to_vec(), regex, states, read_len_max })
     }
 
     pub(super) fn is(&self, text: &[u8]) -> bool {
@@ -58,7 +65,7 @@ impl Pattern {
             let limit = JSON_REGEX_SUBJECT_BYTES_MAX;
             return Err(format!("ERR =~ cannot search a string of more than {limit} bytes").into());
         }
-        meter.advance((subject.len() + 1) * self.states * STATE_NS).await?;
+        meter.advance((subject.len().min(self.read_len_max) + 1) * self.states * STATE_NS).await?;
         Ok(self.regex.as_ref().is_some_and(|it| it.is_match(&String::from_utf8_lossy(subject))))
     }
 }

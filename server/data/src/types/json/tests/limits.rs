@@ -96,6 +96,8 @@ fn regular_expressions_have_limits() {
     refuses(&mut key, &["GET", "$[?(@ =~ 'b')]"], "more than 1048576 bytes");
     refuses(&mut key, &["GET", "$[?(@ =~ '(a{1000}){1000}')]"], "unsupported regular expression");
     refuses(&mut key, &["GET", r"$[?(@ =~ '\\p{L}')]"], "unsupported regular expression");
+    let mut key = Key::new(&array(&format!("\"{}\"", "x".repeat(10_000)), 100));
+    assert_eq!(key.run(&["GET", "$[?(@ =~ '^[0-9a-f]{32}$')]"]), "$2 []");
     assert_eq!(Key::new(r#"["("]"#).run(&["GET", "$[?(@ =~ '(')]"]), "$2 []");
 }
 
