@@ -37,6 +37,7 @@ SETTINGS = {
     "maxmemory-policy": "allkeys-lfu",
     "notify-keyspace-events": "gE",
     "proto-max-bulk-len": "33554432",
+    "search-timeout": "60000",
     "stream-node-max-entries": "50",
     "unclean-failover": "no",
 }
