@@ -80,7 +80,7 @@ impl<E: Effects> Engine<E> {
             || (self.is_over_limit() && self.evict_step(now_ms))
             || self.defragment_step()
             || (self.is_below_reserve() && self.evict_step(now_ms))
-            || (self.is_over_limit() && self.reclaim_last_resort())
+            || (self.is_over_limit() && (self.reclaim_last_resort() || self.compact_replicas()))
             || self.item_limit_step(now_ms)
             || self.compact_step(now_ms)
             || self.sweep_step()

@@ -71,6 +71,24 @@ impl<E: Effects> Engine<E> {
         !waits && self.compact_most_dead(segment_len / COMPACT_SHARE)
     }
 
+    /// Starts a compaction for whose survivors replicated writes have left no room. Without it, what
+    /// the primaries have evicted would keep this engine above its limit. Returns whether it did.
+    #[cold]
+    pub(crate) fn compact_replicas(&mut self) -> bool {
+        let segment_len = self.segments.segment_len();
+        let overdraft =
+            (self.accounted_bytes() + self.reserve_bytes()).saturating_sub(self.ceiling);
+        if !self.policy.has_replica_slots
+            || self.victim.is_active()
+            || self.segments.totals().dead_bytes() < segment_len as u64
+            || overdraft <= self.overdraft
+        {
+            return false;
+        }
+        (self.overdraft, self.victim.is_stuck) = (overdraft, false);
+        self.compact_most_dead(segment_len / COMPACT_SHARE)
+    }
+
     /// Keeps the remaining items of the segment being evacuated once a segment's worth of memory is
     /// free. Their out-of-line values may be most of the dataset.
     fn stop_evicting_if_enough(&mut self) {

@@ -226,10 +226,10 @@ impl Shard {
     #[inline(never)]
     fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
         decoded(queued).filter(data::may_be_long).any(|command| {
-            let owners: ShardSet =
+            let mut owners: ShardSet =
                 keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key)).collect();
-            queued.may_write() && data::may_be_long_on_short_value(&command) || { owners }
-                .any(|shard| self.is_long_in(shard, &command, db))
+            queued.may_write() && data::may_be_long_on_short_value(&command)
+                || owners.any(|shard| self.is_long_in(shard, &command, db))
         })
     }
 

@@ -4,7 +4,7 @@ use velodrome_engine::{Limits, Policy};
 use velodrome_ring::cluster::group_of;
 
 use super::{HistoryClient, SimCluster, TestConn};
-use crate::simulation::seeds::each_seed;
+use crate::simulation::seeds::{all_seeds, each_seed};
 
 /// The node whose shards keep the simulation's 2 MiB.
 const SMALL: usize = 2;
@@ -77,7 +77,7 @@ fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
 
 #[test]
 fn primaries_evict_for_a_small_replica() {
-    each_seed("small replicas", 6, |seed| {
+    all_seeds("small replicas", 6, |seed| {
         let mut sim = cluster_with_small_node(seed, Policy::default());
         let client = sim.connect_to(0);
         for round in 0..80 {
