@@ -34,6 +34,8 @@ pub(crate) async fn run_on_each(
     let parts = |mode| keys.entries().map(move |entry| operation_on(db, entry, command, mode));
     if !command.writes {
         let mut budget = keyspace.context().result_limit.budget();
+        // Each part has a copy of the arguments that the keys share.
+        budget.check(keys.len().saturating_mul(command.args.lens().sum()))?;
         out.array(keys.len());
         let append = |output: Output| {
             let reply = output.into_reply()?;
