@@ -9,6 +9,8 @@
 pub mod suite;
 // Comparisons of Velodrome with other servers.
 pub mod compare;
+// Tail latency by offered rate, against other servers.
+pub mod latency;
 // Throughput and latency by number of cores, against other servers.
 pub mod scale;
 // Cluster overhead relative to a standalone node.

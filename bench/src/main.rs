@@ -15,6 +15,7 @@ use velodrome_bench::commands::search::Search;
 use velodrome_bench::compare::Compare;
 use velodrome_bench::density::{Density, DensityCase};
 use velodrome_bench::durability::Durability;
+use velodrome_bench::latency::Latency;
 use velodrome_bench::load::Load;
 use velodrome_bench::micro::Micro;
 use velodrome_bench::report::Report;
@@ -37,6 +38,12 @@ enum Command {
     /// Benchmark Velodrome against the installed Redis, Valkey, memcached, Dragonfly and
     /// Pogocache
     Compare(Box<Compare>),
+    /// Plot p99 latency against the offered rate, for one node and three, against the installed
+    /// servers
+    ///
+    /// Takes about a quarter of an hour. Writes the plot to latency.html, or to the file given with
+    /// --html.
+    Latency(Latency),
     /// Measure throughput and p99 latency on 1 to N cores, against the installed servers
     ///
     /// Runs GET, SET, MGET, transactions and scripts on Velodrome and on each of Valkey, Redis,
@@ -84,6 +91,7 @@ fn main() -> ExitCode {
     let result = signals::watch().map_err(Into::into).and_then(|()| match command {
         Command::Load(it) => it.run(),
         Command::Compare(it) => it.run(),
+        Command::Latency(it) => it.run(),
         Command::Scale(it) => it.run(),
         Command::Commands(it) => it.run(),
         Command::Stalls(it) => it.run(),

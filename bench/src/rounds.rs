@@ -30,8 +30,13 @@ impl<T> Rounds<T> {
         (0..rounds).map(run).collect::<Result<_>>().map(Self)
     }
 
+    /// One contestant's result in each round.
+    pub(crate) fn of(&self, contestant: usize) -> impl Iterator<Item = &T> + Clone {
+        self.0.iter().map(move |round| &round[contestant])
+    }
+
     pub(crate) fn median(&self, contestant: usize, metric: impl Fn(&T) -> f64) -> Cell {
-        median(self.0.iter().map(|round| metric(&round[contestant]))).into()
+        median(self.of(contestant).map(metric)).into()
     }
 
     /// The medians of Velodrome and of its peer, and their [`ratio_cells`]. Without a peer, all but

@@ -11,7 +11,8 @@ const COUNTS: &[(&str, f64)] = &[
     ("mib", 1_048_576.0),
     ("gib", 1_073_741_824.0),
 ];
-const TIMES: &[(&str, f64)] = &[("", 1.0), ("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+const TIMES: &[(&str, f64)] =
+    &[("", 1.0), ("us", 1e-6), ("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
 
 /// Parses a number followed by one of these units.
 fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {

@@ -6,6 +6,7 @@
 
 mod metrics;
 mod requests;
+mod schedule;
 mod slots;
 mod stage;
 mod target;
@@ -60,6 +61,10 @@ pub struct Plan {
     /// measured in sequence
     #[arg(long, value_delimiter = ',', value_parser = count)]
     pub rate: Vec<u64>,
+    /// With --rate, send the requests that are due together, once per TIME, such as 200us; their
+    /// wait counts as latency
+    #[arg(long, value_name = "TIME", value_parser = seconds, requires = "rate")]
+    pub flush_interval: Option<f64>,
     /// Write every key once before measuring
     #[arg(long)]
     pub preload: bool,

@@ -46,7 +46,7 @@ pub struct Outcome {
     /// Requests of an open loop that were due but could not be sent in time.
     pub unsent: u64,
     /// CPU utilisation of the busiest thread. Near 1 in a closed loop, the load generator is the
-    /// bottleneck, not the server. In an open loop it is always near 1, because the thread spins.
+    /// bottleneck, not the server. In an open loop it includes the time that the thread spins.
     pub load_busy: f64,
 }
 

@@ -10,15 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 
 use anyhow::{Context, Result, bail, ensure};
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
-use rand_distr::{Distribution, Exp};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use velodrome_net::{ConnId, Driver, DriverConfig, DriverKind, Event, Limits, Wait, mono_ns};
 
 use super::metrics::Tally;
 use super::requests::{InFlight, Requests, Verdict};
+use super::schedule::Schedule;
 use super::target::Endpoint;
 use super::{Plan, Stage, Target};
 use crate::limits::{
@@ -94,26 +92,6 @@ struct Connection {
     rest: Vec<u8>,
     in_flight: VecDeque<InFlight>,
     completed: u64,
-}
-
-/// The due times of an open loop: a Poisson process that depends only on the rate, never on the
-/// server. A request that is sent late keeps its due time, and its latency is measured from it.
-struct Schedule {
-    next_ns: f64,
-    gap_ns: Exp<f64>,
-    rng: SmallRng,
-}
-
-impl Schedule {
-    fn new(rate_per_s: f64, seed: u64) -> Schedule {
-        let gap_ns = Exp::new(rate_per_s / 1e9).expect("the rate is positive");
-        Schedule { next_ns: 0.0, gap_ns, rng: SmallRng::seed_from_u64(seed) }
-    }
-
-    #[inline]
-    fn advance(&mut self) {
-        self.next_ns += self.gap_ns.sample(&mut self.rng);
-    }
 }
 
 impl Connection {
@@ -248,10 +226,9 @@ impl<'a> Worker<'a> {
             self.until_ns = self.now_ns + (plan.duration * 1e9) as u64;
         }
         if let Stage::Measure { rate: Some(rate) } = self.stage {
-            let mut schedule = Schedule::new(rate as f64 / threads as f64, self.number);
-            schedule.next_ns = self.now_ns as f64;
-            schedule.advance();
-            self.schedule = Some(schedule);
+            let rate = rate as f64 / threads as f64;
+            self.schedule =
+                Some(Schedule::new(self.now_ns, rate, plan.flush_interval, self.number));
         }
     }
 
@@ -286,14 +263,16 @@ impl<'a> Worker<'a> {
         };
         // A sleep shorter than this would overshoot, so the loop spins instead.
         let spin_ns = match self.driver.kind() {
+            // A client that batches sleeps until its next flush. Any overshoot counts as latency.
+            DriverKind::IoUring if self.plan.flush_interval.is_some() => 0,
             DriverKind::IoUring => 150_000,
             DriverKind::Epoll => 2_000_000,
         };
-        let due_ns = schedule.next_ns as u64;
-        if due_ns < self.now_ns + spin_ns {
+        let send_ns = schedule.send_ns();
+        if send_ns < self.now_ns + spin_ns {
             return Wait::Now;
         }
-        Wait::Until(Some((due_ns - spin_ns).min(latest_ns)))
+        Wait::Until(Some((send_ns - spin_ns).min(latest_ns)))
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -417,7 +396,7 @@ impl<'a> Worker<'a> {
             // Requests that were due before the end are still sent after it, up to a limit.
             Some(schedule) => {
                 let grace_ns = BACKLOG_WAIT_MAX.as_nanos() as u64;
-                (schedule.next_ns as u64) < self.until_ns
+                schedule.due_ns() < self.until_ns
                     && self.now_ns < self.until_ns.saturating_add(grace_ns)
             }
             None => self.now_ns < self.until_ns,
@@ -467,10 +446,10 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// The scheduled send time of the next open-loop request, if it is due now.
+    /// The due time of the next open-loop request, if it is to be sent now.
     fn due_ns(&self) -> Option<u64> {
-        let due_ns = self.schedule.as_ref()?.next_ns as u64;
-        (due_ns <= self.now_ns && self.may_send()).then_some(due_ns)
+        let schedule = self.schedule.as_ref()?;
+        (schedule.send_ns() <= self.now_ns && self.may_send()).then(|| schedule.due_ns())
     }
 
     /// The next client, starting at the cursor, that may send more.
@@ -485,8 +464,8 @@ impl<'a> Worker<'a> {
     /// Counts the requests of an open loop that were due and will not be sent.
     fn count_unsent(&mut self) {
         let Some(schedule) = &mut self.schedule else { return };
-        let end_ns = self.until_ns.min(self.now_ns) as f64;
-        while schedule.next_ns < end_ns && self.tally.unsent < self.remaining {
+        let end_ns = self.until_ns.min(self.now_ns);
+        while schedule.due_ns() < end_ns && self.tally.unsent < self.remaining {
             schedule.advance();
             self.tally.unsent += 1;
         }
@@ -620,15 +599,5 @@ mod tests {
             assert_eq!(shares.iter().sum::<u64>(), total, "{shares:?}");
             assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 1);
         }
-    }
-
-    #[test]
-    fn schedule_matches_the_rate() {
-        let (mut schedule, mut due) = (Schedule::new(100_000.0, 4), 0_i64);
-        while schedule.next_ns < 1e9 {
-            schedule.advance();
-            due += 1;
-        }
-        assert!((due - 100_000).abs() < 1500, "{due}");
     }
 }

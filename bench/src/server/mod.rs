@@ -80,7 +80,7 @@ impl Kind {
     }
 
     /// The server's native protocol.
-    fn protocol(self) -> Protocol {
+    pub(crate) fn protocol(self) -> Protocol {
         if self == Kind::Memcached { Protocol::MemcachedText } else { Protocol::Resp }
     }
 
