@@ -270,6 +270,9 @@ fn status(status: &Status) -> String {
             text.push_str(&format!("Node {} is not in sync: {problem}.\n", node.name));
         }
     }
+    for node in status.nodes.iter().filter(|node| node.state == "down" && node.replicas > 0) {
+        text.push_str(&format!("Node {} is down, so its keys lack a replica.\n", node.name));
+    }
     let sick = status.nodes.iter().filter(|node| node.state == "sick");
     let unwritable: usize = sick.map(|node| node.primaries).sum();
     text.push_str(&match status.groups_unserved {

@@ -5,14 +5,14 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use rustix::process::{Pid, Signal, kill_process};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 use velodrome_tuning::Host;
 
@@ -32,7 +32,9 @@ const LOG_LINES_SHOWN: usize = 5;
 #[derive(Parser)]
 #[command(
     about = "Start a development cluster on this machine. Ctrl-C stops all its nodes",
-    after_help = "Example:\n  velodrome local --nodes 5 -- --replicas 2 --max-memory 1gb"
+    after_help = "Each node has --max-memory 256mb unless you set it, and its own subdirectory of a \
+                  --data-dir. SIGUSR1 restarts the nodes that have exited.\n\n\
+                  Example:\n  velodrome local --nodes 5 -- --replicas 2 --max-memory 1gb"
 )]
 pub(crate) struct Local {
     /// Number of nodes
@@ -54,7 +56,8 @@ struct Node {
     port: u16,
     http: u16,
     log_path: PathBuf,
-    /// `None` once the process has exited.
+    command: Command,
+    /// `None` while the node is not running.
     process: Option<Child>,
 }
 
@@ -62,7 +65,7 @@ struct Node {
 struct Nodes(Vec<Node>);
 
 pub(crate) fn run(local: &Local) -> Result<String, Failure> {
-    let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD]);
+    let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD, SIGUSR1]);
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
     let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
     fs::create_dir(&log_dir).map_err(|error| format!("{}: {error}", log_dir.display()))?;
@@ -88,7 +91,7 @@ fn supervise(
         if let Some(failed) = nodes.reap_exited().first() {
             return Err(failed.clone());
         }
-        if signals.pending().any(|signal| signal != SIGCHLD) {
+        if signals.pending().any(|signal| !matches!(signal, SIGCHLD | SIGUSR1)) {
             return Ok(true);
         }
         if Instant::now() > deadline {
@@ -101,13 +104,19 @@ fn supervise(
     }
     print(&if json { nodes.json(log_dir) } else { nodes.banner(log_dir) });
     let mut all_ok = true;
-    while signals.wait().all(|signal| signal == SIGCHLD) {
+    for signal in signals.forever().take_while(|signal| matches!(*signal, SIGCHLD | SIGUSR1)) {
         for failed in nodes.reap_exited() {
             all_ok = false;
             eprintln!("{failed}");
         }
+        if signal == SIGUSR1 {
+            nodes.restart_exited();
+        }
         if nodes.0.iter().all(|node| node.process.is_none()) {
             return Err("all nodes have exited".into());
+        }
+        if nodes.0.iter().any(|node| node.process.is_none()) {
+            eprintln!("To restart the nodes that have exited: kill -USR1 {}", std::process::id());
         }
     }
     Ok(all_ok)
@@ -146,15 +155,34 @@ fn start(local: &Local, log_dir: &Path) -> Result<Nodes, String> {
             ("LOG_FORMAT", "pretty".to_owned()),
         ];
         command.envs(settings.map(|(name, value)| (format!("VELODROME_{name}"), value)));
-        command.env(PARENT_PID_VAR, std::process::id().to_string()).args(&local.flags);
+        command.env(PARENT_PID_VAR, std::process::id().to_string());
+        match count {
+            1 => command.args(&local.flags),
+            _ => command.args(with_own_data_dir(&local.flags, &name)),
+        };
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
         // In its own process group, a node misses Ctrl-C; this process then stops it gracefully.
-        let process = command.process_group(0).spawn();
-        let process = process.map_err(|error| format!("{}: {error}", program.display()))?;
+        command.process_group(0);
         let (port, http) = (clients[index], http[index]);
-        nodes.0.push(Node { name, port, http, log_path, process: Some(process) });
+        let mut node = Node { name, port, http, log_path, command, process: None };
+        node.spawn()?;
+        nodes.0.push(node);
     }
     Ok(nodes)
+}
+
+/// The flags, with the node's name appended to the data directory, which nodes cannot share.
+fn with_own_data_dir(flags: &[String], name: &str) -> Vec<String> {
+    let names_dir = |flag: &str| matches!(flag, "--data-dir" | "--dir");
+    let rewrite = |(at, flag): (usize, &String)| {
+        let dir = match flag.split_once('=') {
+            Some((option, dir)) if names_dir(option) => dir,
+            _ if at > 0 && names_dir(&flags[at - 1]) && !flag.starts_with('-') => flag,
+            _ => "",
+        };
+        if dir.is_empty() { flag.clone() } else { format!("{flag}/{name}") }
+    };
+    flags.iter().enumerate().map(rewrite).collect()
 }
 
 /// Returns `count` free ports, starting at `first`. A node also binds its RESP port + 10000.
@@ -187,6 +215,30 @@ fn cpus_for_node(cpus: &[usize], index: usize, count: usize) -> String {
 }
 
 impl Node {
+    /// Starts the process, and returns its ID.
+    fn spawn(&mut self) -> Result<u32, String> {
+        match self.command.spawn() {
+            Ok(process) => Ok(self.process.insert(process).id()),
+            Err(error) => Err(format!("{}: {error}", self.command.get_program().display())),
+        }
+    }
+
+    fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Child::id)
+    }
+
+    /// The message about its exit, with the end of its server log if that can name the cause.
+    fn describe_exit(&self, status: ExitStatus) -> String {
+        let (name, path) = (&self.name, self.log_path.display());
+        if status.signal() == Some(Signal::KILL.as_raw()) {
+            return format!("{name} exited ({status}).");
+        }
+        let server_log = fs::read_to_string(&self.log_path).unwrap_or_default();
+        let lines: Vec<&str> = server_log.lines().collect();
+        let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
+        format!("{name} exited ({status}):\n{}\n{path}", last.join("\n"))
+    }
+
     fn info(&self) -> Result<String, RequestError> {
         let mut connection = Connection::open(&format!("127.0.0.1:{}", self.port), None)?;
         if let Some(password) = password() {
@@ -223,18 +275,26 @@ impl Nodes {
             let status = node.process.as_mut().and_then(|process| process.try_wait().ok()?);
             if let Some(status) = status {
                 node.process = None;
-                let server_log = fs::read_to_string(&node.log_path).unwrap_or_default();
-                let lines: Vec<&str> = server_log.lines().collect();
-                let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-                let (name, path) = (&node.name, node.log_path.display());
-                messages.push(format!("{name} exited ({status}):\n{}\n{path}", last.join("\n")));
+                messages.push(node.describe_exit(status));
             }
         }
         messages
     }
 
+    fn restart_exited(&mut self) {
+        for node in self.0.iter_mut().filter(|node| node.process.is_none()) {
+            match node.spawn() {
+                Ok(pid) => eprintln!("{} restarted as process {pid}.", node.name),
+                Err(error) => eprintln!("{} did not restart: {error}", node.name),
+            }
+        }
+    }
+
     fn json(&self, log_dir: &Path) -> String {
-        let describe = |node: &Node| serde_json::json!({ "name": node.name, "address": format!("127.0.0.1:{}", node.port) });
+        let describe = |node: &Node| {
+            let address = format!("127.0.0.1:{}", node.port);
+            serde_json::json!({ "name": node.name, "address": address, "pid": node.pid() })
+        };
         let nodes: Vec<_> = self.0.iter().map(describe).collect();
         format!(
             "{}\n",
@@ -246,6 +306,8 @@ impl Nodes {
         let port = self.0[0].port;
         let nodes: Vec<_> =
             self.0.iter().map(|node| format!("  {}  127.0.0.1:{}", node.name, node.port)).collect();
+        let pid = |node: &Node| Some(format!("{} is {}", node.name, node.pid()?));
+        let pids: Vec<_> = self.0.iter().filter_map(pid).collect();
         format!(
             "\
 The cluster is ready. Any node serves any key:
@@ -263,10 +325,12 @@ Python:
 Node.js, with ioredis:
   const r = new Redis.Cluster([{{ host: \"127.0.0.1\", port: {port} }}])
 
+Process IDs: {pids}
 Logs: {directory}
 Ctrl-C ends all nodes.
 ",
             nodes = nodes.join("\n"),
+            pids = pids.join(", "),
             dashboard = self.0[0].dashboard(),
             directory = log_dir.display(),
         )
@@ -304,6 +368,18 @@ mod tests {
         assert_eq!(parts(&[0, 1, 2, 3, 6, 7], 3), "0,1 2,3 6,7");
         assert_eq!(parts(&[4, 5], 3), "4 5 4");
         assert_eq!(parts(&[], 1), "auto");
+    }
+
+    #[test]
+    fn each_node_gets_its_own_data_directory() {
+        for (flags, expected) in [
+            ("--data-dir d --appendonly", "--data-dir d/n --appendonly"),
+            ("--dir=/a=b --shards 2", "--dir=/a=b/n --shards 2"),
+            ("--data-dir= --dir --appendonly", "--data-dir= --dir --appendonly"),
+        ] {
+            let flags: Vec<String> = flags.split(' ').map(str::to_owned).collect();
+            assert_eq!(with_own_data_dir(&flags, "n").join(" "), expected);
+        }
     }
 
     #[test]

@@ -73,6 +73,32 @@ fn kill(port: u16) {
 }
 
 #[test]
+fn nodes_get_their_own_data_directories_and_restart_on_request() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (local, ports) =
+        start(3, &["--data-dir", dir.path().to_str().expect("valid UTF-8"), "--appendonly"]);
+    assert!((1..=3).all(|number| dir.path().join(format!("node-{number}")).is_dir()));
+    let pid = |port: u16| {
+        let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{port}/"));
+        info_number(&mut client, "process_id")
+    };
+    local.wait_for_log(&format!("node-1 is {}", pid(ports[0])));
+    let survivor = format!("--connect=127.0.0.1:{}", ports[1]);
+    kill(ports[0]);
+    local.wait_for_log("kill -USR1");
+    eventually("the status names the dead node", || {
+        let status = velodrome(&["cluster", "status", &survivor]).stdout;
+        String::from_utf8_lossy(&status)
+            .contains("Node node-1 is down, so its keys lack a replica.")
+    });
+    local.signal(Signal::USR1);
+    eventually("the node is in sync again", || {
+        velodrome(&["cluster", "restart-check", &survivor]).status.success()
+    });
+    local.wait_for_log(&format!("node-1 restarted as process {}", pid(ports[0])));
+}
+
+#[test]
 fn last_of_three_nodes_reports_failure_serves_reads_and_recovers() {
     let (mut local, ports) = start(3, &[]);
     let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));

@@ -15,7 +15,7 @@ struct User<'a> {
 pub(super) struct UserChanges<'a> {
     /// The users to write, each with what that changes.
     changed: Vec<(User<'a>, String)>,
-    /// About the users that stay as they are, although they differ.
+    /// About the users that stay as they are.
     notes: String,
 }
 
@@ -29,9 +29,11 @@ impl<'a> UserChanges<'a> {
         let lines = connection.call_with(&["ACL", "LIST"], strings_of)?;
         let mut current: Vec<User<'_>> = lines.iter().map(|line| User::parse(line)).collect();
         let (mut changed, mut notes) = (Vec::new(), String::new());
+        let mut equal = 0;
         for user in backup.iter().map(|line| User::parse(line)) {
             let at = current.iter().position(|it| it.name == user.name);
             let Some(change) = user.change_from(at.map(|at| current.remove(at)).as_ref()) else {
+                equal += 1;
                 continue;
             };
             if user.name == own.as_bytes() {
@@ -43,6 +45,9 @@ impl<'a> UserChanges<'a> {
             } else {
                 changed.push((user, change));
             }
+        }
+        if equal > 0 {
+            notes += &format!("Users that already match the backup: {equal}.\n");
         }
         if !current.is_empty() {
             let names: Vec<String> = current.iter().map(|user| printable(user.name)).collect();
