@@ -29,6 +29,7 @@ from faults.scenarios import SCENARIOS
 SHORT = ("kill-sole-primary", "pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
 SHORT += ("long-partition", "slow-reboot")
 SICKNESSES = ("full-disk-primary", "hung-disk-primary", "full-disk-follower", "hung-disk-follower")
+FAILOVERS = tuple(name for name in SCENARIOS if name.endswith("-primary"))
 ROUND_S_MAX = 400
 ALARMS = "alarms"
 # How long an alert may take. --short allows for a busy host.
@@ -49,6 +50,7 @@ def parse_args():
     add("--short", action="store_true", help=f"one round of {', '.join(SHORT + SICKNESSES)}, and {ALARMS}")
     add("--sample", type=int, metavar="SEED", help="with --short: the first, a brief one, a long one and a sickness")
     add("--only", action="append", choices=[*SCENARIOS, ALARMS], metavar="SCENARIO", help="run this one; repeatable")
+    add("--failovers", action="store_true", help="run those whose every round hits the primary")
     add("--rounds", type=int, default=3, help="rounds of each scenario")
     add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
     add("--seed", type=int, help="seed for all scenarios; random by default")
@@ -59,6 +61,8 @@ def parse_args():
     options = parser.parse_args()
     if options.page and not options.json:
         parser.error("--page needs --json")
+    if options.failovers:
+        options.only = [*(options.only or ()), *FAILOVERS]
     if options.binary:
         options.binary = options.binary.resolve(strict=True)
     return options

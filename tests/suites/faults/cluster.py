@@ -212,6 +212,10 @@ class NamespacedCluster:
         nodes = (self.status() or {"nodes": []})["nodes"]
         return next((int(node["name"][1:]) for node in nodes if node["is_leader"]), self.running()[0])
 
+    def sole_primary(self):
+        [name] = [node["name"] for node in self.status()["nodes"] if node["primaries"]]
+        return int(name.removeprefix("n"))
+
     def wait_until(self, condition, wait_max_s):
         """Returns the seconds waited, or None on a timeout."""
         started_s = time.monotonic()

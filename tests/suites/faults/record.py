@@ -2,8 +2,8 @@
 
 import collections
 import json
-import math
 import re
+import statistics
 import textwrap
 
 SIMULATION = "simulation"
@@ -44,15 +44,14 @@ def violation_note(name, totals):
 
 def scenario_table(record):
     lines = [
-        ("scenario", "rounds", "operations", "violations", "longest gap, p50", "p99"),
+        ("scenario", "rounds", "operations", "violations", "gap, median", "worst"),
         ("---", *["---:"] * 5),
     ]
     for name, totals in record.items():
         gaps_ms = sorted(int(gap_ms) for gap_ms, count in totals["gaps_ms"].items() for _ in range(count))
-        longest = [gaps_ms[math.ceil(len(gaps_ms) * quantile) - 1] if gaps_ms else None for quantile in (0.5, 0.99)]
-        p50, p99 = ("" if gap_ms is None else f"{gap_ms:,} ms" for gap_ms in longest)
+        gaps = [f"{pick(gaps_ms):,} ms" if gaps_ms else "" for pick in (statistics.median_high, max)]
         violations = sum(totals["violations"].values())
-        lines.append((name, str(totals["rounds"]), f"{totals['operations']:,}", f"{violations:,}", p50, p99))
+        lines.append((name, str(totals["rounds"]), f"{totals['operations']:,}", f"{violations:,}", *gaps))
     if len(record) > 1:
         total = [sum(totals[field] for totals in record.values()) for field in ("rounds", "operations")]
         violations = sum(sum(totals["violations"].values()) for totals in record.values())

@@ -14,6 +14,7 @@ from faults.client import Connection, ErrorReply
 
 AOF = ("--appendonly",)
 AOF_FSYNC_ALWAYS = ("--appendonly", "--appendfsync=always")
+ONE_PRIMARY = ("--primaries=together",)
 # Limit for failover after a node failure.
 FAILOVER_S_MAX = 5
 # The same with slow disks or a slow network.
@@ -100,11 +101,10 @@ def kill_leader(cluster, load, rng):
     kill_and_restart(cluster, load, [cluster.leader()])
 
 
-@scenario(flags=("--primaries=together",), gap_s_max=FAILOVER_S_MAX)
+@scenario(flags=ONE_PRIMARY, gap_s_max=FAILOVER_S_MAX)
 def kill_sole_primary(cluster, load, rng):
     """The primary of all keys is killed and restarts empty."""
-    names = [node["name"] for node in cluster.status()["nodes"] if node["primaries"]]
-    kill_and_restart(cluster, load, [int(names[0].removeprefix("n"))])
+    kill_and_restart(cluster, load, [cluster.sole_primary()])
 
 
 @scenario(keeps_writes=False)
@@ -175,6 +175,12 @@ def pause_30s(cluster, load, rng):
     time.sleep(4)
 
 
+@scenario(flags=ONE_PRIMARY, gap_s_max=FAILOVER_S_MAX, load={"sticky_timeout_s": 60})
+def pause_primary(cluster, load, rng):
+    """The primary of all keys is paused for 6 s."""
+    pause(cluster, load, cluster.sole_primary(), FAILOVER_S_MAX + 1)
+
+
 @scenario()
 def pause_short(cluster, load, rng):
     """Nodes are paused eight times for 0.2 to 2.5 s, which is around the failover timeout."""
@@ -194,6 +200,15 @@ def pause_and_kill(cluster, load, rng):
 
 
 # Graceful restarts.
+
+
+@scenario(flags=ONE_PRIMARY, gap_s_max=FAILOVER_S_MAX)
+def restart_primary(cluster, load, rng):
+    """The primary of all keys is stopped with SIGTERM and started again."""
+    node = cluster.sole_primary()
+    load.mark_faulty(node)
+    cluster.stop([node], signal.SIGTERM)
+    cluster.start(node)
 
 
 @scenario()
@@ -228,15 +243,24 @@ def rolling_upgrade(cluster, load, rng):
 # Network faults.
 
 
+def isolate(cluster, load, node, seconds):
+    load.mark_faulty(node)
+    cluster.isolate(node)
+    load.read_repeatedly(seconds, node)
+    cluster.heal()
+
+
 @scenario(load={"sticky_timeout_s": 8})
 def partition(cluster, load, rng):
     """A node is partitioned from its peers for 8 s, but not from its clients."""
-    node = pick_victim(cluster, load, rng)
-    load.mark_faulty(node)
-    cluster.isolate(node)
-    load.read_repeatedly(8, node)
-    cluster.heal()
+    isolate(cluster, load, pick_victim(cluster, load, rng), 8)
     time.sleep(2)
+
+
+@scenario(flags=ONE_PRIMARY, gap_s_max=FAILOVER_S_MAX, load={"sticky_timeout_s": 8})
+def partition_primary(cluster, load, rng):
+    """The same for the primary of all keys, for 6 s."""
+    isolate(cluster, load, cluster.sole_primary(), FAILOVER_S_MAX + 1)
 
 
 @scenario()
@@ -353,7 +377,7 @@ def add_sickness(fault, role):
     inject.__name__ = f"{fault.__name__}_{role}"
     inject.__doc__ = f"A {fault.__name__.replace('_', ' ')} on a {role} for {sickness.SICK_S} s. Another node restarts."
     disks = {"has_small_disks": fault is sickness.full_disk, "has_slow_disks": True}
-    scenario(flags=(*AOF, "--primaries=together"), needs_new_cluster=True, **disks)(inject)
+    scenario(flags=AOF + ONE_PRIMARY, needs_new_cluster=True, **disks)(inject)
 
 
 for fault_and_role in itertools.product(sickness.SICKNESSES, ("primary", "follower")):
