@@ -10,6 +10,7 @@ use clap::{Args, ValueEnum};
 
 use crate::compare::{measure_checked, replicas};
 use crate::load::{Plan, Target};
+use crate::protocol::Protocol;
 use crate::report::{Axis, Cell, Line, Output, Plot, Record, Table};
 use crate::rounds::{Rounds, median};
 use crate::server::{Cores, Kind, Server};
@@ -74,7 +75,7 @@ impl Latency {
     pub fn run(&self) -> Result<()> {
         ensure!(self.rates.is_sorted(), "give --rates in ascending order");
         let (plan, contestants) = (self.plan(), self.contestants());
-        plan.check(Kind::Velodrome.protocol())?;
+        plan.check(Protocol::Resp)?;
         let rounds = Rounds::measure(self.rounds, contestants.len(), |round, at| {
             eprintln!("round {} of {}, {}", round + 1, self.rounds, contestants[at].name());
             self.measure(&plan, contestants[at]).with_context(|| contestants[at].name())
@@ -151,6 +152,15 @@ impl Contestant {
         let program = if kind == Kind::Velodrome { velodrome } else { Path::new(kind.program()) };
         let server = match self.is_replicated {
             true => replicas::start(&name, kind, program, core, &[])?,
+            // With the text protocol, memcached takes three times as long for pipelined reads.
+            false if kind == Kind::Memcached => Server::start_with_protocol(
+                Protocol::MemcachedMeta,
+                &name,
+                kind,
+                program,
+                &[core],
+                &[],
+            )?,
             false => Server::start(&name, kind, program, &[core], &[])?,
         };
         plan.preload(&Target::of(&server))?;

@@ -121,12 +121,17 @@ struct Row {
 /// All workloads. Those that share a dataset are adjacent.
 fn loads(scale: f64) -> Vec<Load> {
     let load = |(operation, size, connections, pipeline, goal)| {
-        let (keys, mix) = match operation {
-            "GET" if size == "65536" => (1e4, "--read 1"),
-            "GET" => (1e6, "--read 1"),
-            "SET" => (1e6, "--read 0"),
-            "MIX" => (1e6, "--read 0.9"),
-            _ => (1e7, "--read 0.9 --draw zipf"),
+        let keys = match size {
+            "100-1000" => 1e7,
+            "65536" => 1e4,
+            "524288" => 1e3,
+            _ => 1e6,
+        };
+        let mix = match operation {
+            "GET" => "--read 1",
+            "SET" => "--read 0",
+            "MIX" => "--read 0.9",
+            _ => "--read 0.9 --draw zipf",
         };
         let keys = ((keys * scale) as u64).max(1);
         let flags = format!("-c {connections} -P {pipeline} --size {size} --keys {keys} {mix}");
@@ -145,7 +150,10 @@ fn loads(scale: f64) -> Vec<Load> {
         ("GET", "32", 1, 1, f64::NAN),
         ("GET", "1024", 50, 64, 0.5),
         ("SET", "1024", 50, 64, 0.5),
-        ("GET", "65536", 50, 1, 1.0),
+        ("GET", "65536", 50, 1, 0.95),
+        ("SET", "65536", 50, 1, 0.95),
+        ("GET", "524288", 50, 1, 0.95),
+        ("SET", "524288", 50, 1, 0.95),
         ("MIX", "32", 50, 1, 0.88),
         ("MIX", "32", 50, 16, 0.45),
         ("ZIPF", "100-1000", 50, 16, 0.45),

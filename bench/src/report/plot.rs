@@ -5,15 +5,15 @@ use plotters::coord::ranged1d::{AsRangedCoord, Ranged, ValueFormatter};
 use plotters::prelude::*;
 use serde::{Deserialize, Serialize};
 
-const SIZE: (u32, u32) = (860, 320);
+const SIZE: (u32, u32) = (860, 360);
 /// Width of the legend, to the right of the axes.
-const LEGEND_WIDTH: u32 = 130;
+const LEGEND_WIDTH: u32 = 150;
 const COLOURS: [RGBColor; 6] = [
     RGBColor(11, 114, 133),
     RGBColor(217, 72, 15),
     RGBColor(103, 65, 217),
     RGBColor(43, 138, 62),
-    RGBColor(201, 42, 42),
+    RGBColor(230, 170, 0),
     RGBColor(120, 120, 120),
 ];
 /// An axis is logarithmic if its largest value is at least this many times its smallest.
@@ -128,14 +128,15 @@ impl Plot {
         area.fill(&WHITE)?;
         let (left, right) = area.split_horizontally(SIZE.0 - LEGEND_WIDTH);
         let mut chart = ChartBuilder::on(&left)
-            .caption(&self.title, ("sans-serif", 16))
+            .caption(&self.title, ("sans-serif", 19))
             .margin(12)
-            .x_label_area_size(38)
+            .x_label_area_size(44)
             .y_label_area_size(62)
             .build_cartesian_2d(x, y)?;
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
+            .label_style(("sans-serif", 15))
             .x_desc(&self.x)
             .y_desc(&self.y)
             .x_label_formatter(&|value| self.x_axis.label(*value))
@@ -147,7 +148,7 @@ impl Plot {
             let series = LineSeries::new(line.points.iter().copied(), style).point_size(2);
             chart.draw_series(series)?;
             right.draw(&PathElement::new([(0, y), (16, y)], style))?;
-            right.draw(&Text::new(line.name.as_str(), (22, y - 6), ("sans-serif", 12)))?;
+            right.draw(&Text::new(line.name.as_str(), (22, y - 6), ("sans-serif", 15)))?;
         }
         area.present()?;
         Ok(())

@@ -80,7 +80,7 @@ impl Kind {
     }
 
     /// The server's native protocol.
-    pub(crate) fn protocol(self) -> Protocol {
+    fn protocol(self) -> Protocol {
         if self == Kind::Memcached { Protocol::MemcachedText } else { Protocol::Resp }
     }
 
