@@ -3,13 +3,16 @@
 //! Only one server runs at a time: the timers of an idle one would show in another's tail, and a
 //! cluster cannot be suspended. So each round starts and preloads every server anew.
 
+mod steal;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
+use self::steal::Disturbances;
 use crate::compare::{measure_checked, replicas};
-use crate::load::{Plan, Target};
+use crate::load::{Metrics, Outcome, Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Axis, Cell, Line, Output, Plot, Record, Table};
 use crate::rounds::{Rounds, median};
@@ -34,7 +37,7 @@ pub struct Latency {
     standalone: bool,
     /// Offered rates, in requests per second
     #[arg(long, value_delimiter = ',', value_parser = count)]
-    #[arg(default_value = "100k,200k,300k,400k,500k,600k,700k,800k,1m,1.2m")]
+    #[arg(default_value = "100k,200k,400k,600k,800k,1m,1.2m")]
     rates: Vec<u64>,
     /// Number of connections
     #[arg(short, long, default_value_t = 8)]
@@ -54,6 +57,9 @@ pub struct Latency {
     /// Number of rounds; each round offers every rate once to every server
     #[arg(long, default_value_t = 3)]
     rounds: usize,
+    /// Repeat up to N measurements in all, if a hypervisor took CPU time from them
+    #[arg(long, value_name = "N", default_value_t = 40)]
+    repeats: u32,
     #[command(flatten)]
     cores: Cores,
     #[command(flatten)]
@@ -76,13 +82,15 @@ impl Latency {
         ensure!(self.rates.is_sorted(), "give --rates in ascending order");
         let (plan, contestants) = (self.plan(), self.contestants());
         plan.check(Protocol::Resp)?;
+        let mut disturbances = Disturbances::new(self.seconds, self.repeats);
         let rounds = Rounds::measure(self.rounds, contestants.len(), |round, at| {
             eprintln!("round {} of {}, {}", round + 1, self.rounds, contestants[at].name());
-            self.measure(&plan, contestants[at]).with_context(|| contestants[at].name())
+            self.measure(&plan, contestants[at], &mut disturbances)
+                .with_context(|| contestants[at].name())
         })?;
         let names: Vec<String> = contestants.iter().map(|it| it.name()).collect();
         let mut record = record(&names, &self.rates, &rounds);
-        record.notes.push(self.method());
+        record.notes.extend([self.method(), disturbances.note()]);
         self.output.with_default_html("latency.html").write(&record)
     }
 
@@ -113,18 +121,21 @@ impl Latency {
         contestants
     }
 
-    fn measure(&self, plan: &Plan, contestant: Contestant) -> Result<Curve> {
+    fn measure(
+        &self,
+        plan: &Plan,
+        contestant: Contestant,
+        disturbances: &mut Disturbances,
+    ) -> Result<Curve> {
         let server = contestant.start(&self.velodrome, self.cores.server_core, plan)?;
         let mut curve = vec![f64::INFINITY; self.rates.len()];
         for (rate, p99_ms) in self.rates.iter().zip(&mut curve) {
-            let outcome = measure_checked(plan, &Target::of(&server), Some(*rate))?;
-            let it = outcome.metrics;
-            let (p50, p99, cores) = (it.p50_us, it.p99_us, it.cores);
-            eprintln!("{rate:>9}/s: p50 {p50:.0} µs, p99 {p99:.0} µs, {cores:.2} cores");
-            if outcome.unsent > 0 || p50 / 1e3 > OVERLOAD_P50_MS {
+            let outcome =
+                disturbances.avoid(|| steal::ticks(self.cores), || offer(plan, &server, *rate))?;
+            if outcome.unsent > 0 || outcome.metrics.p50_us / 1e3 > OVERLOAD_P50_MS {
                 break;
             }
-            *p99_ms = p99 / 1e3;
+            *p99_ms = outcome.metrics.p99_us / 1e3;
         }
         Ok(curve)
     }
@@ -169,6 +180,13 @@ impl Contestant {
         }
         Ok(server)
     }
+}
+
+fn offer(plan: &Plan, server: &Server, rate: u64) -> Result<Outcome> {
+    let outcome = measure_checked(plan, &Target::of(server), Some(rate))?;
+    let Metrics { p50_us, p99_us, cores, .. } = outcome.metrics;
+    eprintln!("{rate:>9}/s: p50 {p50_us:.0} µs, p99 {p99_us:.0} µs, {cores:.2} cores");
+    Ok(outcome)
 }
 
 fn record(names: &[String], rates: &[u64], rounds: &Rounds<Curve>) -> Record {
