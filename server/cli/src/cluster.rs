@@ -275,11 +275,17 @@ fn status(status: &Status) -> String {
     }
     let sick = status.nodes.iter().filter(|node| node.state == "sick");
     let unwritable: usize = sick.map(|node| node.primaries).sum();
+    let silent = status.nodes.iter().filter(|node| node.sync.as_deref() == Some("unresponsive"));
+    let waiting: usize = silent.map(|node| node.primaries).sum();
     text.push_str(&match status.groups_unserved {
         0 if unwritable > 0 => format!(
             "Writes fail for {} of the keys, whose primary is sick. It is replaced once a \
              quorum is in sync without it.\n",
             percent(unwritable)
+        ),
+        0 if waiting > 0 => format!(
+            "Requests wait for {} of the keys, until their primary responds or is replaced.\n",
+            percent(waiting)
         ),
         0 => "All keys are served.\n".to_owned(),
         groups => format!(
@@ -374,6 +380,8 @@ mod tests {
             restart_blocker(&decoded).unwrap(),
             "25.0 % of the keys are still being replicated or migrated"
         );
+        decoded.nodes[0].sync = Some("unresponsive".into());
+        assert!(status(&decoded).contains("Requests wait for 100.0 % of the keys"));
         decoded.nodes[0].state = "down".into();
         assert_eq!(restart_blocker(&decoded).unwrap(), "node n1 is down");
         let text = location(&serde_json::from_str(&replies::locate(&cluster, 0, b"a")).unwrap());
