@@ -75,7 +75,7 @@ fn kill(port: u16) {
 #[test]
 fn nodes_get_their_own_data_directories_and_restart_on_request() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (local, ports) =
+    let (mut local, ports) =
         start(3, &["--data-dir", dir.path().to_str().expect("valid UTF-8"), "--appendonly"]);
     assert!((1..=3).all(|number| dir.path().join(format!("node-{number}")).is_dir()));
     let pid = |port: u16| {
@@ -85,7 +85,6 @@ fn nodes_get_their_own_data_directories_and_restart_on_request() {
     local.wait_for_log(&format!("node-1 is {}", pid(ports[0])));
     let survivor = format!("--connect=127.0.0.1:{}", ports[1]);
     kill(ports[0]);
-    local.wait_for_log("kill -USR1");
     eventually("the status names the dead node", || {
         let status = velodrome(&["cluster", "status", &survivor]).stdout;
         String::from_utf8_lossy(&status)
@@ -95,7 +94,10 @@ fn nodes_get_their_own_data_directories_and_restart_on_request() {
     eventually("the node is in sync again", || {
         velodrome(&["cluster", "restart-check", &survivor]).status.success()
     });
-    local.wait_for_log(&format!("node-1 restarted as process {}", pid(ports[0])));
+    let restarted = format!("node-1 restarted as process {}.", pid(ports[0]));
+    local.signal(Signal::INT);
+    let messages = local.wait_with_output().stderr;
+    assert!(messages.contains("kill -USR1") && messages.contains(&restarted), "{messages}");
 }
 
 #[test]
