@@ -1,7 +1,7 @@
 //! Measures p99 latency against the offered rate, in a sustained open loop.
 //!
 //! Only one server runs at a time: the timers of an idle one would show in another's tail, and a
-//! cluster cannot be suspended. So each round starts and preloads every server anew.
+//! cluster cannot be suspended. So each round restarts and preloads every server.
 
 mod steal;
 
