@@ -72,11 +72,13 @@ impl MessageBatch {
             valid = valid
                 && match entry {
                     BatchEntry::Requests(run) => {
-                        let own = self.requests.iter_mut().skip(requests).take(run.count as usize);
+                        let mut own =
+                            self.requests.iter_mut().skip(requests).take(run.count as usize);
                         requests += run.count as usize;
                         let slots = colocation.slots(run.caller.db);
-                        run.count > 0 && validate_caller(&mut run.caller, from) && { own }
-                            .all(|it| validate_request(it, &self.args, slots))
+                        run.count > 0
+                            && validate_caller(&mut run.caller, from)
+                            && own.all(|it| validate_request(it, &self.args, slots))
                     }
                     BatchEntry::Replies { count, .. } => {
                         let spans = self.reply_spans.iter().skip(replies).take(*count as usize);
