@@ -12,6 +12,7 @@
 
 mod block;
 mod codec;
+mod cover;
 mod dictionary;
 mod queue;
 mod samples;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::compression::block::{DecodingTables, Encoder, EncodingTables, prepare};
 use crate::compression::codec::PREFIX_LEN;
+use crate::compression::cover;
 use crate::limits::{
     DICTIONARY_BYTES_MAX, DICTIONARY_GAIN_SHARE, DICTIONARY_VALUE_BYTES_MAX,
     DICTIONARY_VALUE_BYTES_MIN, SAMPLE_BYTES_MAX,
@@ -67,12 +68,9 @@ impl Samples {
     }
 
     pub(super) fn train(&self, current: Option<&Arc<EncodingTables>>) -> Trained {
-        let mut dictionary = vec![0; DICTIONARY_BYTES_MAX.min(self.bytes.len() / DICTIONARY_SHARE)];
-        let train = || {
-            zstd::zstd_safe::train_from_buffer(&mut dictionary[..], &self.bytes, &self.lens).ok()
-        };
-        let len = (self.trial.len() >= TRIAL_VALUES_MIN).then(train).flatten();
-        let new = len.and_then(|len| prepare(&dictionary[..len]));
+        let len_max = DICTIONARY_BYTES_MAX.min(self.bytes.len() / DICTIONARY_SHARE);
+        let train = || prepare(&cover::train(&self.bytes, &self.lens, len_max)?);
+        let new = (self.trial.len() >= TRIAL_VALUES_MIN).then(train).flatten();
         Trained {
             new_share: new.as_ref().map_or(1.0, |(tables, _)| self.stored_share(tables)),
             current_share: current.map_or(1.0, |tables| self.stored_share(tables)),
