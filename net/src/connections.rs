@@ -69,6 +69,10 @@ pub(crate) struct Connection {
     /// io_uring: whether to receive at most once per turn, so that a high-volume peer cannot starve
     /// the others.
     pub(crate) throttled: bool,
+    /// How many of the next receives take only the head of a direct read.
+    pub(crate) heads_left: u8,
+    /// Whether the driver must not receive, because the connection is in `DirectReads`.
+    pub(crate) reads_directly: bool,
     /// Whether a send is in flight or waiting for the socket to become writable.
     pub(crate) sending: bool,
     /// Whether `PeerClosed` was reported.
@@ -89,6 +93,11 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn accepts_output(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Connecting)
+    }
+
+    /// Whether the server wants input, and the peer may still send some.
+    pub(crate) fn is_receivable(&self) -> bool {
+        self.wants_receive && self.phase == Phase::Open && !self.peer_closed
     }
 
     pub(crate) fn has_hung_up(&self) -> bool {

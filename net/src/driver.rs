@@ -13,7 +13,7 @@ use crate::connections::ConnId;
 use crate::epoll::EpollDriver;
 use crate::event::Event;
 use crate::hub::{Hub, Wait};
-use crate::limits::OUTPUT_CORK_US_MAX;
+use crate::limits::{HEADS_PER_LONG_INPUT, OUTPUT_CORK_US_MAX};
 use crate::output::SharedBytes;
 use crate::timers::Due;
 use crate::uring::UringDriver;
@@ -238,6 +238,26 @@ impl Driver {
     /// Stops receiving. Bytes that have already been received are still reported.
     pub fn pause(&mut self, conn: ConnId) {
         dispatch!(self.pause(conn))
+    }
+
+    /// Has the connection's next input reported as a short `Received` followed by `Readable`, so that
+    /// the server can [`read`](Driver::read) most of it without a copy. This ends by itself, unless it
+    /// is called again. It has no effect with TLS.
+    pub fn expect_long_input(&mut self, conn: ConnId) {
+        let connection = self.hub.connections.get_mut(conn);
+        let Some(connection) = connection.filter(|it| it.output.tls.is_none()) else { return };
+        let heads_left = std::mem::replace(&mut connection.heads_left, HEADS_PER_LONG_INPUT);
+        if let (0, true, Backend::Uring(uring)) =
+            (heads_left, connection.receiving, &mut self.backend)
+        {
+            uring.restart_receive(conn);
+        }
+    }
+
+    /// Reads what `Event::Readable` has reported. Returns the number of bytes, which is 0 if the
+    /// connection has been paused or closed since.
+    pub fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize {
+        self.hub.direct_reads.read(&self.hub.connections, conn, to)
     }
 
     /// Whether the peer has closed its side, or the connection is closing. A paused connection

@@ -19,7 +19,7 @@ use crate::connections::{ConnId, Connection, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    ACCEPTS_PER_TURN_MAX, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
+    ACCEPTS_PER_TURN_MAX, HEAD_BYTES, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
     RECEIVE_BYTES_THROTTLED_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_PIECES_MAX,
     SEND_SMALL_BYTES_MAX,
 };
@@ -151,6 +151,9 @@ impl EpollDriver {
     /// Runs one turn: flushes output, waits in `epoll_wait`, and serves ready sockets and due
     /// timers.
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
+        if !hub.direct_reads.is_empty() {
+            hub.direct_reads.advance(&mut hub.connections, &mut hub.events);
+        }
         self.flush(hub);
         let mut sleep = hub.sleep(wait);
         if sleep != Sleep::Never && !hub.waker.park() {
@@ -283,13 +286,15 @@ impl EpollDriver {
     fn receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let mut budget = RECEIVE_BYTES_PER_TURN_MAX;
         while budget > 0 && self.receive_left > 0 {
-            let Some(connection) = hub.connections.get(conn) else { return };
-            let should_receive = connection.wants_receive && connection.phase == Phase::Open;
+            let Some(connection) = hub.connections.get_mut(conn) else { return };
+            let should_receive = connection.is_receivable() && !connection.reads_directly;
             let Some(socket) = connection.socket.as_ref().filter(|_| should_receive) else {
                 return;
             };
+            let is_head = connection.heads_left > 0;
             let filled = self.writer.fill(|free| {
-                retry(|| recv(socket, &mut *free, RecvFlags::empty()))
+                let len = if is_head { free.len().min(HEAD_BYTES) } else { free.len() };
+                retry(|| recv(socket, &mut free[..len], RecvFlags::empty()))
                     .map(|(count, _)| count)
                     .map_err(Into::into)
             });
@@ -304,8 +309,12 @@ impl EpollDriver {
                     let count = bytes.len();
                     budget = budget.saturating_sub(count);
                     self.receive_left = self.receive_left.saturating_sub(count);
+                    connection.heads_left -= u8::from(is_head);
                     hub.received(conn, bytes);
-                    if count < offered {
+                    if is_head && count == offered.min(HEAD_BYTES) {
+                        hub.direct_reads.queue(&mut hub.connections, conn);
+                    }
+                    if is_head || count < offered {
                         return;
                     }
                 }

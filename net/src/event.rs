@@ -1,9 +1,9 @@
 //! The events of a driver, in the order in which they happened.
 //!
-//! A connection begins with `adopt` or `Connected`. Any number of `Received` and `Sent` follow, and
-//! at most one `PeerClosed`. After the server has called `close` or `abort`, there is exactly one
-//! `Closed`. `ConnectFailed` also ends a connection. An id is reused only after its last event was
-//! taken.
+//! A connection begins with `adopt` or `Connected`. Any number of `Received`, `Readable` and `Sent`
+//! follow, and at most one `PeerClosed`. After the server has called `close` or `abort`, there is
+//! exactly one `Closed`. `ConnectFailed` also ends a connection. An id is reused only after its last
+//! event was taken.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -44,6 +44,14 @@ pub enum Event {
         conn: ConnId,
         /// At least one byte, in the order of the stream.
         bytes: Chunk,
+    },
+    /// Bytes have arrived that `Driver::read` can take until the next poll. Those that it leaves are
+    /// reported again. This happens only after `Driver::expect_long_input`.
+    Readable {
+        /// The connection.
+        conn: ConnId,
+        /// How many to read at most; at least one.
+        len: usize,
     },
     /// The backlog has fallen to `Limits::output_low_water_bytes`, after being above it or after
     /// `notify_when_sent`.

@@ -10,6 +10,7 @@ use rustix::io::Errno;
 
 use crate::buffers::{BlockWriter, Blocks, Chunk};
 use crate::connections::{ConnId, Connection, Connections, Phase};
+use crate::direct_reads::DirectReads;
 use crate::event::{CloseReason, Event};
 use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX};
 use crate::listeners::{Listeners, is_out_of_descriptors};
@@ -58,6 +59,7 @@ pub(crate) struct Hub {
     pub(crate) dirty: Vec<ConnId>,
     /// The earliest time at which corked output must be sent.
     corked_until_ns: Option<u64>,
+    pub(crate) direct_reads: DirectReads,
     handshakes: Handshakes,
     /// Blocks for decrypted bytes, allocated on first use.
     decrypted: Option<BlockWriter>,
@@ -77,6 +79,7 @@ impl Hub {
             events: VecDeque::new(),
             dirty: Vec::new(),
             corked_until_ns: None,
+            direct_reads: DirectReads::default(),
             handshakes: Handshakes::default(),
             decrypted: None,
             waker: Waker::new()?,

@@ -6,6 +6,7 @@
 mod buffers;
 mod config;
 mod connections;
+mod direct_reads;
 mod driver;
 mod epoll;
 mod event;

@@ -19,6 +19,16 @@ pub(crate) const ACCEPTS_PER_TURN_MAX: usize = 64;
 pub(crate) const SHED_PER_TURN_MAX: usize = 16;
 /// Maximum bytes that the epoll driver receives from one connection per turn.
 pub(crate) const RECEIVE_BYTES_PER_TURN_MAX: usize = 256 << 10;
+/// Maximum bytes per direct read. A turn begins no further one once it has read as much.
+pub(crate) const DIRECT_READ_BYTES_MAX: usize = 256 << 10;
+/// A connection reads this much before the next one has its turn. If all took turns piece by piece,
+/// their values would all be in memory at once, and all be late.
+pub(crate) const DIRECT_READ_QUANTUM_BYTES: usize = 8 << 20;
+/// Bytes that are received ahead of a direct read, from which the server learns its destination.
+pub(crate) const HEAD_BYTES: usize = 2 << 10;
+/// Heads that are received after each notice of long input. A client that mixes short and long
+/// requests thus keeps its direct reads, and a pipeline of short ones soon gets whole blocks again.
+pub(crate) const HEADS_PER_LONG_INPUT: u8 = 64;
 /// An empty output buffer larger than this is freed.
 pub(crate) const OUTPUT_KEEP_BYTES_MAX: usize = 128 << 10;
 /// Output that waits behind a send is kept in buffers of about this size, so that a slow reader

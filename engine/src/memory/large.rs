@@ -114,11 +114,19 @@ impl LargeValue {
 
     /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
     fn fill(&mut self, bytes: &[u8]) -> usize {
-        let (from, capacity) = (self.written, self.mapping.len() - self.written);
-        let count = bytes.len().min(capacity);
+        self.fill_with(bytes.len(), |to| {
+            copy_to_uncached(to, &bytes[..to.len()]);
+            to.len()
+        })
+    }
+
+    /// Lets `write` append up to `len_max` bytes, as far as they fit. Both return how many it did.
+    fn fill_with(&mut self, len_max: usize, write: impl FnOnce(&mut [u8]) -> usize) -> usize {
+        let (from, end) = (self.written, self.mapping.len().min(self.written + len_max));
         // One system call instead of a page fault for each page.
-        self.mapping.populate(from.max(self.reused)..from + count);
-        copy_to_uncached(&mut self.mapping.bytes_mut()[from..from + count], &bytes[..count]);
+        self.mapping.populate(from.max(self.reused)..end);
+        let count = write(&mut self.mapping.bytes_mut()[from..end]);
+        assert!(from + count <= end);
         self.written += count;
         count
     }
@@ -244,6 +252,15 @@ impl LargeRequest {
     /// If the value has already been stored.
     pub fn extend(&mut self, bytes: &[u8]) -> usize {
         self.unshared_value().fill(bytes)
+    }
+
+    /// Like [`LargeRequest::extend`], for up to `len_max` bytes that `read` puts at the start of
+    /// its argument. It returns their number.
+    ///
+    /// # Panics
+    /// If the value has already been stored.
+    pub fn extend_with(&mut self, len_max: usize, read: impl FnOnce(&mut [u8]) -> usize) -> usize {
+        self.unshared_value().fill_with(len_max, read)
     }
 
     /// Grows the mapping to fit a request of `capacity` bytes.

@@ -25,9 +25,9 @@ use crate::connections::{ConnId, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, Limits, RECEIVE_PIECE_BYTES, SEND_BLOCKING_BYTES_MAX,
-    SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX,
-    SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
+    BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, HEAD_BYTES, Limits, RECEIVE_PIECE_BYTES,
+    SEND_BLOCKING_BYTES_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SLEEP_US_MAX,
+    SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
 };
 use crate::listeners::is_transient;
 use crate::sockets;
@@ -166,18 +166,25 @@ impl UringDriver {
     /// Starts to receive, unless a receive is already armed, or the connection is paused or ended.
     fn arm_receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
-        let should_receive = connection.wants_receive && connection.phase == Phase::Open;
-        if !should_receive || connection.receiving || connection.peer_closed {
+        if !connection.is_receivable() || connection.receiving || connection.reads_directly {
             return;
         }
         let fd = raw_fd(connection).expect("the socket is open");
         connection.receiving = true;
         connection.requests += 1;
-        if connection.throttled {
+        if connection.heads_left > 0 {
+            connection.heads_left -= 1;
+            self.ring.receive_once(fd, GROUP, HEAD_BYTES, Token::Receive(conn));
+        } else if connection.throttled {
             self.ring.receive_once(fd, GROUP, RECEIVE_PIECE_BYTES, Token::Receive(conn));
         } else {
             self.ring.receive(fd, GROUP, Token::Receive(conn));
         }
+    }
+
+    /// Cancels the receive in flight, whose completion arms the next.
+    pub(crate) fn restart_receive(&mut self, conn: ConnId) {
+        self.ring.cancel(Token::Receive(conn));
     }
 
     pub(crate) fn pause(&mut self, hub: &mut Hub, conn: ConnId) {
@@ -229,6 +236,11 @@ impl UringDriver {
         self.restart_starved(hub);
         for conn in std::mem::take(&mut self.throttled) {
             self.arm_receive(hub, conn);
+        }
+        if !hub.direct_reads.is_empty() {
+            for conn in hub.direct_reads.advance(&mut hub.connections, &mut hub.events) {
+                self.arm_receive(hub, conn);
+            }
         }
         self.send_deferred = false;
         self.flush(hub);
@@ -407,6 +419,7 @@ impl UringDriver {
         if connection.phase == Phase::Ending {
             return self.finish_if_idle(hub, conn);
         }
+        let has_more = io_uring::cqueue::sock_nonempty(completion.flags);
         match -result {
             libc::ENOBUFS => {
                 // A high-volume peer would exhaust the blocks again before other connections get
@@ -417,9 +430,10 @@ impl UringDriver {
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => self.arm_receive(hub, conn),
             error if error > 0 => self.on_peer_closed(hub, conn, CloseReason::Failed(error)),
             0 => self.on_peer_closed(hub, conn, CloseReason::End),
-            _ if connection.throttled && io_uring::cqueue::sock_nonempty(completion.flags) => {
-                self.throttled.push(conn);
+            _ if has_more && connection.heads_left > 0 => {
+                hub.direct_reads.queue(&mut hub.connections, conn);
             }
+            _ if has_more && connection.throttled => self.throttled.push(conn),
             _ => {
                 connection.throttled = false;
                 self.arm_receive(hub, conn);

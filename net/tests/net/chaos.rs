@@ -75,6 +75,7 @@ struct Chaos {
     ends: HashMap<ConnId, (LocalEnd, SocketAddr)>,
     closed: usize,
     accepted: usize,
+    read_directly: usize,
 }
 
 impl Chaos {
@@ -99,6 +100,7 @@ impl Chaos {
             ends: HashMap::new(),
             closed: 0,
             accepted: 0,
+            read_directly: 0,
         }
     }
 
@@ -124,6 +126,7 @@ impl Chaos {
         }
         assert_eq!((self.driver.connections(), self.accepted), (0, self.peers.len()));
         assert_eq!(self.driver.output_bytes(), self.idle_bytes);
+        assert!(self.read_directly > 0);
     }
 
     fn add_peer(&mut self) {
@@ -179,7 +182,7 @@ impl Chaos {
         }
     }
 
-    /// Sends on, pauses, resumes, closes or aborts a random connection on our side.
+    /// Sends on, pauses, resumes, reads directly from, closes or aborts a random connection on our side.
     fn step_local_end(&mut self) {
         let mut open: Vec<_> = self.ends.keys().copied().collect();
         open.sort();
@@ -193,7 +196,8 @@ impl Chaos {
             0 => self.driver.close(conn),
             1 => self.driver.abort(conn),
             2..10 => return self.driver.pause(conn),
-            10..25 => return self.driver.resume(conn),
+            10..22 => return self.driver.resume(conn),
+            22..25 => return self.driver.expect_long_input(conn),
             25..32 => {
                 let sent = bytes(end.queued, len);
                 let (first, second) = sent.split_at(len / 3);
@@ -232,6 +236,15 @@ impl Chaos {
                     end.received += bytes.len();
                     // A server keeps the chunks of a turn until it has handled them.
                     kept.push(bytes);
+                }
+                Event::Readable { conn, len } => {
+                    let end = &mut self.ends.get_mut(&conn).expect("before Closed").0;
+                    let mut bytes = vec![0; self.rng.random_range(0..=len)];
+                    let count = self.driver.read(conn, &mut bytes);
+                    assert!(count == 0 || !end.peer_closed, "bytes after the end");
+                    check(end.received, &bytes[..count]);
+                    end.received += count;
+                    self.read_directly += count;
                 }
                 Event::PeerClosed { conn, reason } => self.peer_closed(conn, reason),
                 Event::Closed { conn } => {

@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::rig::{Rig, for_each_backend, pattern};
-use velodrome_net::{DriverChoice, Wait, mono_ns};
+use velodrome_net::{DriverChoice, Event, Wait, mono_ns};
 
 /// Maximum bytes sent per turn.
 const SEND_BUDGET_BYTES: usize = 256 << 10;
@@ -125,6 +125,37 @@ fn a_throttled_turn_receives_within_its_budget() {
             before = now;
         }
         writers.into_iter().for_each(|writer| drop(writer.join().unwrap()));
+    });
+}
+
+#[test]
+fn long_input_is_read_directly_within_the_budget_of_a_turn() {
+    for_each_backend(|choice| {
+        let mut rig = Rig::new(choice);
+        rig.echo = false;
+        let sent = pattern(16 << 20, 11);
+        let (mut clients, conns): (Vec<_>, Vec<_>) = (0..3).map(|_| rig.pair()).unzip();
+        clients.iter().for_each(|client| client.set_nonblocking(true).unwrap());
+        let (mut written, mut read_len) = ([0; 3], 0);
+        let received = |rig: &Rig| rig.seen.values().map(|seen| seen.received).sum::<usize>();
+        while received(&rig) < clients.len() * sent.len() {
+            conns.iter().for_each(|conn| rig.driver.expect_long_input(*conn));
+            for (client, written) in clients.iter_mut().zip(&mut written) {
+                *written += client.write(&sent[*written..]).unwrap_or_default();
+            }
+            let before = received(&rig);
+            for event in rig.turn(Wait::Until(Some(mono_ns() + 20_000_000))) {
+                let Event::Readable { conn, len } = event else { panic!("{event:?}") };
+                let mut bytes = vec![0; len];
+                assert_eq!(rig.driver.read(conn, &mut bytes), len);
+                assert!(sent[rig.seen[&conn].received..].starts_with(&bytes));
+                rig.seen(conn).received += len;
+                read_len += len;
+            }
+            assert!(received(&rig) - before <= RECEIVE_BUDGET_BYTES + (8 << 10));
+        }
+        assert!(read_len > received(&rig) / 10 * 9, "{read_len} bytes were read directly");
+        assert_eq!(rig.driver.read(conns[0], &mut [0; 1]), 0);
     });
 }
 

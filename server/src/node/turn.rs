@@ -389,6 +389,9 @@ impl<W: Wire> Turn<W> {
                 Event::Received { conn, bytes } => {
                     self.shard.receive(conn, bytes, &mut self.inputs, &mut self.wire);
                 }
+                Event::Readable { conn, len } => {
+                    self.shard.read_argument(conn, len, &mut self.inputs, &mut self.wire);
+                }
                 Event::Accepted { listener, socket } => self.accepted(socket, listener),
                 Event::AcceptFailed { error, .. } => {
                     tracing::warn!(%error, "a connection could not be accepted; trying again");

@@ -3,15 +3,15 @@
 //! During a turn they are in the driver's buffer; what remains afterwards is copied to one buffer
 //! of the session. A request with a large value is assembled in the memory where the value will be
 //! stored, and later bytes are buffered separately. So is one with very many arguments, because that
-//! memory grows without being copied. Complete requests are never copied, and the bytes of a
-//! large value only once.
+//! memory grows without being copied. Complete requests are never copied. Nor is most of a long
+//! argument, which is read from the socket to where it belongs, unless it is encrypted.
 
 use std::ops::Range;
 
 use velodrome_engine::{EngineError, LargeRequest};
 use velodrome_net::Chunk;
 
-use crate::limits::COPIED_ARGUMENTS_MAX;
+use crate::limits::{COPIED_ARGUMENTS_MAX, DIRECT_READ_BYTES_MIN};
 
 #[derive(Debug)]
 pub(crate) enum Received {
@@ -49,6 +49,11 @@ impl PartialRequest {
     pub(crate) fn is_large(&self, inline_len_max: usize) -> bool {
         self.parsed_arguments > COPIED_ARGUMENTS_MAX
             || self.argument.as_ref().is_some_and(|it| it.len() > inline_len_max)
+    }
+
+    /// Whether its argument is worth reading directly.
+    pub(crate) fn has_long_argument(&self) -> bool {
+        self.argument.as_ref().is_some_and(|it| it.len() > DIRECT_READ_BYTES_MIN)
     }
 }
 
@@ -152,6 +157,29 @@ impl Received {
                 let taken = if trailing.is_empty() { request.extend(bytes) } else { 0 };
                 trailing.extend_from_slice(&bytes[taken..]);
             }
+        }
+    }
+
+    /// Lets `read` append up to `len_max` bytes of the argument that is arriving, and little of what
+    /// follows it: that may be the next large value. Returns the number of bytes.
+    pub(crate) fn read_argument(
+        &mut self,
+        partial: PartialRequest,
+        len_max: usize,
+        read: impl FnOnce(&mut [u8]) -> usize,
+    ) -> usize {
+        let Some(argument) = partial.argument else { return 0 };
+        let len = len_max.min((argument.end + TRAILING_ARGS_BYTES).saturating_sub(self.len()));
+        match self {
+            Self::Large(large) if large.trailing.is_empty() => large.request.extend_with(len, read),
+            Self::Buffered { bytes, .. } => {
+                let from = bytes.len();
+                bytes.resize(from + len, 0);
+                let count = read(&mut bytes[from..]);
+                bytes.truncate(from + count);
+                count
+            }
+            Self::Large(_) | Self::Chunk(_) => 0,
         }
     }
 
@@ -285,6 +313,26 @@ mod tests {
             received.append(b"more");
             let (rest, _) = received.into_rest(150);
             assert_eq!(all(&rest), [&bytes[150..], b"more"].concat());
+        }
+    }
+
+    #[test]
+    fn a_direct_read_ends_soon_after_its_argument() {
+        let bytes = numbered(60_000);
+        for (end, is_large) in [(900, false), (20_000, true)] {
+            let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
+            received.prepare_for_more(awaiting(Some(20..end)), INLINE_LEN_MAX).expect("memory");
+            assert_eq!(received.large_request().is_some(), is_large);
+            for _ in 0..100 {
+                let from = received.len();
+                let count = received.read_argument(awaiting(Some(20..end)), 700, |to| {
+                    let count = to.len().min(500);
+                    to[..count].copy_from_slice(&bytes[from..from + count]);
+                    count
+                });
+                assert_eq!(received.as_slice(), &bytes[..from + count]);
+            }
+            assert!((end + 2..=end + TRAILING_ARGS_BYTES).contains(&received.len()));
         }
     }
 

@@ -33,6 +33,10 @@ pub(crate) trait Wire {
     fn wake(&mut self, waker: &Waker);
     /// Chooses whether to receive small amounts at a time or everything available.
     fn throttle_receives(&mut self, throttled: bool);
+    /// Asks for [`Event::Readable`] in place of most of the connection's next input.
+    fn expect_long_input(&mut self, conn: ConnId);
+    /// Reads the input of an [`Event::Readable`], and returns its length.
+    fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize;
     /// The buffer for replies to this connection; `None` if it is closed.
     fn output(&mut self, conn: ConnId) -> Option<&mut Vec<u8>>;
     /// Sends a large value from where it is stored, after everything appended so far.
@@ -123,6 +127,14 @@ impl Wire for Driver {
 
     fn throttle_receives(&mut self, throttled: bool) {
         Driver::throttle_receives(self, throttled);
+    }
+
+    fn expect_long_input(&mut self, conn: ConnId) {
+        Driver::expect_long_input(self, conn);
+    }
+
+    fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize {
+        Driver::read(self, conn, to)
     }
 
     #[inline]

@@ -89,6 +89,41 @@ impl Shard {
             return inputs.push(Input::new(conn, inbound, Received::Chunk(chunk), poll.since_ns));
         }
         inbound.pending.append(&chunk);
+        self.add_pending(conn, inputs, wire);
+    }
+
+    /// Like [`Shard::receive`], for up to `len_max` bytes that are still in the socket. It takes them
+    /// only if they continue an argument whose length has been parsed.
+    #[inline(never)]
+    pub(crate) fn read_argument(
+        &mut self,
+        conn: ConnId,
+        len_max: usize,
+        inputs: &mut Vec<Input>,
+        wire: &mut impl Wire,
+    ) {
+        let Some(session) = self.worker.session(conn) else { return };
+        let Inbound { awaits_bytes: true, input: None, ref pending, .. } = *session.inbound()
+        else {
+            return;
+        };
+        let received = pending.len();
+        self.throttle_large_request(conn, received, wire);
+        let Some(session) = self.worker.session(conn) else { return };
+        let inbound = session.inbound_mut();
+        let partial = inbound.parser.partial_request();
+        let len = inbound.pending.read_argument(partial, len_max, |to| wire.read(conn, to)) as u64;
+        inbound.active_ms = self.env.ctx.now_ms;
+        session.profile_mut().activity.total.input_bytes += len;
+        self.worker.clients_mut().input_bytes += len;
+        self.add_pending(conn, inputs, wire);
+    }
+
+    /// Adds a connection whose pending bytes have grown to this turn's inputs, unless it must wait.
+    fn add_pending(&mut self, conn: ConnId, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
+        let poll = self.env.metrics.poll_times.latest;
+        let Some(session) = self.worker.session(conn) else { return };
+        let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
         // A connection in the backlog keeps its position there.
         if !is_stalled && !inbound.in_backlog {
             inbound.input = Some(inputs.len());
@@ -500,6 +535,9 @@ impl Shard {
         if partial.is_large(inline_len_max) {
             self.worker.clients_mut().large_request_until_ms =
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
+        }
+        if partial.has_long_argument() {
+            wire.expect_long_input(conn);
         }
         let Some(session) = self.worker.session(conn) else { return false };
         match session.inbound_mut().pending.prepare_for_more(partial, inline_len_max) {

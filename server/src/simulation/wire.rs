@@ -180,6 +180,12 @@ impl Wire for SimulatedWire {
 
     fn throttle_receives(&mut self, _: bool) {}
 
+    fn expect_long_input(&mut self, _: ConnId) {}
+
+    fn read(&mut self, _: ConnId, _: &mut [u8]) -> usize {
+        unreachable!("simulated input is always received, as with TLS")
+    }
+
     fn output(&mut self, conn: ConnId) -> Option<&mut Vec<u8>> {
         let connection = self.connections.get_mut(&conn)?;
         (connection.state == SocketState::Open).then_some(&mut connection.output)

@@ -15,6 +15,7 @@ on_every_topology! {
     values_of_a_mebibyte,
     values_of_64_mebibytes,
     large_values_in_a_pipeline,
+    long_and_short_requests_alternate,
     values_over_the_limit,
     half_closed_client_gets_its_replies,
     disconnected_blocked_client_consumes_no_element,
@@ -189,6 +190,31 @@ fn large_values_in_a_pipeline(topology: Topology) {
         expect_large(&mut conn, &[&two[..], b"tail"].concat());
         conn.expect(b"$1\r\n3\r\n");
     }
+}
+
+/// A connection changes between direct reads and receive blocks, and also ends during the former.
+fn long_and_short_requests_alternate(topology: Topology) {
+    // Values of up to 128 KiB are then stored inline.
+    let node = Node::start(topology, &["--max-memory=1gb"]);
+    let lens = [50_000, 41_000, 131_072, 131_073, 700_000, 65_536];
+    let (mut sent, mut expected) = (Vec::new(), Vec::new());
+    for (len, pings) in lens.into_iter().cycle().zip([0, 1, 0, 3, 40_000].repeat(4)) {
+        let (key, value) = (len.to_string(), value(len));
+        sent.extend(request(&[b"SET", key.as_bytes(), &value, b"EX", b"1000"]));
+        sent.extend(b"PING\r\n".repeat(pings));
+        sent.extend(request(&[b"GETDEL", key.as_bytes()]));
+        expected.extend([&b"+OK\r\n"[..], &b"+PONG\r\n".repeat(pings), &bulk(&value)].concat());
+    }
+    sent.extend(&request(&[b"SET", b"cut", &value(700_000)])[..600_000]);
+    let (mut conn, sent_len) = (RawClient::connect(node.address()), sent.len());
+    conn.send_in_background(sent);
+    let found = conn.read(expected.len());
+    assert!(found == expected, "{} of {} bytes", found.len(), expected.len());
+    conn.expect_then_close(b"");
+    assert_eq!(send_command(&mut node.connect(), "EXISTS cut"), ":0");
+    eventually("all input is counted", || {
+        info_number(&mut node.connect(), "total_net_input_bytes") >= sent_len as u64
+    });
 }
 
 fn values_over_the_limit(topology: Topology) {
