@@ -61,8 +61,9 @@ pub(crate) const JSON_WORK_NS_MAX: usize = if cfg!(test) { 64_000_000 } else { 4
 /// any size can be used.
 pub(crate) const JSON_LINEAR_NS_MAX: usize = 96;
 
-/// Largest regular expression in a path, as text and compiled.
+/// Longest regular expression in a path, and the most states that it may compile to.
 pub(crate) const JSON_REGEX_BYTES_MAX: usize = 64 << 10;
+pub(crate) const JSON_REGEX_STATES_MAX: usize = 4096;
 
 /// Longest string that such an expression searches.
 pub(crate) const JSON_REGEX_SUBJECT_BYTES_MAX: usize = 1 << 20;

@@ -10,6 +10,7 @@
 //! operand    @segments  |  $segments  |  a string, a number, true, false or null
 //! ```
 
+mod automaton;
 mod parse;
 mod pattern;
 mod select;

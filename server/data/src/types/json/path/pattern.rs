@@ -1,25 +1,25 @@
-//! The regular expressions of `=~`. A match cannot pause, so its worst case is counted beforehand.
+//! The regular expressions of `=~`. A match follows all paths through the automaton at once, so it
+//! takes linear time, and can pause after any character. No library's matcher can.
 
-use regex_lite::{Regex, RegexBuilder};
+use regex_syntax::ast::parse::ParserBuilder;
 
 use super::super::meter::Meter;
+use super::automaton::{State, compile};
 use crate::Failure;
 use crate::limits::{JSON_REGEX_BYTES_MAX, JSON_REGEX_SUBJECT_BYTES_MAX};
 
-/// The memory of a state of a compiled expression, the time to compile one, and its time for a byte.
-const STATE_BYTES: usize = 32;
+/// The time to compile a byte of the text or a state, and to visit a state.
 const COMPILE_NS: usize = 200;
-const STATE_NS: usize = 10;
-/// The states that every expression has.
-const STATES_MIN: usize = 4;
+const VISIT_NS: usize = 8;
+/// The visits that are counted together.
+const VISITS_PER_COUNT: usize = 1024;
+/// Each level takes stack, and a pass over the states.
+const DEPTH_MAX: u32 = 100;
 
 pub(super) struct Pattern {
     text: Vec<u8>,
     /// An invalid pattern matches nothing, as in Redis.
-    regex: Option<Regex>,
-    states: usize,
-    /// The most characters that a match reads.
-    read_len_max: usize,
+    states: Option<Vec<State>>,
 }
 
 impl Pattern {
@@ -28,28 +28,13 @@ impl Pattern {
         if text.len() > JSON_REGEX_BYTES_MAX {
             return Err("ERR unsupported regular expression: it is too long".into());
         }
-        let mut builder = RegexBuilder::new(&String::from_utf8_lossy(text));
-        let mut states = STATES_MIN + text.len();
-        // Repetition multiplies the states, and only the size limit reveals their number.
-        let regex = loop {
-            meter.advance(states * COMPILE_NS).await?;
-            let bytes_max = (2 * states * STATE_BYTES).min(JSON_REGEX_BYTES_MAX);
-            match builder.size_limit(bytes_max).build().map_err(|it| it.to_string()) {
-                Err(error) if error.contains("size limit") && bytes_max < JSON_REGEX_BYTES_MAX => {
-                    states *= 2
-                }
-                Err(error) if error.contains("size limit") || error.contains("not supported") => {
-                    return Err(format!("ERR unsupported regular expression: {error}").into());
-                }
-                built => break built.ok(),
-            }
-        };
-        // An anchored pattern without a loop reads a character for each state at most.
-        let is_finite = text.starts_with(b"^")
-            && !matches!(text.get(1), Some(b'?' | b'{'))
-            && !text.iter().any(|it| b"*+,|".contains(it));
-        let read_len_max = if is_finite { 2 * states } else { usize::MAX };
-        Ok(Self { text: text.to_vec(), regex, states, read_len_max })
+        let mut parser = ParserBuilder::new().nest_limit(DEPTH_MAX).build();
+        let ast = parser.parse(&String::from_utf8_lossy(text)).ok();
+        let states = ast.map(|ast| compile(&ast)).transpose()?;
+        meter
+            .advance((text.len() + states.as_deref().unwrap_or_default().len()) * COMPILE_NS)
+            .await?;
+        Ok(Self { text: text.to_vec(), states })
     }
 
     pub(super) fn is(&self, text: &[u8]) -> bool {
@@ -65,7 +50,72 @@ impl Pattern {
             let limit = JSON_REGEX_SUBJECT_BYTES_MAX;
             return Err(format!("ERR =~ cannot search a string of more than {limit} bytes").into());
         }
-        meter.advance((subject.len().min(self.read_len_max) + 1) * self.states * STATE_NS).await?;
-        Ok(self.regex.as_ref().is_some_and(|it| it.is_match(&String::from_utf8_lossy(subject))))
+        let Some(states) = &self.states else { return Ok(false) };
+        let subject = String::from_utf8_lossy(subject);
+        meter.advance(subject.len() / 4 + states.len()).await?;
+        let (mut run, mut characters, mut before) = (Run::new(states), subject.chars(), None);
+        loop {
+            let after = characters.next();
+            let is_match = run.step(before, after);
+            let has_ended = is_match || after.is_none() || run.has_failed();
+            if has_ended || run.visits >= VISITS_PER_COUNT {
+                meter.advance(std::mem::take(&mut run.visits) * VISIT_NS).await?;
+            }
+            if has_ended {
+                return Ok(is_match);
+            }
+            before = after;
+        }
+    }
+}
+
+/// The states that a subject has reached so far.
+struct Run<'a> {
+    states: &'a [State],
+    reached: Vec<usize>,
+    next: Vec<usize>,
+    /// The number of the step, and for each state that of its last visit.
+    step: u32,
+    visited_in: Vec<u32>,
+    visits: usize,
+}
+
+impl<'a> Run<'a> {
+    fn new(states: &'a [State]) -> Self {
+        let visited_in = vec![0; states.len()];
+        Self { states, reached: Vec::new(), next: Vec::new(), step: 0, visited_in, visits: 0 }
+    }
+
+    /// Reads the character `after` a position. Returns whether a match ends at that position.
+    fn step(&mut self, before: Option<char>, after: Option<char>) -> bool {
+        self.step += 1;
+        // A match may begin anywhere.
+        self.reached.push(0);
+        while let Some(at) = self.reached.pop() {
+            let Some(state) = self.states.get(at) else { return true };
+            self.visits += 1;
+            if std::mem::replace(&mut self.visited_in[at], self.step) == self.step {
+                continue;
+            }
+            match state {
+                State::Read(ranges) => {
+                    let range = ranges.get(ranges.partition_point(|it| Some(it.end()) < after));
+                    if range.is_some_and(|it| Some(it.start()) <= after) {
+                        self.next.push(at + 1);
+                    }
+                }
+                State::Start => self.reached.extend(before.is_none().then_some(at + 1)),
+                State::Assert(holds) => self.reached.extend(holds(before, after).then_some(at + 1)),
+                State::Jump(by) => self.reached.push(at.wrapping_add_signed(*by)),
+                State::Fork(by) => self.reached.extend([at + 1, at.wrapping_add_signed(*by)]),
+            }
+        }
+        std::mem::swap(&mut self.reached, &mut self.next);
+        false
+    }
+
+    /// Whether no match can end later.
+    fn has_failed(&self) -> bool {
+        self.reached.is_empty() && matches!(self.states.first(), Some(State::Start))
     }
 }

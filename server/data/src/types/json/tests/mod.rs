@@ -4,6 +4,7 @@
 mod input;
 mod limits;
 mod model;
+mod patterns;
 mod work;
 
 use std::cell::Cell;
