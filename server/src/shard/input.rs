@@ -107,11 +107,11 @@ impl Shard {
         else {
             return;
         };
-        let received = pending.len();
+        let (received, partial) = (pending.len(), session.inbound().parser.partial_request());
         self.throttle_large_request(conn, received, wire);
+        self.reserve_input(conn, partial.clone(), wire);
         let Some(session) = self.worker.session(conn) else { return };
         let inbound = session.inbound_mut();
-        let partial = inbound.parser.partial_request();
         let len = inbound.pending.read_argument(partial, len_max, |to| wire.read(conn, to)) as u64;
         inbound.active_ms = self.env.ctx.now_ms;
         session.profile_mut().activity.total.input_bytes += len;
@@ -531,14 +531,29 @@ impl Shard {
     /// Reserves buffer space for the current argument of an incomplete request. Returns whether
     /// there is already something to parse.
     fn collect(&mut self, conn: ConnId, partial: PartialRequest, wire: &mut impl Wire) -> bool {
-        let inline_len_max = self.store.engine().inline_len_max();
-        if partial.is_large(inline_len_max) {
+        if partial.is_large(self.store.engine().inline_len_max()) {
             self.worker.clients_mut().large_request_until_ms =
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
+        let Some(session) = self.worker.session(conn) else { return false };
         if partial.has_long_argument() {
             wire.expect_long_input(conn);
+            if session.inbound().pending.len() <= INPUT_BYTES_ALWAYS {
+                // It takes a spare mapping only once it is read, so that few serve many connections.
+                return false;
+            }
         }
+        self.reserve_input(conn, partial, wire)
+    }
+
+    /// The same for a request that is about to grow.
+    fn reserve_input(
+        &mut self,
+        conn: ConnId,
+        partial: PartialRequest,
+        wire: &mut impl Wire,
+    ) -> bool {
+        let inline_len_max = self.store.engine().inline_len_max();
         let Some(session) = self.worker.session(conn) else { return false };
         match session.inbound_mut().pending.prepare_for_more(partial, inline_len_max) {
             Ok(moved) => moved,
