@@ -5,7 +5,7 @@
 //! [`Driver::expect_long_input`](crate::Driver::expect_long_input), a connection alternates:
 //!
 //! 1. The driver receives a short *head* into a block, and reports `Event::Received`.
-//! 2. If more has arrived, the connection queues here. From a later turn on it gets
+//! 2. If the head is full, the connection queues here. From a later turn on it gets
 //!    `Event::Readable`, for as long as the server reads all of that.
 //!
 //! The driver does not receive in step 2, which keeps the stream in order. The end of the stream
@@ -40,7 +40,7 @@ impl DirectReads {
         self.queued.is_empty() && self.reported.is_empty()
     }
 
-    /// Queues a connection that has more input than its head. No receive may be in flight.
+    /// Queues a connection that may have more input than its head. No receive may be in flight.
     pub(crate) fn queue(&mut self, connections: &mut Connections, conn: ConnId) {
         let Some(connection) = connections.get_mut(conn) else { return };
         assert!(!connection.reads_directly && !connection.receiving);

@@ -419,7 +419,6 @@ impl UringDriver {
         if connection.phase == Phase::Ending {
             return self.finish_if_idle(hub, conn);
         }
-        let has_more = io_uring::cqueue::sock_nonempty(completion.flags);
         match -result {
             libc::ENOBUFS => {
                 // A high-volume peer would exhaust the blocks again before other connections get
@@ -430,10 +429,12 @@ impl UringDriver {
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => self.arm_receive(hub, conn),
             error if error > 0 => self.on_peer_closed(hub, conn, CloseReason::Failed(error)),
             0 => self.on_peer_closed(hub, conn, CloseReason::End),
-            _ if has_more && connection.heads_left > 0 => {
+            _ if connection.heads_left > 0 && result as usize >= HEAD_BYTES => {
                 hub.direct_reads.queue(&mut hub.connections, conn);
             }
-            _ if has_more && connection.throttled => self.throttled.push(conn),
+            _ if connection.throttled && io_uring::cqueue::sock_nonempty(completion.flags) => {
+                self.throttled.push(conn);
+            }
             _ => {
                 connection.throttled = false;
                 self.arm_receive(hub, conn);

@@ -546,7 +546,7 @@ impl Shard {
         self.reserve_input(conn, partial, wire)
     }
 
-    /// The same for a request that is about to grow.
+    /// Gives a large request its own buffer, or enlarges that. Returns the same as `collect`.
     fn reserve_input(
         &mut self,
         conn: ConnId,
