@@ -119,7 +119,7 @@ class Probe:
                 record["order of messages"] = [f"{subject}: {show(events)}" for subject, events in messages]
             contents = read_contents(self._admin, list_keys(self._admin), trial.batch)
             record["data"] = sorted(f"{show([*at])}: {show(it)}" for at, it in contents.items())
-            if self._setup.has_tracking or "TRACKING" in str(trial):
+            if self._tracks(trial):
                 record |= self._read_invalidations(client, trial)
             if self._node.is_velodrome:
                 record["audit log"] = self._read_audit_log(address)
@@ -155,11 +155,14 @@ class Probe:
         if trial.section.library:
             # A shard keeps the variables of a library whose source has not changed.
             self._admin.require("FUNCTION", "LOAD", "REPLACE", f"{trial.section.library}-- {time.monotonic_ns()}")
-        if self._setup.has_events:
-            # Discards the notifications of the fixtures.
+        if self._setup.has_events or self._tracks(trial):
+            # Discards the fixtures' notifications, and awaits the invalidation of their flush, which may follow its reply.
             self._read_messages()
         if self._setup.has_tracking:
             self._watcher.pipeline([("CLIENT", "TRACKING", "ON"), *(("EXISTS", key) for key in trial.keys)])
+
+    def _tracks(self, trial: Trial) -> bool:
+        return self._setup.has_tracking or "TRACKING" in str(trial)
 
     def user(self, trial: Trial) -> str:
         return USER if trial.section.rules or self._setup.has_key_patterns else "default"
