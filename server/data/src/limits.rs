@@ -49,6 +49,9 @@ pub(crate) const RESERVED_ROWS_MAX: usize = 1 << 21;
 /// Levels of arrays and objects in a JSON document; the same limit as in Redis.
 pub(crate) const JSON_DEPTH_MAX: usize = 127;
 
+/// Digits in a row in a JSON number, which is parsed at once. Any double is exact with 1,074.
+pub(crate) const JSON_DIGITS_MAX: usize = 32 << 10;
+
 /// Longest path of a JSON command.
 pub(crate) const JSON_PATH_BYTES_MAX: usize = 16 << 10;
 

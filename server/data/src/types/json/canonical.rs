@@ -1,7 +1,7 @@
 //! Validates JSON text from outside, and rewrites it in canonical form.
 //!
-//! The parser does not recurse, builds no tree, and pauses even inside a long string. Its error
-//! messages are those of Redis, which have no error code.
+//! The parser does not recurse, builds no tree, and pauses even inside a long string or a run of white
+//! space. Its error messages are those of Redis, which have no error code.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use super::number::Number;
 use super::string::{SHORT_ESCAPES, escape, plain_len};
 use crate::Failure;
 use crate::budget::OverBudget;
-use crate::limits::{JSON_DEPTH_MAX, PACKED_STEP_BYTES};
+use crate::limits::{JSON_DEPTH_MAX, JSON_DIGITS_MAX, PACKED_STEP_BYTES};
 
 pub(super) const NOT_UTF8: &str = "Couldn't parse as UTF-8 string";
 const EOF_IN_VALUE: &str = "EOF while parsing a value";
@@ -24,6 +24,17 @@ const LONE_SURROGATE: &str = "lone leading surrogate in hex escape";
 
 /// An object with more members is searched for repeated names by sorting.
 const FEW_MEMBERS_MAX: usize = 32;
+/// White space is counted in runs of this length.
+const SPACE_STEP_BYTES: usize = 64;
+
+/// Reads white space. An `async fn` would not be inlined, and most tokens follow none.
+macro_rules! skip_space {
+    ($parser:ident, $meter:ident) => {
+        while !$parser.space_step() {
+            $meter.advance(SPACE_STEP_BYTES).await?;
+        }
+    };
+}
 
 /// A value in canonical form.
 #[derive(Debug)]
@@ -43,9 +54,13 @@ impl Canonical {
             Err(Stop::TooMuchWork) => Err(TooMuchWork.into()),
             Err(Stop::OverBudget(over)) => Err(over.into()),
             Err(Stop::Invalid(reason)) => {
-                let read = &input[..parser.at];
-                let line = 1 + memchr::memchr_iter(b'\n', read).count();
-                let column = read.len() - memchr::memrchr(b'\n', read).map_or(0, |at| at + 1);
+                let (mut line, mut column) = (1, 0);
+                for step in input[..parser.at].chunks(PACKED_STEP_BYTES) {
+                    line += memchr::memchr_iter(b'\n', step).count();
+                    column = memchr::memrchr(b'\n', step)
+                        .map_or(column + step.len(), |at| step.len() - at - 1);
+                    meter.count_copy(step.len()).await;
+                }
                 Err(format!("{reason} at line {line} column {column}").into())
             }
         }
@@ -127,15 +142,19 @@ impl From<TooMuchWork> for Stop {
 impl Parser<'_> {
     async fn document(&mut self, meter: &mut Meter) -> Result<(), Stop> {
         loop {
+            skip_space!(self, meter);
             let from = self.at;
             let mut is_complete = true;
-            match self.token(EOF_IN_VALUE)? {
+            match self.byte(EOF_IN_VALUE)? {
                 b'"' => self.string(meter).await?,
                 b'-' | b'0'..=b'9' => self.number()?,
                 b't' => self.word(b"true")?,
                 b'f' => self.word(b"false")?,
                 b'n' => self.word(b"null")?,
-                opening @ (b'[' | b'{') => is_complete = self.begin(opening)?,
+                opening @ (b'[' | b'{') => {
+                    skip_space!(self, meter);
+                    is_complete = self.begin(opening)?;
+                }
                 _ => return Err(Stop::Invalid("expected value")),
             }
             meter.advance((self.at - from).min(PACKED_STEP_BYTES)).await?;
@@ -143,8 +162,9 @@ impl Parser<'_> {
             let growth = self.value.text.len().saturating_sub(self.at);
             meter.budget.check(growth).map_err(Stop::OverBudget)?;
             while is_complete {
+                skip_space!(self, meter);
                 let Some(&container) = self.open.last() else {
-                    let is_followed = self.token(EOF_IN_VALUE).is_ok();
+                    let is_followed = self.byte(EOF_IN_VALUE).is_ok();
                     return if is_followed {
                         Err(Stop::Invalid("trailing characters"))
                     } else {
@@ -152,7 +172,12 @@ impl Parser<'_> {
                     };
                 };
                 is_complete = self.end_or_comma(container)?;
-                if is_complete && let Container::Object { first_member } = container {
+                if !is_complete {
+                    skip_space!(self, meter);
+                    if self.takes(container.syntax().0, EOF_IN_VALUE)? {
+                        return Err(Stop::Invalid("trailing comma"));
+                    }
+                } else if let Container::Object { first_member } = container {
                     self.end_object(first_member, meter).await;
                 }
             }
@@ -187,20 +212,18 @@ impl Parser<'_> {
     #[inline]
     fn end_or_comma(&mut self, container: Container) -> Result<bool, Stop> {
         let (closing, eof, unexpected) = container.syntax();
-        let byte = self.token(eof)?;
+        let byte = self.byte(eof)?;
         self.value.text.push(byte);
         if byte == closing {
             self.open.pop();
         } else if byte != b',' {
             return Err(Stop::Invalid(unexpected));
-        } else if self.takes(closing, EOF_IN_VALUE)? {
-            return Err(Stop::Invalid("trailing comma"));
         }
         Ok(byte == closing)
     }
 
     async fn label(&mut self, meter: &mut Meter) -> Result<(), Stop> {
-        if self.token(EOF_IN_VALUE)? != b'"' {
+        if self.byte(EOF_IN_VALUE)? != b'"' {
             return Err(Stop::Invalid("key must be a string"));
         }
         let start = self.value.text.len();
@@ -210,7 +233,8 @@ impl Parser<'_> {
         meter.reserve(&mut self.members, 1).await;
         self.members.push(Member { start, name_len: name.len() as u32, name_hash });
         meter.advance(name.len().min(PACKED_STEP_BYTES)).await?;
-        if self.token(EOF_IN_OBJECT)? != b':' {
+        skip_space!(self, meter);
+        if self.byte(EOF_IN_OBJECT)? != b':' {
             return Err(Stop::Invalid("expected `:`"));
         }
         self.value.text.push(b':');
@@ -330,7 +354,11 @@ impl Parser<'_> {
         if !self.byte(EOF_IN_VALUE)?.is_ascii_digit() {
             return Err(Stop::Invalid("invalid number"));
         }
-        self.at += self.input[self.at..].iter().take_while(|it| it.is_ascii_digit()).count();
+        let rest = &self.input[self.at..self.input.len().min(self.at + JSON_DIGITS_MAX)];
+        self.at += rest.iter().take_while(|it| it.is_ascii_digit()).count();
+        if self.at - start > JSON_DIGITS_MAX {
+            return Err(Stop::Invalid("number has too many digits"));
+        }
         Ok(start..self.at)
     }
 
@@ -353,23 +381,22 @@ impl Parser<'_> {
         is_next
     }
 
-    /// Reads white space, and the byte after it if it is this one.
+    /// Reads the next byte if it is this one. There must be one.
     #[inline]
     fn takes(&mut self, byte: u8, eof: &'static str) -> Result<bool, Stop> {
-        let is_next = self.token(eof)? == byte;
+        let is_next = self.byte(eof)? == byte;
         self.at -= usize::from(!is_next);
         Ok(is_next)
     }
 
-    /// Reads white space and the byte after it.
+    /// Reads a bounded run of white space. Returns whether that has ended.
     #[inline]
-    fn token(&mut self, eof: &'static str) -> Result<u8, Stop> {
-        loop {
-            match self.byte(eof)? {
-                b' ' | b'\n' | b'\r' | b'\t' => {}
-                byte => return Ok(byte),
-            }
-        }
+    fn space_step(&mut self) -> bool {
+        (0..SPACE_STEP_BYTES).any(|_| {
+            let is_space = matches!(self.input.get(self.at), Some(b' ' | b'\n' | b'\r' | b'\t'));
+            self.at += usize::from(is_space);
+            !is_space
+        })
     }
 
     #[inline]

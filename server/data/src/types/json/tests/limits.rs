@@ -2,7 +2,7 @@
 
 use super::Key;
 use crate::Budget;
-use crate::limits::{JSON_DEPTH_MAX, JSON_FILTER_DEPTH_MAX, PACKED_STEP_BYTES};
+use crate::limits::{JSON_DEPTH_MAX, JSON_DIGITS_MAX, JSON_FILTER_DEPTH_MAX, PACKED_STEP_BYTES};
 
 fn nested(open: &str, inner: &str, close: &str, depth: usize) -> String {
     [&open.repeat(depth), inner, &close.repeat(depth)].concat()
@@ -50,6 +50,27 @@ fn a_path_has_a_longest_length_and_a_greatest_depth() {
     refuses(&mut key, &["GET", &filters(JSON_FILTER_DEPTH_MAX + 1)], "fewer nested filters");
     refuses(&mut key, &["GET", &format!("$[?{}", "(".repeat(16_000))], "fewer nested filters");
     refuses(&mut key, &["GET", &".a".repeat(9000)], "longer than 16384 bytes");
+}
+
+#[test]
+fn a_number_has_a_greatest_length() {
+    let fraction = |digits| format!("0.5{}", "0".repeat(digits - 1));
+    let mut key = Key::new(&fraction(JSON_DIGITS_MAX));
+    assert_eq!(key.text(), "0.5");
+    refuses(&mut key, &["SET", "$", &fraction(JSON_DIGITS_MAX + 1)], "too many digits");
+}
+
+#[test]
+fn white_space_pauses_wherever_it_is() {
+    let (tokens, space) =
+        (r#" { "a" : [ 1 , 2 ] , "b" : { } } "#, "\n".repeat(4 * PACKED_STEP_BYTES));
+    for (at, _) in tokens.match_indices(' ') {
+        let mut key = Key::new(&[&tokens[..at], &space, &tokens[at..]].concat());
+        assert_eq!(key.text(), tokens.replace(' ', ""));
+        assert!(key.pauses >= 8, "it is checked and parsed at {at}: {}", key.pauses);
+        let wrong = [&tokens[..at], &space, "  x"].concat();
+        refuses(&mut key, &["SET", "$", &wrong], &format!("line {} column 3", space.len() + 1));
+    }
 }
 
 #[test]
