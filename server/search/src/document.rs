@@ -3,14 +3,17 @@
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
-use velodrome_collections::steps::complete;
 use velodrome_collections::{Kind, View};
 use velodrome_data::{Budget, ExecContext, Failure, JsonValue};
 use velodrome_engine::{Item, LongValue};
 use velodrome_protocol::resp::parse_f64;
 
-use crate::limits::{LOOKUP_NS, MATCHES_FACTOR_MAX, STEP_NS, VALUES_PER_FIELD_MAX};
+use crate::limits::{
+    CLAUSE_NS, LOOKUP_NS, MATCHES_FACTOR_MAX, NUMBER_BYTE_NS, NUMBER_BYTES_MAX,
+    VALUES_PER_FIELD_MAX,
+};
 use crate::schema::{Field, FieldKind, Location};
+use crate::work::Work;
 use crate::{text, vector};
 
 /// A document as it was when it was read.
@@ -65,13 +68,9 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The estimated time to find the values at a location. Filters and their like count as a whole step.
-    pub(crate) fn lookup_ns(&self, location: &Location) -> usize {
-        match &location.path {
-            None => LOOKUP_NS,
-            Some(path) if path.is_plain() => LOOKUP_NS + self.len(),
-            Some(_) => STEP_NS,
-        }
+    /// The memory of a snapshot. The engine counts a shared value.
+    pub(crate) fn copied_len(&self) -> usize {
+        if let Value::Bytes(bytes) = &self.value { bytes.len() } else { 0 }
     }
 
     /// Its fields that have not expired, if it is a hash.
@@ -100,57 +99,97 @@ impl<'a> Document<'a> {
     }
 
     /// The strings of a `TAG` or `TEXT` field.
-    pub(crate) fn strings(&self, field: &Field) -> Values<Cow<'_, [u8]>> {
-        let of_json = |value| {
-            let is_boolean = matches!(JsonValue::text(value), b"true" | b"false");
-            let is_tag = is_boolean && matches!(field.kind, FieldKind::Tag { .. });
-            if is_tag { Some(value.text().into()) } else { value.string() }
-        };
-        self.scalars(&field.location, |bytes| Some(bytes.into()), of_json)
+    pub(crate) async fn strings(&self, field: &Field, work: &mut Work) -> Values<Cow<'_, [u8]>> {
+        if self.is_hash {
+            return Ok(self.get(&field.location, work).into_iter().map(Cow::from).collect());
+        }
+        let mut strings = SmallVec::new();
+        for value in self.scalars(&field.location, work).await? {
+            let is_boolean = matches!(value.text(), b"true" | b"false");
+            strings.push(match is_boolean && matches!(field.kind, FieldKind::Tag { .. }) {
+                true => value.text().into(),
+                false => value.string(work.ns_mut()).await.ok_or(Mismatch)?,
+            });
+            work.spend(CLAUSE_NS).await;
+        }
+        Ok(strings)
     }
 
     /// The tags of a field, in lower case unless that is case-sensitive.
-    pub(crate) fn tags(&self, field: &Field) -> Values<Box<[u8]>> {
+    pub(crate) async fn tags(&self, field: &Field, work: &mut Work) -> Values<Box<[u8]>> {
         let FieldKind::Tag { separator, is_case_sensitive } = field.kind else {
             return Err(Mismatch);
         };
-        let strings = self.strings(field)?;
-        let tags = strings.iter().flat_map(|string| text::tags(string, separator));
-        let normalise = if is_case_sensitive { <[u8]>::to_vec } else { text::lower_case };
-        all(tags, |tag| Some(normalise(tag).into()))
+        let (strings, mut tags) = (self.strings(field, work).await?, SmallVec::new());
+        for string in strings.as_slice() {
+            for part in text::tags(string, separator) {
+                work.spend(LOOKUP_NS).await;
+                if part.is_empty() {
+                    continue;
+                }
+                if tags.len() == VALUES_PER_FIELD_MAX {
+                    return Err(Mismatch);
+                }
+                let mut tag = Vec::new();
+                text::append(part, !is_case_sensitive, &mut tag, work).await;
+                tags.push(tag.into());
+            }
+        }
+        Ok(tags)
     }
 
-    pub(crate) fn numbers(&self, field: &Field) -> Values<f64> {
-        self.scalars(&field.location, parse_f64, |value| parse_f64(value.text()))
+    pub(crate) async fn numbers(&self, field: &Field, work: &mut Work) -> Values<f64> {
+        if self.is_hash {
+            let value = self.get(&field.location, work).into_iter();
+            return value.map(|value| parse_f64(value).ok_or(Mismatch)).collect();
+        }
+        let mut numbers = SmallVec::new();
+        for value in self.scalars(&field.location, work).await? {
+            numbers.push(parse_f64(value.text()).ok_or(Mismatch)?);
+            work.spend(CLAUSE_NS + value.text().len() * NUMBER_BYTE_NS).await;
+        }
+        Ok(numbers)
     }
 
     /// The vectors of a field, each of which has this many finite components.
-    pub(crate) fn vectors(&self, field: &Field, dimensions: usize) -> Values<Vec<f32>> {
-        let of_json = |value: JsonValue<'_>| {
-            let numbers = str::from_utf8(value.text().strip_prefix(b"[")?.strip_suffix(b"]")?);
-            let numbers = numbers.ok()?.split(',').take(dimensions + 1);
-            let numbers: Option<Vec<f32>> = numbers.map(|it| it.parse().ok()).collect();
-            vector::finite(numbers.filter(|it| it.len() == dimensions)?)
-        };
-        match self.hash() {
-            Some(hash) => {
-                let row = hash.get(&field.location.identifier);
-                all(row.into_iter(), |row| vector::decode(row.value, dimensions))
-            }
-            None => all(
-                complete(self.matches(&field.location))
-                    .or(Err(Mismatch))?
-                    .into_iter()
-                    .filter(is_present),
-                of_json,
-            ),
+    pub(crate) async fn vectors(
+        &self,
+        field: &Field,
+        dimensions: usize,
+        work: &mut Work,
+    ) -> Values<Vec<f32>> {
+        if self.is_hash {
+            let value = self.get(&field.location, work).into_iter();
+            return value.map(|value| vector::decode(value, dimensions).ok_or(Mismatch)).collect();
         }
+        let mut vectors = SmallVec::new();
+        for value in self.matches(&field.location, work).await.or(Err(Mismatch))? {
+            if is_present(value) {
+                let vector = parse_vector(value.text(), dimensions);
+                vectors
+                    .push(vector.filter(|_| vectors.len() < VALUES_PER_FIELD_MAX).ok_or(Mismatch)?);
+            }
+            work.spend(CLAUSE_NS + value.text().len() * NUMBER_BYTE_NS).await;
+        }
+        Ok(vectors)
+    }
+
+    /// The value of a field of a hash.
+    pub(crate) fn get(&self, location: &Location, work: &mut Work) -> Option<&[u8]> {
+        work.add(LOOKUP_NS);
+        Some(self.hash()?.get(&location.identifier)?.value)
     }
 
     /// What a path selects in a JSON document.
-    pub(crate) async fn matches(&self, location: &Location) -> Result<Vec<JsonValue<'_>>, Failure> {
+    pub(crate) async fn matches(
+        &self,
+        location: &Location,
+        work: &mut Work,
+    ) -> Result<Vec<JsonValue<'_>>, Failure> {
         let path = location.path.as_ref().expect("an index of JSON documents has paths");
-        let matches = path.select(self.json(), self.budget).await?;
+        let matches = path.select(self.json(), self.budget, work.ns_mut()).await;
+        work.spend(LOOKUP_NS).await;
+        let matches = matches?;
         match matches.iter().map(|it| it.text().len()).sum::<usize>() / MATCHES_FACTOR_MAX {
             len if len <= self.len() => Ok(matches),
             _ => {
@@ -160,19 +199,26 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The values at a location. A JSON array stands for its elements.
-    fn scalars<'d, T>(
-        &'d self,
+    /// The values at a path. An array stands for its elements.
+    async fn scalars(
+        &self,
         location: &Location,
-        of_hash: impl Fn(&'d [u8]) -> Option<T>,
-        of_json: impl Fn(JsonValue<'d>) -> Option<T>,
-    ) -> Values<T> {
-        if let Some(hash) = self.hash() {
-            return all(hash.get(&location.identifier).into_iter(), |row| of_hash(row.value));
+        work: &mut Work,
+    ) -> Result<Vec<JsonValue<'_>>, Mismatch> {
+        let mut scalars = Vec::new();
+        for value in self.matches(location, work).await.or(Err(Mismatch))? {
+            let add = |element| {
+                if is_present(element) {
+                    scalars.push(element);
+                }
+                scalars.len() <= VALUES_PER_FIELD_MAX
+            };
+            if !value.all_elements(add, work.ns_mut()).await {
+                return Err(Mismatch);
+            }
+            work.spend(CLAUSE_NS).await;
         }
-        let matches = complete(self.matches(location)).or(Err(Mismatch))?.into_iter();
-        let values = matches.flat_map(|value| value.elements().unwrap_or_else(|| vec![value]));
-        all(values.filter(is_present), of_json)
+        Ok(scalars)
     }
 
     fn bytes(&self) -> &[u8] {
@@ -184,12 +230,15 @@ impl<'a> Document<'a> {
     }
 }
 
-fn is_present(value: &JsonValue<'_>) -> bool {
+fn is_present(value: JsonValue<'_>) -> bool {
     value.text() != b"null"
 }
 
-/// Parses the values of a field.
-fn all<V, T>(values: impl Iterator<Item = V>, parse: impl Fn(V) -> Option<T>) -> Values<T> {
-    let parse = |(at, value)| parse(value).filter(|_| at < VALUES_PER_FIELD_MAX).ok_or(Mismatch);
-    values.enumerate().map(parse).collect()
+/// The components in a JSON array; `None` unless it has this many, and all are finite.
+fn parse_vector(text: &[u8], dimensions: usize) -> Option<Vec<f32>> {
+    let numbers = text.strip_prefix(b"[")?.strip_suffix(b"]");
+    let numbers = str::from_utf8(numbers.filter(|it| it.len() <= dimensions * NUMBER_BYTES_MAX)?);
+    let numbers = numbers.ok()?.split(',').take(dimensions + 1);
+    let numbers: Option<Vec<f32>> = numbers.map(|it| it.parse().ok()).collect();
+    vector::finite(numbers.filter(|it| it.len() == dimensions)?)
 }

@@ -4,11 +4,14 @@ use velodrome_data::{Failure, JsonValue};
 use velodrome_protocol::resp::{Encoder, Proto, format_significant};
 
 use crate::document::Document;
+use crate::limits::CLAUSE_NS;
 use crate::query::{Content, Property, Query, Returned};
 use crate::work::Work;
 
 /// The digits of a distance in a reply, as in Redis.
 const DISTANCE_DIGITS: usize = 12;
+/// The most that the encoding adds to a name and its value.
+const HEADERS_BYTES_MAX: usize = 32;
 
 /// Encodes the fields of a document in the client's protocol.
 pub(crate) async fn encode(
@@ -18,21 +21,17 @@ pub(crate) async fn encode(
     work: &mut Work,
 ) -> Result<Vec<u8>, Failure> {
     let Content::Values { named, is_whole } = &query.content else { return Ok(Vec::new()) };
-    let mut fields = Fields { query, document, count: 0, bytes: Vec::new() };
+    let mut fields = Fields { query, document, proto, work, count: 0, bytes: Vec::new() };
     for (name, returned) in named {
-        let len = fields.bytes.len();
-        fields.add(name, returned, proto, work).await?;
+        fields.add(name, returned).await?;
         document.budget.check(fields.bytes.len())?;
-        work.spend(fields.bytes.len() - len).await;
     }
     if *is_whole {
-        fields.add_whole(named, proto);
-        work.add(document.len());
+        fields.add_whole(named).await;
     }
     let mut encoded = Vec::new();
-    let mut out = Encoder::new(&mut encoded, proto);
-    out.map(fields.count);
-    out.encoded(&fields.bytes);
+    Encoder::new(&mut encoded, proto).map(fields.count);
+    fields.work.copy(&fields.bytes, &mut encoded).await;
     Ok(encoded)
 }
 
@@ -40,77 +39,90 @@ pub(crate) async fn encode(
 struct Fields<'a> {
     query: &'a Query,
     document: &'a Document<'a>,
+    proto: Proto,
+    work: &'a mut Work,
     count: usize,
     bytes: Vec<u8>,
 }
 
 impl Fields<'_> {
     /// Adds a value, if the document has it.
-    async fn add(
-        &mut self,
-        name: &[u8],
-        returned: &Returned,
-        proto: Proto,
-        work: &mut Work,
-    ) -> Result<(), Failure> {
+    async fn add(&mut self, name: &[u8], returned: &Returned) -> Result<(), Failure> {
         let (schema, document) = (&self.query.schema, self.document);
         let location = match returned {
             Returned::Property(Property::Distance(at)) => {
-                work.add(document.len());
-                if let Some(distance) = self.query.probes[*at].distance(schema, document) {
+                let probe = &self.query.probes[*at];
+                if let Some(distance) = probe.distance(schema, document, self.work).await {
                     let text = match distance.is_finite() {
                         true => format_significant(distance.into(), DISTANCE_DIGITS),
                         false => distance.to_string(),
                     };
-                    self.begin(name, proto).bulk_str(&text);
+                    self.begin(name).bulk_str(&text);
                 }
                 return Ok(());
             }
             Returned::Property(Property::Field(at)) => &schema.fields[*at].location,
             Returned::Other(location) => location,
         };
-        work.add(document.lookup_ns(location));
-        match document.hash() {
-            Some(hash) => {
-                let row = hash.get(&location.identifier);
-                row.into_iter().for_each(|row| self.begin(name, proto).bulk(row.value));
-            }
-            None => self.add_json(name, &document.matches(location).await?, proto),
+        if schema.is_json {
+            let matches = document.matches(location, self.work).await?;
+            self.add_json(name, &matches).await;
+        } else if let Some(value) = document.get(location, self.work) {
+            self.add_bulk(name, value).await;
         }
         Ok(())
     }
 
     /// Adds the whole document, apart from fields with names that were added before.
-    fn add_whole(&mut self, named: &[(Vec<u8>, Returned)], proto: Proto) {
+    async fn add_whole(&mut self, named: &[(Vec<u8>, Returned)]) {
         let Some(hash) = self.document.hash() else {
-            return self.add_json(b"$", &[self.document.json()], proto);
+            return self.add_json(b"$", &[self.document.json()]).await;
         };
-        for row in hash.rows().filter(|row| named.iter().all(|(name, _)| name != row.name)) {
-            self.begin(row.name, proto).bulk(row.value);
-        }
-    }
-
-    fn add_json(&mut self, name: &[u8], matches: &[JsonValue<'_>], proto: Proto) {
-        let Some(first) = matches.first() else { return };
-        let returns_array = self.query.returns_arrays;
-        let mut out = self.begin(name, proto);
-        match first.text() {
-            _ if returns_array => {
-                let texts: Vec<_> = matches.iter().map(|it| it.text()).collect();
-                out.bulk(&[b"[", &texts.join(&b',')[..], b"]"].concat());
+        self.bytes.reserve(self.document.len() + hash.len() as usize * HEADERS_BYTES_MAX);
+        for row in hash.rows() {
+            if named.iter().all(|(name, _)| name != row.name) {
+                self.add_bulk(row.name, row.value).await;
             }
-            _ if let Some(string) = first.string() => out.bulk(&string),
-            b"null" => out.null(),
-            b"true" => out.bulk(b"1"),
-            b"false" => out.bulk(b"0"),
-            text => out.bulk(text.strip_suffix(b".0").unwrap_or(text)),
         }
     }
 
-    fn begin(&mut self, name: &[u8], proto: Proto) -> Encoder<'_> {
+    async fn add_json(&mut self, name: &[u8], matches: &[JsonValue<'_>]) {
+        let Some(first) = matches.first() else { return };
+        if self.query.returns_arrays {
+            let len = 1 + matches.iter().map(|it| it.text().len() + 1).sum::<usize>();
+            self.begin(name).bulk_header(len);
+            self.bytes.reserve(len + HEADERS_BYTES_MAX);
+            for (at, value) in matches.iter().enumerate() {
+                self.bytes.push(if at == 0 { b'[' } else { b',' });
+                self.work.copy(value.text(), &mut self.bytes).await;
+            }
+            self.bytes.push(b']');
+            return self.encoder().bulk_end();
+        }
+        match (first.string(self.work.ns_mut()).await, first.text()) {
+            (Some(string), _) => self.add_bulk(name, &string).await,
+            (_, b"null") => self.begin(name).null(),
+            (_, b"true") => self.begin(name).bulk(b"1"),
+            (_, b"false") => self.begin(name).bulk(b"0"),
+            (_, text) => self.add_bulk(name, text.strip_suffix(b".0").unwrap_or(text)).await,
+        }
+    }
+
+    async fn add_bulk(&mut self, name: &[u8], value: &[u8]) {
+        self.begin(name).bulk_header(value.len());
+        self.work.copy(value, &mut self.bytes).await;
+        self.encoder().bulk_end();
+        self.work.spend(CLAUSE_NS + name.len()).await;
+    }
+
+    fn begin(&mut self, name: &[u8]) -> Encoder<'_> {
         self.count += 1;
-        let mut out = Encoder::new(&mut self.bytes, proto);
+        let mut out = self.encoder();
         out.bulk(name);
         out
+    }
+
+    fn encoder(&mut self) -> Encoder<'_> {
+        Encoder::new(&mut self.bytes, self.proto)
     }
 }

@@ -4,10 +4,7 @@
 //! document that is deleted later in the scan leaves no gap among the best, and most hits that better
 //! ones displace are never copied.
 
-use std::borrow::Cow;
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use velodrome_data::Failure;
@@ -15,12 +12,10 @@ use velodrome_protocol::resp::{Encoder, Proto};
 
 use crate::document::Document;
 use crate::fields;
-use crate::index::{Index, Number};
+use crate::index::{Contents, Index, Number, State};
 use crate::limits::{COMPONENTS_PER_NS, LOOKUP_NS};
-use crate::query::{Content, Order, Probe, Property, Query, Rank, Reading};
-use crate::schema::FieldKind;
+use crate::query::{Content, Order, Probe, Property, Query, Rank, Ranking, Reading};
 use crate::source::{Obstacle, Source};
-use crate::text::lower_case;
 use crate::work::{Task, Work};
 
 /// The memory of a hit besides its rank, its key and its fields.
@@ -34,8 +29,8 @@ pub(crate) struct Hits {
     /// The number of matches. With `KNN`, only `best` counts.
     total: u64,
     best: BTreeMap<Rank, Hit>,
-    /// The test of a document that has outlasted its step. It ends with the document if that matches.
-    reading: Option<Task<Option<(Match<'static>, Document<'static>)>>>,
+    /// The test of a document that has outlasted its step. It ends with `None` unless that matches.
+    reading: Option<Task<Option<Match>>>,
     /// The hits of this step, with the snapshots of those that were tested on one.
     recent: Vec<(Rank, Option<Document<'static>>)>,
     /// The hits whose fields are being encoded.
@@ -48,19 +43,19 @@ pub(crate) struct Hits {
 #[derive(Debug)]
 struct Hit {
     slot: u16,
+    /// From its [`Ranking`].
     distance: f32,
-    /// With `KNN`, the rank by `SORTBY` among the k nearest.
     order: Vec<u8>,
     /// Encoded in the client's protocol.
     fields: Vec<u8>,
 }
 
-/// What the index has of a matching document.
-struct Match<'a> {
+/// A document that has passed a test of several steps.
+struct Match {
     slot: u16,
-    key: Cow<'a, [u8]>,
-    /// Its value of the `SORTBY` field, if that is numeric.
-    sorted_number: Option<f64>,
+    key: Box<[u8]>,
+    ranking: Option<Ranking>,
+    document: Document<'static>,
 }
 
 impl Hits {
@@ -106,8 +101,8 @@ impl Hits {
         }
     }
 
-    /// Reads a document that its indexed values have not ruled out.
-    fn read(
+    /// Reads a document that its indexed values have not ruled out, or one that is still dirty.
+    pub(crate) fn read(
         &mut self,
         (index, number): (&Index, Number),
         is_match: bool,
@@ -115,11 +110,12 @@ impl Hits {
         work: &mut Work,
     ) -> Result<(), Obstacle> {
         let (query, entry) = (&self.query, index.entry(number));
+        let (slot, is_dirty) = (entry.slot, entry.state == State::Dirty);
         // A change of its TTL has not made it dirty.
-        source.check_committed(entry.slot)?;
+        source.check_committed(slot)?;
         work.add(LOOKUP_NS);
-        let Some(item) = source.live(&query.schema, entry.slot, &entry.key) else { return Ok(()) };
-        if entry.has_expiring_fields() && source.open(item).is_empty() {
+        let Some(item) = source.live(&query.schema, slot, &entry.key) else { return Ok(()) };
+        if (is_dirty || entry.has_expiring_fields()) && source.open(item).is_empty() {
             return Ok(());
         }
         let sorted_number = match query.order {
@@ -128,19 +124,38 @@ impl Hits {
             }
             _ => None,
         };
-        if is_match {
-            let found = Match { slot: entry.slot, key: entry.key[..].into(), sorted_number };
-            let added = self.offer(&found, &LazyCell::new(|| source.open(item)), work);
+        // `None` if the document needs a snapshot.
+        let ranked = match (is_match, query.ranks()) {
+            (false, _) => None,
+            (true, false) => Some(Some(Ranking::EQUAL)),
+            (true, true) => {
+                let document = source.open(item);
+                work.add(document.len() / 4);
+                work.at_once(async |work| Ranking::of(query, &document, sorted_number, work).await)
+            }
+        };
+        if let Some(ranking) = ranked {
+            let added = self.offer(slot, &entry.key, ranking, work);
             work.add(if added.is_some() { item.value.len() } else { 0 });
             self.recent.extend(added.map(|rank| (rank, None)));
             return Ok(());
         }
-        let found = Match { slot: entry.slot, key: entry.key.to_vec().into(), sorted_number };
-        let (query, document) = (Arc::clone(query), source.open(item).into_owned());
+        let (query, key) = (Arc::clone(query), entry.key.clone());
+        let document = source.open(item).into_owned();
         work.add(document.len() / 4);
-        self.reading = Some(Task::new(document.len(), async move {
-            let (matches, work) = Reading::test(&query, &document).await;
-            (matches.then_some((found, document)), work)
+        let bytes = if query.filter.has_words() { document.len() } else { document.copied_len() };
+        self.reading = Some(Task::new(bytes, async move {
+            let mut work = Work::default();
+            let mut passes = is_match || Reading::test(&query, &document, &mut work).await;
+            if passes && is_dirty {
+                let contents = Contents::read(&query.schema, &document, &mut work).await;
+                passes = contents.state == State::Indexed;
+            }
+            if !passes {
+                return (None, work);
+            }
+            let ranking = Ranking::of(&query, &document, sorted_number, &mut work).await;
+            (Some(Match { slot, key, ranking, document }), work)
         }));
         self.resume_reading(work);
         Ok(())
@@ -150,47 +165,32 @@ impl Hits {
     pub(crate) fn resume_reading(&mut self, work: &mut Work) {
         let Some(outcome) = self.reading.as_mut().and_then(|it| it.resume(work)) else { return };
         self.reading = None;
-        if let Some((found, document)) = outcome
-            && let Some(rank) = self.offer(&found, &&document, work)
+        if let Some(Match { slot, key, ranking, document }) = outcome
+            && let Some(rank) = self.offer(slot, &key, ranking, work)
         {
             self.recent.push((rank, Some(document)));
         }
     }
 
     /// Counts a match. Returns its rank if it is among the best so far, and needs its fields.
-    fn offer<'d>(
+    fn offer(
         &mut self,
-        found: &Match<'_>,
-        document: &impl Deref<Target = Document<'d>>,
+        slot: u16,
+        key: &[u8],
+        ranking: Option<Ranking>,
         work: &mut Work,
     ) -> Option<Rank> {
         let query = &self.query;
         self.total += 1;
-        if query.kept() == 0 {
-            return None;
-        }
-        if query.nearest.is_some() || query.order.is_some() {
-            work.add(document.len() / if query.schema.is_json { 1 } else { 4 });
-        }
-        let mut order =
-            query.order.map_or_else(Vec::new, |it| sort_key(query, it, found, document));
-        let (rank, distance) = match query.knn() {
-            Some(probe) => probe
-                .distance(&query.schema, document)
-                .map(|it| (comparable(it.into()).into(), it))?,
-            None => (std::mem::take(&mut order), f32::INFINITY),
-        };
-        let is_behind = |other: &Rank| (&rank, &*found.key) > (&other.0, &*other.1);
+        let Ranking { rank, distance, order } = ranking.filter(|_| query.kept() > 0)?;
+        let is_behind = |other: &Rank| (&rank, key) > (&other.0, &*other.1);
         let is_worse = self.best.len() >= query.kept()
             && self.best.last_key_value().is_some_and(|it| is_behind(it.0));
         if is_worse || !query.after.as_ref().is_none_or(is_behind) {
             return None;
         }
         work.add(LOOKUP_NS);
-        self.add(
-            (rank, found.key[..].into()),
-            Hit { slot: found.slot, distance, order, fields: Vec::new() },
-        )
+        self.add((rank, key.into()), Hit { slot, distance, order, fields: Vec::new() })
     }
 
     fn add(&mut self, rank: Rank, hit: Hit) -> Option<Rank> {
@@ -288,38 +288,4 @@ impl Hit {
     fn bytes(&self, (rank, key): &Rank) -> usize {
         HIT_BYTES + rank.len() + key.len() + self.order.len() + self.fields.len()
     }
-}
-
-/// The bytes by which `SORTBY` compares a document. One without the value is last in both directions.
-fn sort_key(
-    query: &Query,
-    Order { by, is_descending }: Order,
-    found: &Match<'_>,
-    document: &Document<'_>,
-) -> Vec<u8> {
-    let value = match by {
-        Property::Distance(at) => query.probes[at]
-            .distance(&query.schema, document)
-            .map(|it| comparable(it.into()).into()),
-        Property::Field(at) if matches!(query.schema.fields[at].kind, FieldKind::Numeric) => {
-            found.sorted_number.map(|it| comparable(it).into())
-        }
-        Property::Field(at) => {
-            let field = &query.schema.fields[at];
-            let first = document.strings(field).into_iter().flatten().next();
-            first.map(|it| if field.sorts_in_lower_case() { lower_case(&it) } else { it.into() })
-        }
-    };
-    let Some(value): Option<Vec<u8>> = value else { return vec![1] };
-    // The terminator puts a text after those that begin with it.
-    let (mask, terminator) = if is_descending { (0xff, &[0xff, 0xff][..]) } else { (0, &[][..]) };
-    let value = value.iter().map(|byte| byte ^ mask);
-    [0].into_iter().chain(value).chain(terminator.iter().copied()).collect()
-}
-
-/// Bytes that compare as numbers do.
-fn comparable(number: f64) -> [u8; 8] {
-    // The addition turns -0 into 0.
-    let bits = (number + 0.0).to_bits();
-    (if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes()
 }

@@ -2,13 +2,14 @@
 //!
 //! Each shard has [`Indexes`] of its own keys. An effect only marks a document as *dirty*.
 //! Maintenance reads dirty documents in the background, and so does a query that meets one, which
-//! therefore sees every earlier write. A command runs as a [`Scan`] on each shard, and its coordinator
-//! merges their parts.
+//! therefore sees every earlier write. If that takes several steps, each reads a snapshot of its own,
+//! and only maintenance stores the values. A command runs as a [`Scan`] on each shard, and its
+//! coordinator merges their parts.
 //!
 //! | module | job |
 //! |---|---|
 //! | `schema`, `arguments` | parses `FT.CREATE` |
-//! | `query` | parses `FT.SEARCH`, and evaluates its filter |
+//! | `query` | parses `FT.SEARCH`, evaluates its filter and ranks its matches |
 //! | `source`, `document` | reads a shard's keys, and the fields of one |
 //! | `text`, `vector`, `product` | words and tags; distances and their lower bounds |
 //! | `index` | what a shard stores, and how that follows the keys |

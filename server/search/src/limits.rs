@@ -31,6 +31,10 @@ pub(crate) const COPIED_OFFSET_MAX: usize = 10_000;
 
 /// A clause with more tags scans all documents, which costs less than to merge their postings.
 pub(crate) const SOUGHT_TAGS_MAX: usize = 16;
+/// A document with more tags in a field, or with a longer one, has no postings for them, because
+/// those are added and removed at once. Every query for a tag tests it.
+pub(crate) const POSTED_TAGS_MAX: usize = 512;
+pub(crate) const POSTED_TAG_BYTES_MAX: usize = 8 << 10;
 /// The length of the keys that a shard lists for one round of `FT.DROPINDEX DD`, with their overhead.
 pub(crate) const DELETED_BYTES_PER_ROUND_MAX: usize = 256 << 10;
 
@@ -44,6 +48,11 @@ pub(crate) const LOOKUP_NS: usize = 200;
 pub(crate) const COMPONENTS_PER_NS: usize = 8;
 /// The estimated time after which a test of indexed values gives way to one that can pause.
 pub(crate) const INDEXED_TEST_NS_MAX: usize = 500_000;
+/// Work on one document that pauses more often begins again on a snapshot, in several steps.
+pub(crate) const SKIPPED_PAUSES_MAX: usize = 10;
+/// The estimated time to parse a byte of a number, and the length of the longest with its comma.
+pub(crate) const NUMBER_BYTE_NS: usize = 3;
+pub(crate) const NUMBER_BYTES_MAX: usize = 32;
 /// Bytes of text that are split into words at once, and the estimated time for each.
 pub(crate) const SPLIT_BYTES: usize = 4 << 10;
 pub(crate) const SPLIT_BYTE_NS: usize = 8;

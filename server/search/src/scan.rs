@@ -9,14 +9,15 @@ use velodrome_data::Failure;
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 
+use crate::document::Document;
 use crate::hits::Hits;
-use crate::index::{Index, Indexes, Number, State};
+use crate::index::{Contents, Index, Indexes, Number, State};
 use crate::info::Census;
 use crate::limits::{CLAUSE_NS, DELETED_BYTES_PER_ROUND_MAX};
 use crate::query::Query;
 use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
-use crate::work::Work;
+use crate::work::{Task, Work};
 
 /// The coordinator tries again, with the definition that its node then has.
 const INDEX_CHANGED: &str = "TRYAGAIN The search index is being created or dropped; try again";
@@ -39,6 +40,8 @@ pub struct Scan {
     next: Number,
     /// Documents from this number on were added later. `None` until the index has caught up.
     end: Option<Number>,
+    /// The key of a long dirty document, of which a command other than a query needs the state.
+    reading: Option<(Box<[u8]>, Task<Contents>)>,
     /// The part of a query, from the end of its walk on.
     part: Option<Vec<u8>>,
     used: Vec<(u16, Box<[u8]>)>,
@@ -105,6 +108,7 @@ impl Scan {
             default_timeout_ms: 0,
             next: 0,
             end: None,
+            reading: None,
             part: None,
             used: Vec::new(),
         })
@@ -164,10 +168,11 @@ impl Scan {
     /// The memory of what it has found.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        let snapshot = self.reading.as_ref().map_or(0, |it| it.1.bytes());
         match &self.goal {
             Goal::Search(hits) => hits.bytes(),
-            Goal::Info(_) => 0,
-            Goal::Keys(first) => first.bytes,
+            Goal::Info(_) => snapshot,
+            Goal::Keys(first) => snapshot + first.bytes,
         }
     }
 
@@ -211,10 +216,8 @@ impl Scan {
             work.add(CLAUSE_NS);
             if !source.is_replica(index.entry(self.next).slot) {
                 let is_stale = index.is_stale(self.next, wall_ms);
-                if is_stale {
-                    index.refresh(self.next, source, work)?;
-                }
-                let visited = self.visit(index, source, work);
+                let long = if is_stale { index.refresh(self.next, source, work)? } else { None };
+                let visited = self.visit(index, long, source, work);
                 // A full node reads such a document for each query, rather than fail it.
                 if is_stale && !source.may_grow && index.entry(self.next).state != State::Free {
                     index.mark_dirty(self.next);
@@ -235,6 +238,11 @@ impl Scan {
         source: &Source<'_>,
         work: &mut Work,
     ) -> Result<bool, Obstacle> {
+        if let Some((key, task)) = &mut self.reading {
+            let Some(contents) = task.resume(work) else { return Ok(false) };
+            self.goal.count(key, contents.state);
+            self.reading = None;
+        }
         match &mut self.goal {
             Goal::Search(hits) => {
                 hits.resume_reading(work);
@@ -267,27 +275,41 @@ impl Scan {
         }
     }
 
+    /// Visits the next document. `long` is what [`Index::refresh`] has returned for it.
     #[inline]
     fn visit(
         &mut self,
         index: &Index,
+        long: Option<Document<'_>>,
         source: &Source<'_>,
         work: &mut Work,
     ) -> Result<(), Obstacle> {
         let entry = index.entry(self.next);
-        match (&mut self.goal, entry.state) {
-            (Goal::Search(hits), State::Indexed) => {
+        match (&mut self.goal, long) {
+            (Goal::Search(hits), Some(_)) => hits.read((index, self.next), false, source, work)?,
+            (Goal::Search(hits), None) if entry.state == State::Indexed => {
                 hits.consider((index, self.next), source, work)?;
             }
-            (Goal::Search(hits), _) => work.add(hits.query().filter_ns),
-            (Goal::Info(census), state) => census.count(&entry.key, state),
-            (Goal::Keys(FirstKeys { keys, bytes, .. }), State::Indexed) => {
-                keys.push(entry.key.clone());
-                *bytes += KEY_BYTES + entry.key.len();
-            }
-            (Goal::Keys(..), _) => {}
+            (Goal::Search(hits), None) => work.add(hits.query().filter_ns),
+            (_, Some(long)) => self.reading = Some((entry.key.clone(), index.read_in_steps(long))),
+            (goal, None) => goal.count(&entry.key, entry.state),
         }
         Ok(())
+    }
+}
+
+impl Goal {
+    /// Counts a document for a command other than a query.
+    fn count(&mut self, key: &[u8], state: State) {
+        match self {
+            Self::Search(_) => unreachable!("a query tests its documents"),
+            Self::Info(census) => census.count(key, state),
+            Self::Keys(FirstKeys { keys, bytes, .. }) if state == State::Indexed => {
+                keys.push(key.into());
+                *bytes += KEY_BYTES + key.len();
+            }
+            Self::Keys(_) => {}
+        }
     }
 }
 

@@ -61,14 +61,42 @@ impl Pattern {
     }
 }
 
-/// Lower case by Unicode's rules, or by ASCII's if the text is not UTF-8.
+/// Lower case by Unicode's rules, or by ASCII's where the text is not UTF-8.
 pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
-    match str::from_utf8(text) {
+    let mut lower = Vec::with_capacity(text.len());
+    pieces(text).for_each(|piece| push_lower_case(piece, &mut lower));
+    lower
+}
+
+/// Appends a text in steps, as it is or as [`lower_case`] returns it.
+pub(crate) async fn append(text: &[u8], in_lower_case: bool, out: &mut Vec<u8>, work: &mut Work) {
+    out.reserve_exact(text.len());
+    for piece in pieces(text) {
+        if in_lower_case {
+            push_lower_case(piece, out)
+        } else {
+            out.extend_from_slice(piece)
+        }
+        work.spend(piece.len() * SPLIT_BYTE_NS).await;
+    }
+}
+
+/// Cuts a long text between characters.
+fn pieces(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let mut len = text.len().min(SPLIT_BYTES);
+        len += text[len..].iter().take(3).take_while(|byte| *byte & 0xc0 == 0x80).count();
+        text.split_off(..len).filter(|piece| !piece.is_empty())
+    })
+}
+
+fn push_lower_case(piece: &[u8], out: &mut Vec<u8>) {
+    match str::from_utf8(piece) {
         // `str::to_lowercase` has a final sigma, so a prefix would differ from its word.
         Ok(text) if !text.is_ascii() => {
-            text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
+            out.extend(text.chars().flat_map(char::to_lowercase).collect::<String>().as_bytes());
         }
-        _ => text.to_ascii_lowercase(),
+        _ => out.extend(piece.iter().map(u8::to_ascii_lowercase)),
     }
 }
 
@@ -101,17 +129,26 @@ impl Words {
         words
     }
 
-    pub(crate) async fn add(&mut self, mut text: &[u8], stop_words: &StopWords, work: &mut Work) {
+    pub(crate) async fn add(&mut self, text: &[u8], stop_words: &StopWords, work: &mut Work) {
         self.0.reserve(text.len() + 2);
         self.0.push(0);
-        while !text.is_empty() {
-            let is_between_words =
-                |at: &usize| !is_in_word(text[*at]) && !text[at - 1..=*at].contains(&b'\\');
-            let len = (SPLIT_BYTES..text.len()).find(is_between_words).unwrap_or(text.len());
-            self.split(&lower_case(&text[..len]), stop_words);
-            text = &text[len..];
-            work.spend(CLAUSE_NS + len * SPLIT_BYTE_NS).await;
+        let (mut start, mut previous) = (self.0.len(), 0);
+        for piece in pieces(text) {
+            for byte in lower_case(piece) {
+                let is_escaped = previous == b'\\' && !byte.is_ascii_alphanumeric();
+                previous = if is_escaped { 0 } else { byte };
+                if is_escaped {
+                    self.0.pop();
+                }
+                if is_escaped || byte == b'\\' || is_in_word(byte) {
+                    self.0.push(byte);
+                } else {
+                    start = self.end_word(start, stop_words);
+                }
+            }
+            work.spend(CLAUSE_NS + piece.len() * SPLIT_BYTE_NS).await;
         }
+        self.end_word(start, stop_words);
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
@@ -130,17 +167,13 @@ impl Words {
         false
     }
 
-    fn split(&mut self, mut rest: &[u8], stop_words: &StopWords) {
-        let words = &mut self.0;
-        while !rest.is_empty() {
-            let start = words.len();
-            words.extend(std::iter::from_fn(|| take_character(&mut rest, is_in_word)));
-            match words.len() == start || stop_words.contains(&words[start..]) {
-                true => words.truncate(start),
-                false => words.push(0),
-            }
-            rest = rest.get(1..).unwrap_or_default();
+    /// Ends the word that has begun at `start`. Returns where the next begins.
+    fn end_word(&mut self, start: usize, stop_words: &StopWords) -> usize {
+        match self.0.len() == start || stop_words.contains(&self.0[start..]) {
+            true => self.0.truncate(start),
+            false => self.0.push(0),
         }
+        self.0.len()
     }
 }
 
@@ -162,11 +195,13 @@ impl Phrase {
     }
 }
 
-/// The tags in a value. Without a separator the value is one tag, and is not trimmed.
+/// The tags in a value, empty ones too. Without a separator the value is one tag, and is not trimmed.
 pub(crate) fn tags(value: &[u8], separator: Option<u8>) -> impl Iterator<Item = &[u8]> {
-    let parts = value.split(move |byte| Some(*byte) == separator);
-    let tags = parts.map(move |tag| if separator.is_some() { tag.trim_ascii() } else { tag });
-    tags.filter(|tag| !tag.is_empty())
+    let ends = separator.into_iter().flat_map(|separator| memchr::memchr_iter(separator, value));
+    ends.chain([value.len()]).scan(0, move |start, end| {
+        let tag = &value[std::mem::replace(start, end + 1)..end];
+        Some(if separator.is_some() { tag.trim_ascii() } else { tag })
+    })
 }
 
 #[cfg(test)]
@@ -183,8 +218,17 @@ mod tests {
     }
 
     #[test]
+    fn characters_and_escapes_may_span_two_pieces() {
+        for len in SPLIT_BYTES - 6..SPLIT_BYTES {
+            let text = format!("{}Ü\\.Ü b", "A".repeat(len));
+            let words = Words::of(text.as_bytes(), &StopWords::English);
+            assert!(words.iter().eq([format!("{}ü.ü", "a".repeat(len)).as_bytes(), b"b"]));
+        }
+    }
+
+    #[test]
     fn tags_are_trimmed_only_between_separators() {
-        assert!(tags(b" a b ,, c,", Some(b',')).eq([&b"a b"[..], b"c"]));
+        assert!(tags(b" a b ,, c,", Some(b',')).eq([&b"a b"[..], b"", b"c", b""]));
         assert!(tags(b" a, b", None).eq([b" a, b"]));
     }
 }

@@ -99,6 +99,11 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
+    /// What it has counted since the last pause.
+    pub(crate) fn step_bytes(&self) -> usize {
+        self.step_bytes
+    }
+
     /// Counts bytes that were scanned or written, and pauses if they complete a step.
     #[inline]
     pub(crate) fn advance(&mut self, len: usize) -> impl Future<Output = ()> + use<> {

@@ -1,16 +1,17 @@
 //! The values of one field in all documents.
 
-use smallvec::SmallVec;
+use std::mem::take;
 
+use super::Number;
+use super::contents::{Cell, FieldContents};
 use super::pages::Pages;
 use super::postings::Postings;
-use super::{Number, allocated};
-use crate::document::{Document, Mismatch};
-use crate::schema::{Field, FieldKind};
+use crate::limits::{POSTED_TAG_BYTES_MAX, POSTED_TAGS_MAX};
+use crate::schema::FieldKind;
 use crate::vector::Quantised;
 
-/// A document's values. One needs no allocation of its own.
-type Cell<T> = SmallVec<[T; 1]>;
+/// What is posted for a document in place of too many tags. No real tag is empty.
+const ANY_TAG: &[u8] = b"";
 
 #[derive(Debug)]
 pub(crate) struct Column {
@@ -57,44 +58,34 @@ impl Column {
     /// The first document from number `from` on that may have a tag.
     pub(crate) fn next_with(&self, tag: &[u8], from: Number) -> Option<Number> {
         let Cells::Tags(_, postings) = &self.cells else { return None };
-        postings.candidates(tag, from).next()
+        [tag, ANY_TAG].into_iter().filter_map(|tag| postings.candidates(tag, from).next()).min()
     }
 
     /// Stores a document's values in its cell, which must be empty.
-    pub(super) fn fill(
-        &mut self,
-        number: Number,
-        field: &Field,
-        document: &Document<'_>,
-    ) -> Result<(), Mismatch> {
-        match (&mut self.cells, field.kind) {
-            (Cells::Tags(cells, postings), _) => {
-                cells[number] = document.tags(field)?;
-                cells[number].iter().for_each(|tag| postings.insert(tag, number));
+    pub(super) fn fill(&mut self, number: Number, contents: FieldContents) {
+        self.owned_bytes += contents.bytes();
+        match (&mut self.cells, contents) {
+            (Cells::Tags(cells, postings), FieldContents::Tags(cell)) => {
+                posted(&cell).for_each(|tag| postings.insert(tag, number));
+                cells[number] = cell;
             }
-            (Cells::Numbers(cells), _) => cells[number] = document.numbers(field)?,
-            (Cells::Vectors(cells), FieldKind::Vector { dimensions, .. }) => {
-                let vectors = document.vectors(field, dimensions)?;
-                cells[number] = vectors.iter().map(|vector| Quantised::of(vector)).collect();
-            }
-            // Every field of a hash is text.
-            _ if document.hash().is_some() => {}
-            _ => _ = document.strings(field)?,
+            (Cells::Numbers(cells), FieldContents::Numbers(cell)) => cells[number] = cell,
+            (Cells::Vectors(cells), FieldContents::Vectors(cell)) => cells[number] = cell,
+            (_, contents) => assert!(matches!(contents, FieldContents::Nothing), "of its kind"),
         }
-        self.owned_bytes += self.bytes_of(number);
-        Ok(())
     }
 
     pub(super) fn clear(&mut self, number: Number) {
-        self.owned_bytes -= self.bytes_of(number);
-        match &mut self.cells {
+        let contents = match &mut self.cells {
             Cells::Tags(cells, postings) => {
-                std::mem::take(&mut cells[number]).iter().for_each(|it| postings.remove(it, number))
+                posted(&cells[number]).for_each(|tag| postings.remove(tag, number));
+                FieldContents::Tags(take(&mut cells[number]))
             }
-            Cells::Numbers(cells) => cells[number] = Cell::new(),
-            Cells::Vectors(cells) => cells[number] = Cell::new(),
-            Cells::Text => {}
-        }
+            Cells::Numbers(cells) => FieldContents::Numbers(take(&mut cells[number])),
+            Cells::Vectors(cells) => FieldContents::Vectors(take(&mut cells[number])),
+            Cells::Text => FieldContents::Nothing,
+        };
+        self.owned_bytes -= contents.bytes();
     }
 
     /// Gives it cells for `len` documents. Those that it drops must be empty.
@@ -116,18 +107,12 @@ impl Column {
                 Cells::Text => 0,
             }
     }
+}
 
-    /// The memory that a document's cell owns.
-    fn bytes_of(&self, number: Number) -> usize {
-        fn of<T>(cell: &Cell<T>, len_of: impl Fn(&T) -> usize) -> usize {
-            let spilled = if cell.spilled() { cell.capacity() * size_of::<T>() } else { 0 };
-            cell.iter().map(len_of).chain([spilled]).map(allocated).sum()
-        }
-        match &self.cells {
-            Cells::Tags(cells, _) => of(&cells[number], |tag| tag.len()),
-            Cells::Numbers(cells) => of(&cells[number], |_| 0),
-            Cells::Vectors(cells) => of(&cells[number], Quantised::dimensions),
-            Cells::Text => 0,
-        }
-    }
+/// The texts under which a document with these tags is in the postings.
+fn posted(tags: &[Box<[u8]>]) -> impl Iterator<Item = &[u8]> {
+    let are_few =
+        tags.len() <= POSTED_TAGS_MAX && tags.iter().all(|tag| tag.len() <= POSTED_TAG_BYTES_MAX);
+    let own = if are_few { tags } else { &[] };
+    own.iter().map(|tag| &tag[..]).chain((!are_few).then_some(ANY_TAG))
 }

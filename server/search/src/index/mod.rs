@@ -14,6 +14,7 @@
 //! of documents in both directions.
 
 mod column;
+mod contents;
 mod pages;
 mod postings;
 mod table;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use velodrome_engine::{Change, Effect};
 use velodrome_ring::indexes::IndexDefinitions;
 
+pub(crate) use self::contents::Contents;
 pub(crate) use self::table::{Index, State};
 use crate::schema::{Schema, fingerprint};
 use crate::source::Source;

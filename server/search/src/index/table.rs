@@ -12,11 +12,12 @@ use velodrome_engine::SLOT_COUNT;
 use super::column::Column;
 use super::pages::Pages;
 use super::postings::Postings;
-use super::{Number, allocated};
+use super::{Contents, Number, allocated};
+use crate::document::Document;
 use crate::limits::{CLAUSE_NS, LOOKUP_NS};
 use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
-use crate::work::Work;
+use crate::work::{Task, Work};
 
 /// The memory of a number in a set whose nodes are half full.
 const SET_ENTRY_BYTES: usize = 12;
@@ -34,6 +35,8 @@ pub(crate) struct Index {
     dirty: BTreeSet<Number>,
     /// Where maintenance looks for a dirty document first, so that none starves.
     next_dirty: Number,
+    /// A dirty document that maintenance reads in several steps. A change of its key ends that.
+    reading: Option<(Number, Task<Contents>)>,
     /// The slot and the position from which existing keys have yet to be listed.
     unlisted: Option<(u16, u64)>,
     flush: Option<Flush>,
@@ -81,6 +84,7 @@ impl Index {
             key_bytes: 0,
             dirty: BTreeSet::new(),
             next_dirty: 0,
+            reading: None,
             unlisted: Some((0, 0)),
             flush: None,
         }
@@ -136,6 +140,7 @@ impl Index {
     }
 
     pub(crate) fn mark_dirty(&mut self, number: Number) {
+        self.reading.take_if(|it| it.0 == number);
         if std::mem::replace(&mut self.entries[number].state, State::Dirty) != State::Dirty {
             self.columns.iter_mut().for_each(|column| column.clear(number));
             self.dirty.insert(number);
@@ -143,6 +148,7 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, number: Number) {
+        self.reading.take_if(|it| it.0 == number);
         let Entry { key, state, .. } = std::mem::take(&mut self.entries[number]);
         match state {
             State::Free => unreachable!("a document is removed once"),
@@ -179,14 +185,24 @@ impl Index {
         while !work.is_used_up() && self.ends_free() {
             self.free_last(work);
         }
-        let mut outcome = self.catch_up(source, work).map(drop);
-        while outcome.is_ok()
-            && source.may_grow
-            && !work.is_used_up()
-            && let Some(number) = self.first_dirty(self.next_dirty).or_else(|| self.first_dirty(0))
-        {
+        if self.catch_up(source, work).is_err() || !source.may_grow {
+            self.reading = None;
+            return;
+        }
+        while !work.is_used_up() {
+            if let Some((number, task)) = &mut self.reading {
+                if let (number, Some(contents)) = (*number, task.resume(work)) {
+                    self.store(number, contents);
+                }
+                continue;
+            }
+            let Some(number) = self.first_dirty(self.next_dirty).or_else(|| self.first_dirty(0))
+            else {
+                return;
+            };
             self.next_dirty = number + 1;
-            outcome = self.refresh(number, source, work);
+            let Ok(long) = self.refresh(number, source, work) else { return };
+            self.reading = long.map(|document| (number, self.read_in_steps(document)));
         }
     }
 
@@ -215,35 +231,41 @@ impl Index {
         state != State::Free && (state == State::Dirty || stale_at_ms <= wall_ms)
     }
 
-    /// Reads a document's current values, or removes it if its key is gone.
-    pub(crate) fn refresh(
+    /// Reads a document's current values, or removes it if its key is gone. If that is too much for one
+    /// step, the document stays dirty and is returned.
+    pub(crate) fn refresh<'a>(
         &mut self,
         number: Number,
-        source: &Source<'_>,
+        source: &Source<'a>,
         work: &mut Work,
-    ) -> Result<(), Obstacle> {
-        let Entry { key, slot, .. } = &self.entries[number];
+    ) -> Result<Option<Document<'a>>, Obstacle> {
+        let Entry { key, slot, state, .. } = &self.entries[number];
         source.check_committed(*slot)?;
         work.add(2 * LOOKUP_NS);
         let Some(item) = source.stored(&self.schema, *slot, key) else {
             self.remove(number);
-            return Ok(());
+            return Ok(None);
         };
         let document = source.open(item);
-        work.add(document.len());
-        self.mark_dirty(number);
-        self.dirty.remove(&number);
-        let mut state = State::Indexed;
-        // A rejected document gets its other tags too, in case the bad field expires.
-        for ((at, column), field) in (0..).zip(&mut self.columns).zip(&self.schema.fields) {
-            work.add(document.lookup_ns(&field.location));
-            if column.fill(number, field, &document).is_err() && state == State::Indexed {
-                state = State::Rejected { field: at };
-            }
+        let read = async |work: &mut Work| Contents::read(&self.schema, &document, work).await;
+        if let Some(contents) = work.at_once(read) {
+            self.store(number, contents);
+            return Ok(None);
         }
-        let entry = &mut self.entries[number];
-        (entry.state, entry.stale_at_ms) = (state, document.changes_at_ms().unwrap_or(u64::MAX));
-        Ok(())
+        // Queries must not keep maintenance from finishing it.
+        if *state != State::Dirty {
+            self.mark_dirty(number);
+        }
+        Ok(Some(document))
+    }
+
+    /// Reads a snapshot of a document that [`Index::refresh`] has returned.
+    pub(crate) fn read_in_steps(&self, document: Document<'_>) -> Task<Contents> {
+        let (schema, document) = (Arc::clone(&self.schema), document.into_owned());
+        Task::new(document.copied_len(), async move {
+            let mut work = Work::default();
+            (Contents::read(&schema, &document, &mut work).await, work)
+        })
     }
 
     /// Gives up the highest number, with its document if it has one. False if there is none.
@@ -257,6 +279,14 @@ impl Index {
         self.free.remove(&last);
         self.resize(last);
         true
+    }
+
+    fn store(&mut self, number: Number, Contents { state, fields, stale_at_ms }: Contents) {
+        self.mark_dirty(number);
+        self.dirty.remove(&number);
+        self.columns.iter_mut().zip(fields).for_each(|(column, field)| column.fill(number, field));
+        let entry = &mut self.entries[number];
+        (entry.state, entry.stale_at_ms) = (state, stale_at_ms);
     }
 
     fn ends_free(&self) -> bool {

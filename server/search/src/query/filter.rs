@@ -113,11 +113,21 @@ impl Filter {
             + match self {
                 Self::All(all) | Self::Any(all) => all.iter().map(|it| it.cost_ns(probes)).sum(),
                 Self::Not(filter) => filter.cost_ns(probes),
-                Self::Tags { exact, .. } if self.has_postings() => exact.len() * LOOKUP_NS,
+                Self::Tags { exact, .. } if self.has_postings() => 2 * exact.len() * LOOKUP_NS,
                 Self::Tags { .. } => LOOKUP_NS,
                 Self::Near(at) => probes[*at].dimensions() / COMPONENTS_PER_NS,
                 Self::Range { .. } | Self::Words { .. } => 0,
             }
+    }
+
+    /// Whether a [`Reading`](super::Reading) may split a document's text into words.
+    pub(crate) fn has_words(&self) -> bool {
+        match self {
+            Self::All(all) | Self::Any(all) => all.iter().any(Self::has_words),
+            Self::Not(filter) => filter.has_words(),
+            Self::Words { .. } => true,
+            Self::Tags { .. } | Self::Range { .. } | Self::Near(_) => false,
+        }
     }
 
     fn has_postings(&self) -> bool {

@@ -2,6 +2,7 @@
 
 mod filter;
 mod parse;
+mod ranking;
 mod reading;
 
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use velodrome_data::Failure;
 
 pub(crate) use self::filter::Filter;
+pub(crate) use self::ranking::Ranking;
 pub(crate) use self::reading::Reading;
 use crate::arguments::{Arguments, quoted, unsupported};
 use crate::document::Document;
@@ -16,6 +18,7 @@ use crate::index::{Index, Number};
 use crate::limits::{COPIED_OFFSET_MAX, OPTION_ARGS_MAX, RESULTS_MAX};
 use crate::schema::{FieldKind, Location, Schema};
 use crate::vector::Target;
+use crate::work::Work;
 
 const SEARCH: &str = "FT.SEARCH";
 /// How many documents ahead a scan prefetches vectors.
@@ -148,6 +151,11 @@ impl Query {
         Ok(query)
     }
 
+    /// Whether its results are ordered by more than their keys.
+    pub(crate) fn ranks(&self) -> bool {
+        self.kept() > 0 && (self.nearest.is_some() || self.order.is_some())
+    }
+
     /// For a late page: the options to append for a first scan, which ranks the documents before
     /// the page without copying them. [`page_options`](crate::page_options) reads its parts.
     #[must_use]
@@ -232,10 +240,20 @@ impl Probe {
     }
 
     /// The distance to a document's nearest vector, if that is within the radius.
-    pub(crate) fn distance(&self, schema: &Schema, document: &Document<'_>) -> Option<f32> {
-        let vectors = document.vectors(&schema.fields[self.field], self.dimensions()).ok()?;
-        let distances = vectors.iter().filter_map(|vector| self.target.distance(vector));
-        distances.reduce(f32::min).filter(|distance| *distance <= self.radius)
+    pub(crate) async fn distance(
+        &self,
+        schema: &Schema,
+        document: &Document<'_>,
+        work: &mut Work,
+    ) -> Option<f32> {
+        let mut least = None;
+        for vector in
+            document.vectors(&schema.fields[self.field], self.dimensions(), work).await.ok()?
+        {
+            least = least.into_iter().chain(self.target.distance(&vector)).reduce(f32::min);
+            work.spend(vector.len()).await;
+        }
+        least.filter(|distance| *distance <= self.radius)
     }
 
     pub(crate) fn dimensions(&self) -> usize {

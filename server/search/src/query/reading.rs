@@ -18,7 +18,7 @@ pub(crate) struct Reading<'a> {
     document: &'a Document<'a>,
     /// By field, once a clause has needed them.
     values: BTreeMap<usize, FieldValues>,
-    work: Work,
+    work: &'a mut Work,
 }
 
 /// Only those of the field's kind are filled in.
@@ -30,10 +30,13 @@ struct FieldValues {
 }
 
 impl<'a> Reading<'a> {
-    /// Returns whether the document matches, and the work since the last pause.
-    pub(crate) async fn test(query: &'a Query, document: &'a Document<'a>) -> (bool, Work) {
-        let mut reading = Self { query, document, values: BTreeMap::new(), work: Work::default() };
-        (reading.passes(&query.filter).await, reading.work)
+    /// Whether the document matches.
+    pub(crate) async fn test(
+        query: &'a Query,
+        document: &'a Document<'a>,
+        work: &'a mut Work,
+    ) -> bool {
+        Self { query, document, values: BTreeMap::new(), work }.passes(&query.filter).await
     }
 
     async fn passes(&mut self, filter: &Filter) -> bool {
@@ -73,15 +76,15 @@ impl<'a> Reading<'a> {
             Filter::Words { fields, phrase } => {
                 for field in fields {
                     self.load(*field).await;
-                    if self.values[field].words.contain(phrase, &mut self.work).await {
+                    if self.values[field].words.contain(phrase, self.work).await {
                         return true;
                     }
                 }
                 false
             }
             Filter::Near(at) => {
-                self.work.spend(self.document.len()).await;
-                self.query.probes[*at].distance(&self.query.schema, self.document).is_some()
+                let probe = &self.query.probes[*at];
+                probe.distance(&self.query.schema, self.document, self.work).await.is_some()
             }
         }
     }
@@ -101,18 +104,19 @@ impl<'a> Reading<'a> {
         let (schema, document) = (&self.query.schema, self.document);
         let (field, values) = (&schema.fields[at], self.values.entry(at).or_default());
         match field.kind {
-            FieldKind::Tag { .. } => values.tags.extend(document.tags(field).into_iter().flatten()),
+            FieldKind::Tag { .. } => {
+                values.tags = document.tags(field, self.work).await.unwrap_or_default().into_vec()
+            }
             FieldKind::Numeric => {
-                values.numbers.extend(document.numbers(field).into_iter().flatten())
+                values.numbers =
+                    document.numbers(field, self.work).await.unwrap_or_default().into_vec();
             }
             FieldKind::Text { .. } => {
-                let texts: Vec<_> = document.strings(field).into_iter().flatten().collect();
-                for text in &texts {
-                    values.words.add(text, &schema.stop_words, &mut self.work).await;
+                for text in document.strings(field, self.work).await.unwrap_or_default() {
+                    values.words.add(&text, &schema.stop_words, self.work).await;
                 }
             }
             FieldKind::Vector { .. } => unreachable!("a probe reads its own field"),
         }
-        self.work.spend(document.lookup_ns(&field.location)).await;
     }
 }

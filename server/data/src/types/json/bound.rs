@@ -35,7 +35,7 @@ impl Reach {
         }
     }
 
-    pub(super) fn of(path: &[u8]) -> Self {
+    fn of(path: &[u8]) -> Self {
         let (mut passes, mut spreads, mut has_bracket, mut previous) = (1, 0, false, 0);
         for &byte in path.iter().take(JSON_PATH_BYTES_MAX) {
             match byte {

@@ -94,6 +94,11 @@ impl Meter {
         let _ = self.advance(len).await;
     }
 
+    /// The work since the last pause.
+    pub(super) fn step_ns(&self) -> usize {
+        self.pace.step_bytes()
+    }
+
     #[inline(always)]
     fn count(&mut self, ns: usize) -> impl Future<Output = Result<(), TooMuchWork>> + use<> {
         self.left_ns = self.left_ns.saturating_sub(ns);

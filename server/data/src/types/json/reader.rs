@@ -1,12 +1,11 @@
 //! Stored documents for code outside this type.
+//!
+//! Whatever scans one pauses as commands do, and adds its estimated time since the last pause to `step_ns`.
 
 use std::borrow::Cow;
 
-use velodrome_collections::steps::complete;
-
 use super::Json;
-use super::bound::Reach;
-use super::meter::Meter;
+use super::meter::{Meter, TooMuchWork};
 use super::node::Node;
 use super::path::Path;
 use super::string::unquote;
@@ -15,10 +14,7 @@ use crate::{Budget, Failure, ResultLimit};
 
 /// A parsed JSONPath.
 #[derive(Debug)]
-pub struct JsonPath {
-    path: Path,
-    is_plain: bool,
-}
+pub struct JsonPath(Path);
 
 /// A value in a stored document, as its canonical text.
 #[derive(Clone, Copy, Debug)]
@@ -30,13 +26,7 @@ impl JsonPath {
     /// # Errors
     /// The error to send to the client.
     pub fn parse(text: &[u8]) -> Result<Self, Failure> {
-        Ok(Self { path: Path::parse(text)?, is_plain: Reach::of(text) == Reach::One(1) })
-    }
-
-    /// Whether it takes one pass over a document at most.
-    #[must_use]
-    pub fn is_plain(&self) -> bool {
-        self.is_plain
+        Path::parse(text).map(Self)
     }
 
     /// The matches in a document.
@@ -47,9 +37,22 @@ impl JsonPath {
         &self,
         document: JsonValue<'a>,
         budget: Budget,
+        step_ns: &mut usize,
     ) -> Result<Vec<JsonValue<'a>>, Failure> {
-        let (meter, mut values) = (&mut Meter::new(document.0.len(), budget), Vec::new());
-        for node in self.path.select(document.0, meter).await? {
+        let meter = &mut Meter::new(document.0.len(), budget);
+        let values = self.values(document, meter).await;
+        *step_ns += meter.step_ns();
+        values
+    }
+
+    async fn values<'a>(
+        &self,
+        document: JsonValue<'a>,
+        meter: &mut Meter,
+    ) -> Result<Vec<JsonValue<'a>>, Failure> {
+        let nodes = self.0.select(document.0, meter).await?;
+        let mut values = Vec::with_capacity(nodes.len());
+        for node in nodes {
             values.push(JsonValue(node.bytes(meter).await?));
         }
         Ok(values)
@@ -73,23 +76,38 @@ impl<'a> JsonValue<'a> {
     }
 
     /// Its characters, if it is a string.
-    #[must_use]
-    pub fn string(self) -> Option<Cow<'a, [u8]>> {
-        self.0.starts_with(b"\"").then(|| complete(unquote(self.0, &mut self.meter())).ok())?
+    pub async fn string(self, step_ns: &mut usize) -> Option<Cow<'a, [u8]>> {
+        if !self.0.starts_with(b"\"") {
+            return None;
+        }
+        let meter = &mut self.meter();
+        let string = unquote(self.0, meter).await;
+        *step_ns += meter.step_ns();
+        string.ok()
     }
 
-    /// Its elements, if it is an array.
-    #[must_use]
-    pub fn elements(self) -> Option<Vec<Self>> {
-        self.0.starts_with(b"[").then_some(())?;
-        complete(async {
-            let (mut children, meter) = (Node::root(self.0).children(), &mut self.meter());
-            let mut elements = Vec::new();
-            while let Some(child) = children.next(meter).await.ok()? {
-                elements.push(Self(child.bytes(meter).await.ok()?));
+    /// Whether its elements pass a test if it is an array, and otherwise whether it does itself.
+    pub async fn all_elements(
+        self,
+        mut test: impl FnMut(Self) -> bool,
+        step_ns: &mut usize,
+    ) -> bool {
+        if !self.0.starts_with(b"[") {
+            return test(self);
+        }
+        let (mut children, meter) = (Node::root(self.0).children(), &mut self.meter());
+        let all = async {
+            while let Some(child) = children.next(meter).await? {
+                let end = children.end(meter).await?;
+                if !test(Self(&self.0[child.start()..end])) {
+                    return Ok(false);
+                }
             }
-            Some(elements)
-        })
+            Ok::<_, TooMuchWork>(true)
+        };
+        let all_pass = all.await.is_ok_and(|it| it);
+        *step_ns += meter.step_ns();
+        all_pass
     }
 
     fn meter(self) -> Meter {
