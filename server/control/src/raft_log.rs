@@ -301,7 +301,10 @@ mod tests {
 
     #[test]
     fn passes_the_openraft_storage_suite() {
-        Suite::test_all(Fresh { in_file: false }).expect("the suite passes in memory");
-        Suite::test_all(Fresh { in_file: true }).expect("the suite passes with a file");
+        // The suite mostly sleeps.
+        std::thread::scope(|scope| {
+            scope.spawn(|| Suite::test_all(Fresh { in_file: false }).expect("it passes in memory"));
+            Suite::test_all(Fresh { in_file: true }).expect("it passes with a file");
+        });
     }
 }

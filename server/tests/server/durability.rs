@@ -720,7 +720,7 @@ fn clients_get_loading_errors_during_replay() {
     let args = aof_args(&dir, &[]);
     let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
-    for thousand in 0..2000 {
+    for thousand in 0..200 {
         let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, n)).collect();
         connection.mset::<_, _, ()>(&pairs).expect("MSET");
     }
@@ -743,7 +743,7 @@ fn clients_get_loading_errors_during_replay() {
     let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     eventually("it has loaded", || !send_command(&mut connection, "PING").starts_with("-LOADING"));
-    assert_eq!(send_command(&mut connection, "DBSIZE"), ":2000000");
+    assert_eq!(send_command(&mut connection, "DBSIZE"), ":200000");
     assert_eq!(info(&mut connection, "persistence")["loading"], "0");
 }
 

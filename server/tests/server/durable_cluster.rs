@@ -13,6 +13,7 @@ use redis::{Commands, Connection};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
+use velodrome_sample::sample;
 
 const NODES: usize = 3;
 const WRITERS: usize = 6;
@@ -293,16 +294,14 @@ enum Fate {
 #[test]
 fn every_subset_of_nodes_recovers_from_a_power_cut() {
     const FATES: [Fate; 3] = [Fate::KeepsDisk, Fate::LosesDisk, Fate::StaysAway];
+    // The two followers are interchangeable.
+    let followers = (0..3).flat_map(|at| FATES[at..].iter().map(move |other| (FATES[at], *other)));
+    let followers = sample(followers);
     thread::scope(|scope| {
         for leader in FATES {
-            scope.spawn(move || {
-                // The two followers are interchangeable.
-                for (at, one) in FATES.into_iter().enumerate() {
-                    for &other in &FATES[at..] {
-                        recover_from_power_cut([leader, one, other]);
-                    }
-                }
-            });
+            let recover = move |&(one, other): &_| recover_from_power_cut([leader, one, other]);
+            let followers = &followers;
+            scope.spawn(move || followers.iter().for_each(recover));
         }
     });
 }

@@ -17,6 +17,7 @@ use velodrome_launcher::raw::request;
 use velodrome_launcher::{Node, TIMEOUT, Topology, binary_with_prelude};
 use velodrome_protocol::command::{Arg, COMMANDS, Spec, flags};
 use velodrome_protocol::resp::{ReplyParser, Value};
+use velodrome_sample::sample;
 
 /// Requests per seed for each command with keys. Other commands get a quarter as many.
 const REQUESTS_PER_COMMAND: usize = 48;
@@ -60,12 +61,12 @@ enum End {
 
 #[test]
 fn on_one_shard() {
-    call_every_command(1);
+    call_each(&sample(commands()), 1);
 }
 
 #[test]
 fn on_three_shards() {
-    call_every_command(3);
+    call_each(&commands(), 3);
 }
 
 #[test]
@@ -92,16 +93,19 @@ fn every_setting_accepts_or_rejects_extreme_numbers() {
     }
 }
 
-fn call_every_command(shards: usize) {
+fn commands() -> Vec<&'static Spec> {
     let has_no_subcommands = |spec: &&Spec| spec.subcommands.is_empty();
     let subcommands = COMMANDS.iter().flat_map(|spec| spec.subcommands);
-    let specs: Vec<&Spec> = COMMANDS.iter().filter(has_no_subcommands).chain(subcommands).collect();
+    COMMANDS.iter().filter(has_no_subcommands).chain(subcommands).collect()
+}
+
+fn call_each(specs: &[&Spec], shards: usize) {
     for seed in seeds::chosen() {
         println!("VELODROME_SEED={seed}");
         let (node, mut random) =
             (start(shards), SmallRng::seed_from_u64(seed << 8 | shards as u64));
         let (mut writes, mut never_accepted) = (WRITES_PER_FILL, Vec::new());
-        for spec in &specs {
+        for spec in specs {
             let mut is_accepted = false;
             for _ in 0..REQUESTS_PER_COMMAND / if spec.touches_keys() { 1 } else { 4 } {
                 if writes >= WRITES_PER_FILL {

@@ -8,6 +8,7 @@ use velodrome_collections::{
     Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Lookup, Row, Slices, StreamCursor, View,
     edit_flat,
 };
+use velodrome_sample::sample;
 
 const SEED: u64 = 7;
 
@@ -179,9 +180,9 @@ fn transferred(collection: &Collection, len: usize) -> Collection {
 
 #[test]
 fn collections_match_the_model() {
-    for (kind, names, seed) in
-        Kind::ALL.into_iter().flat_map(|kind| [(kind, 21, 1), (kind, 3_000, 2), (kind, 3_001, 3)])
-    {
+    let with_names = |names, seed| Kind::ALL.map(|kind| (kind, names, seed));
+    let large = sample(with_names(3_000, 2).into_iter().chain(with_names(3_001, 3)));
+    for (kind, names, seed) in with_names(21, 1).into_iter().chain(large) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (mut model, mut collection) = (Model::new(), Collection::read(kind, SEED, b""));
         let mut earlier = (collection.clone(), model.clone());

@@ -7,6 +7,7 @@ pub mod exact;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use memchr::memchr;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_collections::{Collection, Kind};
@@ -43,8 +44,8 @@ pub fn engine<E: Effects>(memory: u64, items_max: Option<u64>, effects: E) -> En
 
 /// A key's slot: a hash of the part in `{}`, or of the whole key.
 pub fn slot_of(key: &[u8]) -> u16 {
-    let tag = match (key.iter().position(|b| *b == b'{'), key.iter().position(|b| *b == b'}')) {
-        (Some(open), Some(close)) if open + 1 < close => &key[open + 1..close],
+    let tag = match memchr(b'{', key).and_then(|open| Some((open, memchr(b'}', key)?))) {
+        Some((open, close)) if open + 1 < close => &key[open + 1..close],
         _ => key,
     };
     let hash = tag.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

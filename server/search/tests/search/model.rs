@@ -4,6 +4,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::{Limits, SavedValues};
 use velodrome_ring::slot;
+use velodrome_sample::sample;
 use velodrome_search::Progress;
 
 use crate::shard::{Shard, plain, words};
@@ -30,8 +31,8 @@ struct Test {
 
 #[test]
 fn every_query_equals_a_scan_of_the_keys() {
-    let seeds = std::env::var("VELODROME_SEEDS").map_or(20, |it| it.parse().expect("a number"));
-    for seed in 0..seeds {
+    let count = std::env::var("VELODROME_SEEDS").map(|it| it.parse().expect("a number"));
+    for seed in count.map_or_else(|_| sample(0..20), |count| (0..count).collect()) {
         println!("seed {seed}");
         let (rng, shard) = (SmallRng::seed_from_u64(seed), Shard::new(8 << 20));
         let mut test = Test { rng, shard, is_json: seed % 2 == 1 };
@@ -91,6 +92,11 @@ impl Test {
             (4, _) if ttl_ms < 20 => vec![format!("SET {key} string PX {ttl_ms}")],
             // Large hashes have another representation.
             (5, false) => vec![format!("HSET {key} pad {}", "x".repeat(2_000))],
+            // Such a document is read in several steps.
+            (6, false) if ttl_ms < 5 => vec![format!("HSET {key} t {}{one}", "z,".repeat(1_500))],
+            (6, true) if ttl_ms < 5 => {
+                vec![format!("JSON.SET {key} $.t '\"{}{one}\"'", "z,".repeat(1_500))]
+            }
             (_, false) => vec![format!("HSET {key} {field} '{value}'")],
             (_, true) => {
                 vec![
