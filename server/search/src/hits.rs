@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use velodrome_data::Failure;
-use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_protocol::resp::Proto;
 
 use crate::document::Document;
 use crate::fields;
 use crate::index::{Contents, Index, Number, State};
 use crate::limits::{COMPONENTS_PER_NS, LOOKUP_NS};
+use crate::part::Part;
 use crate::query::{Content, Order, Probe, Property, Query, Rank, Ranking, Reading};
 use crate::source::{Obstacle, Source};
 use crate::work::{Task, Work};
@@ -260,27 +261,20 @@ impl Hits {
         self.bytes + snapshots.sum::<usize>()
     }
 
-    /// Moves hits into the shard's part for `reply.rs`, which has the total and four strings for each,
-    /// and their slots and keys into `used`. Returns whether the part is complete.
-    pub(crate) fn write_step(
-        &mut self,
-        part: &mut Vec<u8>,
-        used: &mut Vec<(u16, Box<[u8]>)>,
-    ) -> bool {
-        let (out, work) = (&mut Encoder::new(part, Proto::Resp2), &mut Work::default());
-        if out.written_len() == 0 {
-            out.bytes().reserve(self.bytes);
-            out.array(1 + 4 * self.best.len());
-            out.integer(self.total as i64);
-        }
-        while !work.is_used_up()
-            && let Some(((rank, key), hit)) = self.best.pop_first()
-        {
-            [&rank, &key[..], &hit.order, &hit.fields].into_iter().for_each(|it| out.bulk(it));
-            work.add(LOOKUP_NS + hit.fields.len() / 4);
+    /// Begins the shard's part, once the scan has visited all documents.
+    pub(crate) fn begin_part(&self, may_share: bool) -> Part {
+        Part::new(self.total, self.best.len(), self.bytes, may_share)
+    }
+
+    /// Moves hits into it, and their slots and keys into `used`. Returns whether it is complete.
+    pub(crate) fn write_step(&mut self, part: &mut Part, used: &mut Vec<(u16, Box<[u8]>)>) -> bool {
+        let work = &mut Work::default();
+        while part.catch_up(work) {
+            let Some(((rank, key), hit)) = self.best.pop_first() else { return true };
+            part.add([&rank, &key, &hit.order], hit.fields, work);
             used.extend((self.query.limit > 0).then_some((hit.slot, key)));
         }
-        self.best.is_empty()
+        false
     }
 }
 

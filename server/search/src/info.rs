@@ -60,9 +60,9 @@ impl Census {
 }
 
 /// Writes the reply to `FT.INFO`, given the shards' parts.
-pub fn write_info(name: &[u8], schema: &Schema, parts: &[Vec<u8>], out: &mut Encoder<'_>) {
+pub fn write_info(name: &[u8], schema: &Schema, parts: &[impl AsRef<[u8]>], out: &mut Encoder<'_>) {
     let mut census = Census::default();
-    parts.iter().for_each(|part| census.add(part));
+    parts.iter().for_each(|part| census.add(part.as_ref()));
     let mebibytes = |bytes: i64| bytes as f64 / f64::from(1 << 20);
     out.map(34 + usize::from(matches!(schema.stop_words, StopWords::Custom(_))));
     out.field("index_name").bulk(name);

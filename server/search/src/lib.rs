@@ -13,7 +13,7 @@
 //! | `source`, `document` | reads a shard's keys, and the fields of one |
 //! | `text`, `vector`, `product` | words and tags; distances and their lower bounds |
 //! | `index` | what a shard stores, and how that follows the keys |
-//! | `scan`, `hits`, `fields`, `work` | one shard's part of a command, in steps |
+//! | `scan`, `hits`, `fields`, `part`, `work` | one shard's part of a command, in steps |
 //! | `reply`, `info` | merges the parts of `FT.SEARCH` and of `FT.INFO` |
 
 mod arguments;
@@ -23,6 +23,7 @@ mod hits;
 mod index;
 mod info;
 pub mod limits;
+mod part;
 mod product;
 mod query;
 mod reply;

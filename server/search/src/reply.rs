@@ -6,9 +6,14 @@ use std::collections::{BTreeSet, BinaryHeap};
 use velodrome_collections::steps;
 use velodrome_protocol::resp::{Elements, Encoded, Encoder};
 
+use crate::limits::{CLAUSE_NS, LOOKUP_NS};
 use crate::query::{AFTER, Content, Query};
+use crate::work::Work;
 
-/// A hit as `Hits::write` has written it. Hits compare as their results are ordered.
+/// The most that the reply adds to the key and the fields of a hit.
+const HIT_BYTES_MAX: usize = 96;
+
+/// A hit as `part.rs` has written it. Hits compare as their results are ordered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Hit<'a> {
     rank: &'a [u8],
@@ -17,9 +22,9 @@ struct Hit<'a> {
     fields: &'a [u8],
 }
 
-/// Writes the reply to a query. It pauses if that has thousands of results.
-pub async fn write_results(query: &Query, parts: &[Vec<u8>], out: &mut Encoder<'_>) {
-    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part).elements()).collect();
+/// Writes the reply to a query. It pauses if that is long.
+pub async fn write_results(query: &Query, parts: &[impl AsRef<[u8]>], out: &mut Encoder<'_>) {
+    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part.as_ref()).elements()).collect();
     let matches: i64 = parts.iter_mut().filter_map(Iterator::next).map(Encoded::integer).sum();
     let mut hits = best_of(parts, query.kept()).await;
     let total = if query.nearest.is_some() { hits.len() as i64 } else { matches };
@@ -28,35 +33,43 @@ pub async fn write_results(query: &Query, parts: &[Vec<u8>], out: &mut Encoder<'
     }
     let page = &hits[query.offset.min(hits.len())..(query.offset + query.limit).min(hits.len())];
     let has_fields = !matches!(query.content, Content::Nothing);
+    let mut len = 0;
+    steps::for_each(page.len(), page.iter(), |hit| {
+        len += HIT_BYTES_MAX + hit.key.len() + hit.fields.len()
+    })
+    .await;
+    out.bytes().reserve(len + 2 * HIT_BYTES_MAX);
+    let work = &mut Work::default();
     if !out.is_resp3() {
         out.array(1 + page.len() * (1 + usize::from(has_fields)));
         out.integer(total);
-        let write = |hit: &Hit<'_>| {
+        for hit in page {
             out.bulk(hit.key);
-            out.encoded(hit.fields);
-        };
-        return steps::for_each(page.len(), page.iter(), write).await;
+            work.copy(hit.fields, out.bytes()).await;
+            work.spend(CLAUSE_NS + hit.key.len()).await;
+        }
+        return;
     }
     out.map(5);
     out.field("attributes").array(0);
     out.field("format").simple("STRING");
     out.field("results").array(page.len());
-    let write = |hit: &Hit<'_>| {
+    for hit in page {
         out.map(2 + usize::from(has_fields));
         out.field("id").bulk(hit.key);
         if has_fields {
-            out.field("extra_attributes").encoded(hit.fields);
+            work.copy(hit.fields, out.field("extra_attributes").bytes()).await;
         }
         out.field("values").array(0);
-    };
-    steps::for_each(page.len(), page.iter(), write).await;
+        work.spend(LOOKUP_NS + hit.key.len()).await;
+    }
     out.field("total_results").integer(total);
     out.field("warning").array(0);
 }
 
 /// The options to append for the second scan of a late page, given the parts of the first.
-pub async fn page_options(query: &Query, parts: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part).elements()).collect();
+pub async fn page_options(query: &Query, parts: &[impl AsRef<[u8]>]) -> Vec<Vec<u8>> {
+    let mut parts: Vec<_> = parts.iter().map(|part| Encoded(part.as_ref()).elements()).collect();
     parts.iter_mut().for_each(|part| _ = part.next());
     let mut options = vec!["LIMIT".into(), "0".into(), query.limit.to_string().into()];
     if let Some(last) = best_of(parts, query.offset).await.last() {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use velodrome_data::Failure;
+use velodrome_data::{Failure, ZeroCopyValue};
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 
@@ -14,6 +14,7 @@ use crate::hits::Hits;
 use crate::index::{Contents, Index, Indexes, Number, State};
 use crate::info::Census;
 use crate::limits::{CLAUSE_NS, DELETED_BYTES_PER_ROUND_MAX};
+use crate::part::Part;
 use crate::query::Query;
 use crate::schema::Schema;
 use crate::source::{Obstacle, Source};
@@ -43,7 +44,8 @@ pub struct Scan {
     /// The key of a long dirty document, of which a command other than a query needs the state.
     reading: Option<(Box<[u8]>, Task<Contents>)>,
     /// The part of a query, from the end of its walk on.
-    part: Option<Vec<u8>>,
+    part: Option<Part>,
+    has_local_coordinator: bool,
     used: Vec<(u16, Box<[u8]>)>,
 }
 
@@ -110,6 +112,7 @@ impl Scan {
             end: None,
             reading: None,
             part: None,
+            has_local_coordinator: false,
             used: Vec::new(),
         })
     }
@@ -118,6 +121,12 @@ impl Scan {
     #[must_use]
     pub fn with_default_timeout(self, default_timeout_ms: u64) -> Self {
         Self { default_timeout_ms, ..self }
+    }
+
+    /// Lets a coordinator on this node share a long part.
+    #[must_use]
+    pub fn with_local_coordinator(self, has_local_coordinator: bool) -> Self {
+        Self { has_local_coordinator, ..self }
     }
 
     /// Does a bounded amount of work. Fields are encoded in the client's protocol.
@@ -144,11 +153,16 @@ impl Scan {
                 if timeout_ms > 0 && took_ms > timeout_ms {
                     return Err(TIMED_OUT.into());
                 }
-                if matches!(walked, Ok(true))
-                    && (hits.is_busy()
-                        || !hits.write_step(self.part.get_or_insert_default(), &mut self.used))
-                {
-                    return Ok(Progress::Paused);
+                if matches!(walked, Ok(true)) {
+                    if hits.is_busy() {
+                        return Ok(Progress::Paused);
+                    }
+                    let part = self
+                        .part
+                        .get_or_insert_with(|| hits.begin_part(self.has_local_coordinator));
+                    if !hits.write_step(part, &mut self.used) {
+                        return Ok(Progress::Paused);
+                    }
                 }
             }
             (Goal::Info(census), Ok(true) | Err(Obstacle::NoMemory)) => {
@@ -181,13 +195,10 @@ impl Scan {
         self.used.drain(..)
     }
 
-    /// Writes the shard's part, once the scan is done.
-    pub fn write(self, out: &mut Encoder<'_>) {
+    /// Writes the shard's part, once the scan is done. If it returns a value, that is the part.
+    pub fn write(self, out: &mut Encoder<'_>) -> Option<ZeroCopyValue> {
         match self.goal {
-            Goal::Search(_) => {
-                assert_eq!(out.written_len(), 0, "the part is a whole reply");
-                *out.bytes() = self.part.expect("it is done");
-            }
+            Goal::Search(_) => return self.part.expect("it is done").write(out),
             Goal::Info(census) => census.write(out),
             Goal::Keys(FirstKeys { keys, bytes, has_unlisted, .. }) => {
                 out.array(2);
@@ -195,6 +206,7 @@ impl Scan {
                 out.bulks(keys.iter());
             }
         }
+        None
     }
 
     /// Visits documents until the step is over. Returns whether there are no more.

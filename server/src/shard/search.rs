@@ -1,6 +1,6 @@
 //! A shard's search indexes: their definitions, their memory, and the scans of queries.
 
-use velodrome_data::Failure;
+use velodrome_data::{Failure, ZeroCopyValue};
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::Encoder;
 use velodrome_search::{Indexes, Progress, Scan, Source};
@@ -38,19 +38,21 @@ pub(super) fn maintain(engine: &mut Engine, env: &Env) -> bool {
 }
 
 /// Continues this shard's part of a command for a time slice, and writes it when it is done.
+/// `from` is the shard of its coordinator.
 pub(crate) fn scan(
     (engine, env): (&mut Engine, &mut Env),
-    (command, caller): (&SearchCommand<'_>, &Caller),
+    (command, caller, from): (&SearchCommand<'_>, &Caller, u16),
     paused: &mut Option<Box<(Scan, SweptBytes)>>,
     out: &mut Encoder<'_>,
     wire: &impl Wire,
-) -> Result<Progress, Failure> {
+) -> Result<(Progress, Option<ZeroCopyValue>), Failure> {
     let now_ms = env.ctx.now_ms;
     let mut current = match paused.take() {
         Some(current) => current,
         None => Box::new((
             with_indexes(engine, env, |indexes, _| Scan::new(command, indexes, now_ms))?
-                .with_default_timeout(env.config.search_timeout_ms),
+                .with_default_timeout(env.config.search_timeout_ms)
+                .with_local_coordinator(env.routes.is_local(from)),
             SweptBytes::new(env.node_state.client_usage.swept_bytes.clone()),
         )),
     };
@@ -71,13 +73,13 @@ pub(crate) fn scan(
         }
     };
     if progress == Progress::Done {
-        current.0.write(out);
-    } else if env.client_budget.allows_sweep(bytes.set(scan.bytes())) {
-        *paused = Some(current);
-    } else {
+        return Ok((progress, current.0.write(out)));
+    }
+    if !env.client_budget.allows_sweep(bytes.set(scan.bytes())) {
         return Err(TOO_MANY_RESULTS.into());
     }
-    Ok(progress)
+    *paused = Some(current);
+    Ok((progress, None))
 }
 
 /// Runs one step on indexes that have the node's latest definitions, and then counts their memory

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use velodrome_config::Consistency;
-use velodrome_data::Failure;
+use velodrome_data::{Failure, ZeroCopyValue};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 
@@ -13,17 +13,40 @@ use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::exchange::View;
 use crate::transaction::rounds::Origin;
 
+/// A shard's reply, or the large value in it if that is shared.
+pub(super) struct Part(Vec<u8>, Option<ZeroCopyValue>);
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        self.1.as_ref().map_or(&self.0, |shared| &shared.value)
+    }
+}
+
+/// Like [`gather_parts`], for a command whose replies share no value.
+pub(super) async fn gather<'a>(
+    attempt: &mut Attempt,
+    shards: &[u16],
+    callers: (Caller, Option<Consistency>),
+    words: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    Ok(gather_parts(attempt, shards, callers, words)
+        .await?
+        .into_iter()
+        .map(|part| part.0)
+        .collect())
+}
+
 /// Runs a command on these shards, and returns their parts unless one is an error.
 ///
 /// Before and after it, each shard of a cluster checks that it is the primary of the groups that the
 /// coordinator expects, and has its replicas confirm that at `consistency`. If a failover or a
 /// migration has come between, the job runs again.
-pub(super) async fn gather<'a>(
+pub(super) async fn gather_parts<'a>(
     attempt: &mut Attempt,
     shards: &[u16],
     (caller, consistency): (Caller, Option<Consistency>),
     words: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<Vec<Vec<u8>>, Failure> {
+) -> Result<Vec<Part>, Failure> {
     let view = attempt.rounds.view();
     if !view.routes.primaries().all(|shard| shards.contains(&shard)) {
         return attempt.exchange.abort(Abort::Unserved).await;
@@ -39,10 +62,13 @@ pub(super) async fn gather<'a>(
     check(attempt);
     attempt.add_to_shards(shards, caller, words);
     check(attempt);
-    let mut replies = attempt.collect_replies().await;
+    let replies = (0..attempt.run_round().await).map(|index| attempt.take_reply(index));
+    let (replies, values): (Vec<_>, Vec<_>) =
+        replies.map(|(bytes, value, _)| (bytes, value)).unzip();
     attempt.retry_if_unserved(&replies).await;
     replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
-    Ok(replies.drain(primaries.len()..).take(shards.len()).collect())
+    let parts = replies.into_iter().zip(values).map(|(bytes, value)| Part(bytes, value));
+    Ok(parts.skip(primaries.len()).take(shards.len()).collect())
 }
 
 /// For each shard, the groups that it is the primary of, with their epochs.

@@ -16,7 +16,7 @@ use crate::limits::DROP_INDEX_ROUNDS_MAX;
 use crate::mail::batch::Caller;
 use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::exchange::LocalCommand;
-use crate::transaction::primaries;
+use crate::transaction::primaries::{Part, gather_parts};
 use crate::transaction::rounds::Origin;
 
 /// Runs a command, and appends its reply.
@@ -142,10 +142,10 @@ fn authorize(
 async fn gather<'a>(
     attempt: &mut Attempt,
     words: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<Vec<Vec<u8>>, Failure> {
+) -> Result<Vec<Part>, Failure> {
     let caller = attempt.origin.caller;
     let shards = attempt.rounds.view().routes.all_shards().to_vec();
-    primaries::gather(attempt, &shards, (caller, caller.consistency), words).await
+    gather_parts(attempt, &shards, (caller, caller.consistency), words).await
 }
 
 /// Deletes the documents of an index with `DEL`, a page from each shard at a time.
@@ -157,7 +157,7 @@ async fn delete_documents<'a>(
         let caller = Caller { db: 0, ..attempt.origin.caller };
         let (origin, mut is_last) = (Origin { spec: find(b"del"), caller, ..attempt.origin }, true);
         for part in &gather(attempt, words.clone()).await? {
-            let (has_more, keys) = keys_to_delete(part);
+            let (has_more, keys) = keys_to_delete(part.as_ref());
             is_last &= !has_more;
             for key in keys {
                 let slot = attempt.slots().select(0).of(key);

@@ -20,6 +20,7 @@ def run(node: Node, nodes: list[Node]) -> None:
     with RawClient(node) as conn:
         long_paths(conn)
         large_values(conn)
+        long_replies(conn)
         late_pages(conn)
         endless_search(conn, nodes)
 
@@ -44,6 +45,23 @@ def large_values(conn: RawClient) -> None:
     get = ("JSON.GET", "large", ".b")
     replies = pipeline(conn, [*writes, get, ("EVAL", "return redis.call(unpack(ARGV))", 0, *get), get[:2]])
     equal([parsed(it) for it in replies], [b"+OK", b"+OK", text, text, b'{"a":%b,"b":%b}' % (text, text)])
+
+
+def long_replies(conn: RawClient) -> None:
+    """Searches meet these documents before they are indexed, and their results are too long to copy at once."""
+    equal(conn.call("FT.CREATE", "long", "ON", "JSON", "PREFIX", 1, "long:", "SCHEMA", "$.n", "AS", "n", "NUMERIC"), OK)
+    pad = b"x" * (1 << 20)
+    texts = {b"long:%d" % n: b'{"pad":"%b","n":%d}' % (pad, n) for n in range(3)}
+    pipeline(conn, (("JSON.SET", key, "$", text) for key, text in texts.items()))
+    results = [it for key, text in texts.items() for it in (key, [b"n", key[-1:], b"$", text])]
+    assert parsed(conn.call("FT.SEARCH", "long", "*", "SORTBY", "n")) == [3, *results]
+    for request, expected in (
+        (("JSON.RESP", "long:1", "$.*"), [pad, 1]),
+        (("JSON.MGET", "long:2", "long:0", "."), [texts[b"long:2"], texts[b"long:0"]]),
+    ):
+        replies = pipeline(conn, [request, ("MULTI",), request, ("PING",), ("EXEC",)])
+        assert [parsed(replies[0]), parsed(replies[-1])] == [expected, [expected, b"+PONG"]], request
+        assert parsed(conn.call("EVAL", "return redis.call(unpack(ARGV))", 0, *request)) == expected, request
 
 
 def late_pages(conn: RawClient) -> None:

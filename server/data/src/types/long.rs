@@ -16,7 +16,7 @@ use velodrome_engine::{
     Version,
 };
 use velodrome_protocol::command::{Command, Keys, Packed};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 
 use super::run::{Update, apply, check_outcome, request_of, run, send};
 use super::{Description, Outcome, Pace, Request, run_command};
@@ -45,8 +45,8 @@ struct Finished {
     outcome: Outcome,
     /// The new value, if much of it has changed, in the memory in which it will be stored.
     stored: Option<LongValue>,
-    /// The reply, if it is a long string, in the memory from which it will be sent.
-    sent: Option<LongValue>,
+    /// The middle of a long reply, in the memory from which it will be sent. `reply` then has only its ends.
+    sent: Option<ZeroCopyValue>,
 }
 
 enum Snapshot {
@@ -184,10 +184,7 @@ impl LongPacked {
                 }
                 _ => None,
             };
-            let sent = match reply.len() > PACKED_SHORT_BYTES_MAX && reply[0] == b'$' {
-                true => copy_in_steps(Encoded(&reply).bulk()).await,
-                false => None,
-            };
+            let sent = detach_in_steps(&mut reply).await;
             Ok(Finished { reply, outcome, stored, sent })
         };
         Some(Self { version: item.map(|item| item.version), state: State::Running(Box::pin(work)) })
@@ -254,11 +251,8 @@ impl LongPacked {
             if let Some(update) = stored.or(Update::of(outcome)) {
                 apply(engine, command, key, update, ctx)?;
             }
-            if let Some(sent) = sent {
-                return Ok(send("", Some(sent.as_value()), "", out));
-            }
             out.encoded(reply);
-            Ok(None)
+            Ok(sent.clone())
         })
     }
 }
@@ -288,6 +282,19 @@ async fn spliced_in_steps(old: &[u8], splices: SpliceList<'_>) -> Option<LongVal
         from = range.end;
     }
     copy_in_steps(&new).await
+}
+
+/// Moves all of a long reply but its first line and its last CRLF to memory from which it can be sent.
+async fn detach_in_steps(reply: &mut Vec<u8>) -> Option<ZeroCopyValue> {
+    const CRLF_LEN: u8 = 2;
+    let end =
+        reply.len().checked_sub(CRLF_LEN.into()).filter(|end| *end > PACKED_SHORT_BYTES_MAX)?;
+    let start = 1 + memchr::memchr(b'\n', &reply[..end])?;
+    let Some(LongValue::String(value)) = copy_in_steps(&reply[start..end]).await else {
+        return None;
+    };
+    reply.drain(start..end);
+    Some(ZeroCopyValue { value, trailing_len: CRLF_LEN })
 }
 
 /// `None` if the system has no address space left, which the engine will find too.

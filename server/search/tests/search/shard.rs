@@ -129,7 +129,7 @@ impl Shard {
         let args = arguments(&sent);
         let Command::Search(command) = Command::decode(args.all())? else { unreachable!() };
         let scan = Scan::new(&command, &self.engine.effects().indexes, self.ctx.now_ms)?;
-        Ok(Running { words, schema, scan })
+        Ok(Running { words, schema, scan: scan.with_local_coordinator(true) })
     }
 
     pub(crate) fn step(&mut self, running: &mut Running) -> Result<Progress, Failure> {
@@ -139,7 +139,9 @@ impl Shard {
 
     pub(crate) fn finish(&mut self, Running { words, schema, scan }: Running) -> Vec<u8> {
         let (mut parts, mut reply) = ([Vec::new()], Vec::new());
-        scan.write(&mut Encoder::new(&mut parts[0], self.proto));
+        if let Some(shared) = scan.write(&mut Encoder::new(&mut parts[0], self.proto)) {
+            parts[0] = shared.value.to_vec();
+        }
         let out = &mut Encoder::new(&mut reply, self.proto);
         if words[0].eq_ignore_ascii_case(b"FT.INFO") {
             write_info(&words[1], &schema, &parts, out);

@@ -116,10 +116,13 @@ impl Shard {
             ));
         }
         match self.run_long(participant, long, (command, caller), ctx, wire)? {
-            OpResult::Reply { bytes, value: None, .. } => {
-                Ok(OpResult::Output(Ok(Output::Reply(bytes))))
+            OpResult::Reply { bytes, value, .. } => {
+                let values = value.map(|value| (bytes.len(), value)).into_iter().collect();
+                let mut reply = Reply { bytes, values };
+                reply.flatten();
+                Ok(OpResult::Output(Ok(Output::Reply(reply.bytes))))
             }
-            _ => unreachable!("a part replies with an array or a status"),
+            _ => unreachable!("a long operation ends with a reply"),
         }
     }
 

@@ -201,10 +201,10 @@ impl Shard {
             }
             None if let Command::Search(command) = command => {
                 let (shard, paused) = ((self.store.engine_mut(), &mut self.env), &mut step.scan);
-                match search::scan(shard, (command, &caller), paused, &mut out, wire) {
-                    Ok(ScanProgress::Done) => None,
-                    Ok(ScanProgress::Paused) => return Err(Stop::Paused),
-                    Ok(ScanProgress::Blocked(slot)) => return Err(Stop::Blocked(slot)),
+                match search::scan(shard, (command, &caller, from), paused, &mut out, wire) {
+                    Ok((ScanProgress::Done, shared)) => shared,
+                    Ok((ScanProgress::Paused, _)) => return Err(Stop::Paused),
+                    Ok((ScanProgress::Blocked(slot), _)) => return Err(Stop::Blocked(slot)),
                     Err(failure) => return Err(Stop::Failed(failure)),
                 }
             }
