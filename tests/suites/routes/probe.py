@@ -95,12 +95,7 @@ class Probe:
 
     def run(self, trial: Trial) -> Record:
         try:
-            record = self._run(trial)
-            # A spread cluster may invalidate all keys at any time, as when a replica passes a read on to its primary.
-            # A flush that the cases cause comes again.
-            if self._is_spread and show(ALL_KEYS) in record.get("invalidations", []) + record.get("tracked keys", []):
-                record = self._run(trial)
-            return record
+            return self._run(trial)
         except (OSError, AssertionError) as error:
             error.add_note(f"{trial}, {trial.mode}, {self._setup.name}, {self._node.config}")
             error.add_note(self._node.process.log_tail())
