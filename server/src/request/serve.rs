@@ -382,10 +382,11 @@ impl Shard {
         if let Command::Scan(scan) = command {
             return self.scan_slot(from, request, (spec, scan), args);
         }
-        let (Self { env, store, .. }, caller) = (&mut *self, &request.caller);
+        let (Self { env, store, worker, .. }, caller) = (&mut *self, &request.caller);
         let is_observed = store.is_observed(caller);
         if is_observed {
-            store.observe(env, from, caller, spec, Some(command), keys_of(command));
+            let client_shard = worker.forwarding_mut().take_reader(env.id, from, request);
+            store.observe(env, client_shard, caller, spec, Some(command), keys_of(command));
         }
         let ctx = &env.context_of(caller);
         let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };

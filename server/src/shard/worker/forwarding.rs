@@ -88,6 +88,8 @@ struct SentRequest {
     to: u16,
     writes: bool,
     until_ms: u64,
+    /// It is a tracked read, and whoever serves it takes this shard for the client's.
+    hides_reader: bool,
 }
 
 /// Whether a connection id is the placeholder of a forwarded batch.
@@ -144,6 +146,21 @@ impl Forwarding {
     /// Makes later requests queue behind this one, until [`Worker::end_transaction_of`].
     pub(crate) fn begin_transaction_of(&mut self, from: u16, request: &Request) {
         self.queues.entry(QueueKey::of(from, request)).or_default().running += 1;
+    }
+
+    /// The shard to which invalidations go for a request that shard `me` now serves. If that has
+    /// retried it, this is its first sender, whose cache then needs no flush.
+    pub(crate) fn take_reader(&mut self, me: u16, mut from: u16, request: &Request) -> u16 {
+        let mut ticket = request.ticket;
+        while from == me
+            && let Ticket::Reply { conn, reply_index } = ticket
+            && is_forwarded(conn)
+            && let Some(sent) = self.sent.get_mut(&reply_index)
+        {
+            sent.hides_reader = false;
+            (from, ticket) = (sent.queue.from, sent.request.ticket);
+        }
+        from
     }
 
     /// Waiting or forwarded requests of this shard's own clients. They do not count as outstanding
@@ -258,7 +275,8 @@ impl Worker {
         let writes = spec.flags.contains(flags::WRITE);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
-        let sent = SentRequest { queue, request, to, writes, until_ms };
+        let hides_reader = request.caller.tracks && !writes && queue.from != env.id;
+        let sent = SentRequest { queue, request, to, writes, until_ms, hides_reader };
         self.forwarding.sent.insert(reply_index, sent);
         let request = Request { ticket: Ticket::Reply { conn, reply_index }, ..request };
         let offset = env.mail.order.next_offset();
@@ -277,9 +295,7 @@ impl Worker {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
             self.end_forwarding(env, sent.queue.from, sent.request.ticket, reply, tail);
             self.end_running(env, sent.queue, reply);
-            if sent.request.caller.tracks {
-                // The shard that owns the key does not know the client, so it cannot send
-                // invalidations.
+            if sent.hides_reader {
                 env.send_invalidation(sent.queue.from, Invalidation::All);
             }
         }

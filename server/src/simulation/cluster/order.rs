@@ -199,7 +199,7 @@ fn planted_reorderings_are_found() {
 }
 
 /// Makes a node forget its leases, until their next renewal.
-fn drop_leases(sim: &mut SimCluster<HistoryClient>, at: usize) {
+pub(super) fn drop_leases(sim: &mut SimCluster<HistoryClient>, at: usize) {
     let seals = sim.cluster.groups.iter().map(|it| u64::from(it.configuration.epoch)).sum();
     for shard in sim.shards_of(at) {
         let replication = shard.store.replication_mut();

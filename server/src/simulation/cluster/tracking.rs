@@ -4,6 +4,7 @@ use velodrome_config::ReadPreference;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::group_of;
 
+use super::order::drop_leases;
 use super::{HistoryClient, SimCluster, TestConn};
 use crate::simulation::seeds::each_seed;
 
@@ -95,5 +96,33 @@ fn invalidations_overtake_a_blocked_command_but_no_read() {
             let expected = format!("_ {}", invalidation_of(&key));
             assert_eq!(received(&mut sim, reader, 300), expected, "{command}");
         }
+    });
+}
+
+#[test]
+fn a_read_that_waits_for_a_lease_flushes_no_cache() {
+    each_seed("tracked retries", 2, |seed| {
+        let mut sim = Sim::formed(seed);
+        let (key, writer) = (sim.key_on_node(0), sim.connect_to(0));
+        let readers = [0, 0, 1].map(|node| sim.connect_to(node));
+        for reader in readers {
+            sim.request(reader, "HELLO 3\nCLIENT TRACKING ON");
+        }
+        sim.delay_ms_max = 1;
+        for reader in readers {
+            // A renewal may come before the read.
+            let has_waited = (0..10).any(|_| {
+                drop_leases(&mut sim, 0);
+                sim.send(reader, &format!("GET {key}"));
+                sim.advance_time(10);
+                let waits = sim.shards_of(0).any(|shard| shard.worker.has_retries());
+                assert_eq!(received(&mut sim, reader, 330), "_ $3 end ");
+                waits
+            });
+            assert!(has_waited);
+        }
+        sim.request(writer, &format!("SET {key} 1"));
+        let expected = invalidation_of(&key);
+        assert_eq!(readers.map(|it| received(&mut sim, it, 100)), [expected.as_str(); 3]);
     });
 }
