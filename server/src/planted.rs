@@ -67,6 +67,8 @@ pub(crate) enum Bug {
     EarlyValidation,
     /// It reads the keys that it does not validate before the other nodes have answered.
     EarlyOwnRead,
+    /// It skips the validation of values that are younger than the read.
+    YoungValues,
 }
 
 #[cfg(test)]

@@ -68,8 +68,10 @@ impl Features {
     pub const GROWTH: Features = Features(1 << 38);
     /// Shards understand `Message::Read`.
     pub const READS: Features = Features(1 << 39);
+    /// The answer to a `Message::Read` may give the age of its values.
+    pub const READ_AGES: Features = Features(1 << 40);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 40) - 1);
+    pub const SUPPORTED: Features = Features((1 << 41) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -57,7 +57,8 @@ pub(crate) struct LockShards {
 }
 
 /// One node's part of a read without locks (`transaction/validated_read.rs`). The answer is the version of
-/// its keys as a bulk string, followed by the command's reply; or an error if it takes locks after all.
+/// its keys as a bulk string, another with their age in nanoseconds if both nodes have `Features::READ_AGES`,
+/// and the command's reply; or an error if it takes locks after all.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub(crate) ticket: Ticket,

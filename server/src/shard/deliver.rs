@@ -398,7 +398,7 @@ impl Shard {
             }
             Message::Accesses(words) => self.store.repeat_accesses(&words),
             Message::Fsync { core, id } => self.store.fsync_for(&mut self.env, from, (core, id)),
-            Message::Read(read) => self.serve_read(from, read),
+            Message::Read(read) => self.serve_read(from, read, wire),
             Message::Fsynced { id } => self.store.take_fsynced(&mut self.env, from, id),
             Message::Records(records) => self.take_records(records),
             Message::Script { source } => {

@@ -8,6 +8,10 @@
 //! Each node reads its keys in one step, and returns their version (`runtime/validated_read.rs`). If no
 //! version has changed by the second round, all values were current while this node read its own.
 //! Otherwise the command takes locks. At consistency `one`, nothing is validated.
+//!
+//! A node also returns the *age* of its values: for how long it has seen their versions stand. If all are
+//! older than the command, they were current when it began, and the second round is skipped. Like a lease,
+//! this compares only durations between nodes.
 
 use std::iter;
 
@@ -28,6 +32,8 @@ use crate::transaction::job::Job;
 
 /// The length of a version in an answer.
 const VERSION_LEN: usize = "$24\r\n\r\n".len() + size_of::<KeysVersion>();
+/// The length of an age in an answer.
+const AGE_LEN: usize = "$8\r\n\r\n".len() + size_of::<u64>();
 /// A longer command takes locks, under which it can pause.
 const KEYS_MAX: usize = 2048;
 
@@ -48,8 +54,19 @@ struct Piece {
     /// A shard of that node.
     to: u16,
     indexes: SmallVec<[u16; 16]>,
-    /// Their version and the reply, once they are read.
+    /// Their version, their age and the reply, once they are read.
     answer: Vec<u8>,
+}
+
+impl Piece {
+    /// The age of its values, and their reply. An earlier release gives no age.
+    fn age_ns_and_reply(&self) -> (u64, Encoded<'_>) {
+        let rest = &self.answer[VERSION_LEN..];
+        match (Encoded(rest).bulk().try_into(), rest.get(AGE_LEN..)) {
+            (Ok(age), Some(reply)) => (u64::from_le_bytes(age), Encoded(reply)),
+            _ => (0, Encoded(rest)),
+        }
+    }
 }
 
 impl<'a> ValidatedRead<'a> {
@@ -108,10 +125,10 @@ impl<'a> ValidatedRead<'a> {
     }
 
     async fn read(&mut self) -> bool {
-        let (shard, level) = {
+        let (shard, level, began_ns) = {
             let exchange = &mut *self.exchange.get();
             exchange.began_ns = Some(exchange.now_ns);
-            (exchange.view.shard, exchange.view.level_of(&self.caller))
+            (exchange.view.shard, exchange.view.level_of(&self.caller), exchange.now_ns)
         };
         let own = self.pieces.iter().position(|it| it.to == shard);
         let is_other = |at| Some(at) != own;
@@ -125,7 +142,15 @@ impl<'a> ValidatedRead<'a> {
         let is_validated = |at| is_other(at) && !(Bug::EarlyValidation.is_planted() && at == 0);
         self.round(is_other, false).await
             && self.round(|at| !is_other(at), false).await
-            && self.round(is_validated, true).await
+            && (self.are_older_than(began_ns) || self.round(is_validated, true).await)
+    }
+
+    /// Whether all values are known to have been current at `began_ns`.
+    fn are_older_than(&self, began_ns: u64) -> bool {
+        let took_ns = self.exchange.get().now_ns.saturating_sub(began_ns);
+        // The margin is for clocks that run at different rates.
+        let needed_ns = if Bug::YoungValues.is_planted() { 0 } else { took_ns + took_ns / 4 };
+        self.pieces.iter().all(|it| it.age_ns_and_reply().0 > needed_ns)
     }
 
     /// Reads or validates some pieces. Returns whether all have succeeded.
@@ -172,7 +197,7 @@ impl<'a> ValidatedRead<'a> {
     }
 
     fn write(&self, out: &mut Encoder<'_>) {
-        let replies = self.pieces.iter().map(|it| Encoded(&it.answer[VERSION_LEN..]));
+        let replies = self.pieces.iter().map(|it| it.age_ns_and_reply().1);
         if let Some(error) = replies.clone().find(|it| it.is_error()) {
             return out.encoded(error.0);
         }

@@ -452,7 +452,7 @@ impl Shard {
                 let from = self.env.id;
                 return self.with_store(to, |it| it.accept_commit(from, request, wire));
             }
-            Message::Read(read) if to == self.env.id => return self.serve_own_read(read),
+            Message::Read(read) if to == self.env.id => return self.serve_own_read(id, read, wire),
             other => other,
         };
         match &mut message {

@@ -1,6 +1,7 @@
 //! A node's part of a read without locks (`transaction/validated_read.rs`), in stores that it acquires.
 
 use smallvec::SmallVec;
+use velodrome_control::features::Features;
 use velodrome_data::{Engines, hash_key};
 use velodrome_engine::is_string_tag;
 use velodrome_protocol::command::Command;
@@ -10,11 +11,12 @@ use velodrome_transactions::{Call, Mode, Source};
 
 use crate::limits::{KEYS_PER_OP_MAX, STORE_RETRIES_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::mail::Delivery;
-use crate::mail::batch::{Message, MessageBatch};
+use crate::mail::batch::{Message, MessageBatch, TransactionId};
 use crate::mail::distributed::{KeysVersion, Read};
 use crate::mail::step::OpResult;
 use crate::planted::Bug;
 use crate::request::step::{Step, Stores};
+use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 
@@ -22,18 +24,20 @@ const NEEDS_LOCKS: &str = "TRYAGAIN These keys must be read under locks";
 
 impl Shard {
     /// Serves a read of this shard's own coordinator. A loan must not overtake undelivered batches.
-    pub(super) fn serve_own_read(&mut self, read: Read) {
+    pub(super) fn serve_own_read(&mut self, id: TransactionId, read: Read, wire: &impl Wire) {
         match self.env.has_undelivered() {
             true => self.env.mail.remote.push(delivery(self.env.id, read)),
-            false => self.serve_read(self.env.id, read),
+            false => self.serve_read(self.env.id, read, wire),
         }
+        // The coordinator compares the age of the values with the time that all reads took.
+        self.worker.transaction(id).exchange.get().now_ns = wire.now_ns();
     }
 
     /// Answers a read, or makes it wait for a store that is busy.
-    pub(crate) fn serve_read(&mut self, from: u16, mut read: Read) {
+    pub(crate) fn serve_read(&mut self, from: u16, mut read: Read, wire: &impl Wire) {
         let mut reply = self.new_reply();
         let retries_max = STORE_RETRIES_MAX * self.env.node_state.shard_count();
-        match self.read(&read, &mut reply.encoder(read.caller.proto)) {
+        match self.read(from, &read, &mut reply.encoder(read.caller.proto), wire) {
             Ok(()) => self.env.budget.add_output(reply.bytes.len()),
             Err(Obstacle::Busy(shard)) if read.retries < retries_max => {
                 read.retries += 1;
@@ -53,8 +57,10 @@ impl Shard {
 
     fn read(
         &mut self,
+        from: u16,
         Read { caller, args, is_validation, .. }: &Read,
         out: &mut Encoder<'_>,
+        wire: &impl Wire,
     ) -> Result<(), Obstacle> {
         let call = Some(args.all()).filter(|it| (2..=KEYS_PER_OP_MAX + 1).contains(&it.len()));
         let Some(Ok(Call {
@@ -85,6 +91,7 @@ impl Shard {
         }
         self.acquired_stores().prefetch(keys.iter());
         let (mut sum, mut count, mut bytes) = (0_u64, 0, 0);
+        let (now_ns, mut age_ns) = (wire.now_ns(), u64::MAX);
         for key in &keys {
             let store = self.loans.store(&mut self.store, self.env.routes.shard_of(key.slot));
             // A transaction writes in place before it commits, and a failover may drop a change.
@@ -94,9 +101,13 @@ impl Shard {
                 return Err(Obstacle::Other);
             }
             sum = sum.wrapping_add(store.engine().slot_version(key.slot).0);
+            age_ns = age_ns.min(store.age_ns(revision, key.slot, now_ns));
             if let Some(item) = store.engine().peek(key, self.env.ctx.now_ms) {
                 count += 1;
                 bytes += if is_string_tag(item.tag) { item.value.len() } else { 0 };
+            } else if store.engine().peek(key, 0).is_some() {
+                // It has expired, which changes the version only once it is removed.
+                age_ns = 0;
             }
         }
         // Under locks, long values are sent without being copied.
@@ -106,6 +117,9 @@ impl Shard {
         let version: KeysVersion = [revision, sum, count];
         out.bulk(version.map(u64::to_le_bytes).as_flattened());
         if !is_validation {
+            if self.env.supports(from, Features::READ_AGES) {
+                out.bulk(&age_ns.to_le_bytes());
+            }
             let ctx = &self.env.context_of(caller);
             let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
             self.run_step(&step, Stores::new(None, shards), caller, out);

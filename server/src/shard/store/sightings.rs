@@ -1,0 +1,57 @@
+//! Since when reads without locks (`transaction/validated_read.rs`) have seen each slot unchanged.
+//!
+//! Reads keep this table, so it costs writes nothing.
+
+use hashbrown::HashMap;
+use velodrome_engine::Version;
+
+/// For each slot that was read, its latest version and when a read first saw that.
+#[derive(Debug, Default)]
+pub(crate) struct Sightings {
+    /// Versions are comparable only within one revision of the cluster state.
+    revision: u64,
+    slots: HashMap<u16, (Version, u64)>,
+}
+
+impl Sightings {
+    /// Notes that a slot is unlocked and confirmed at `version`. Returns for how long it has been so.
+    /// `now_ns` must have been read since the store was acquired.
+    pub(crate) fn age_ns(
+        &mut self,
+        revision: u64,
+        slot: u16,
+        version: Version,
+        now_ns: u64,
+    ) -> u64 {
+        if self.revision != revision {
+            *self = Self { revision, slots: HashMap::new() };
+        }
+        let sighting = self.slots.entry(slot).or_insert((version, now_ns));
+        if sighting.0 != version {
+            *sighting = (version, now_ns);
+        }
+        now_ns.saturating_sub(sighting.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_or_a_new_cluster_state_resets_the_age() {
+        let mut sightings = Sightings::default();
+        let reads = [
+            (1, 7, 5, 100),
+            (1, 7, 5, 130),
+            (1, 8, 5, 140),
+            (1, 7, 6, 150),
+            (1, 7, 6, 170),
+            (2, 7, 6, 200),
+        ];
+        let ages = reads.map(|(revision, slot, version, now_ns)| {
+            sightings.age_ns(revision, slot, Version(version), now_ns)
+        });
+        assert_eq!(ages, [0, 30, 0, 0, 20, 0]);
+    }
+}
