@@ -13,6 +13,7 @@ use rand::{Rng, SeedableRng};
 use redis::Commands;
 use rustix::process::Signal;
 use tempfile::TempDir;
+use velodrome_launcher::raw::RawClient;
 use velodrome_launcher::{
     Node, Topology, binary, eventually, free_port, info, info_number, on_every_topology,
     send_command,
@@ -720,8 +721,10 @@ fn clients_get_loading_errors_during_replay() {
     let args = aof_args(&dir, &[]);
     let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
+    // A shard has one turn for each chunk that it replays, and a new connection needs several.
+    let value = "v".repeat(200);
     for thousand in 0..200 {
-        let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, n)).collect();
+        let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, &value)).collect();
         connection.mset::<_, _, ()>(&pairs).expect("MSET");
     }
     stop(node);
@@ -729,13 +732,13 @@ fn clients_get_loading_errors_during_replay() {
     let mut tries = (0..20).filter_map(|_| {
         let node = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
         eventually("it listens", || TcpStream::connect(node.address()).is_ok());
-        let mut connection = node.connect();
-        let (reply, fields) =
-            (send_command(&mut connection, "GET 1"), info(&mut connection, "persistence"));
-        let is_loading = reply.starts_with("-LOADING") && fields["loading"] == "1";
-        if is_loading {
-            assert_eq!(send_command(&mut connection, "CONFIG SET maxclients 100"), "+OK");
-        }
+        let mut client = RawClient::connect(node.address());
+        client.send(b"CONFIG SET maxclients 100\r\nINFO persistence\r\nGET 1\r\n");
+        client.expect(b"+OK\r\n");
+        let len: usize = client.read_line()[1..].parse().expect("the length of INFO");
+        let fields = String::from_utf8(client.read(len + 2)).expect("text");
+        let is_loading = client.read_line().starts_with("-LOADING");
+        assert!(!is_loading || fields.contains("\nloading:1\r"), "{fields}");
         stop(node);
         is_loading.then_some(())
     });
