@@ -32,6 +32,8 @@ pub(crate) const SENDER: u16 = 0;
 const OPEN: u64 = u64::MAX;
 /// The initial capacity for a turn's replies.
 const REPLIES_EXPECTED: usize = 32;
+/// The same for the waiters that have ended, which is allocated before the mutex is taken.
+const ENDED_EXPECTED: usize = 4;
 
 /// The log, with what its shards read without the mutex.
 #[derive(Default)]
@@ -254,7 +256,8 @@ impl LogHandle {
 
     /// This shard's waiters whose waits are over.
     pub(crate) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
-        let ended = self.shared.log.lock().take_ended(self.shard, now_ms);
+        let mut ended = Vec::with_capacity(ENDED_EXPECTED);
+        self.shared.log.lock().take_ended(self.shard, now_ms, &mut ended);
         self.count_ended(&ended);
         ended
     }
@@ -398,11 +401,15 @@ impl LogHandle {
         result
     }
 
-    /// All that the log has for this shard.
-    pub(crate) fn take_notices(&mut self, now_ms: u64) -> Notices {
-        let notices = self.shared.log.lock().take_notices(self.shard, now_ms);
-        self.count_ended(&notices.ended);
-        notices
+    /// The waiters whose waits are over, and all else that the log has for this shard.
+    pub(crate) fn take_notices(&mut self, now_ms: u64) -> (Vec<Waiter>, Notices) {
+        let mut ended = Vec::with_capacity(ENDED_EXPECTED);
+        let mut log = self.shared.log.lock();
+        log.take_ended(self.shard, now_ms, &mut ended);
+        let notices = log.take_notices(self.shard);
+        drop(log);
+        self.count_ended(&ended);
+        (ended, notices)
     }
 
     /// A borrowed store's tasks in the current round.

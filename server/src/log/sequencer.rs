@@ -22,8 +22,8 @@ use crate::pubsub::Confirmation;
 /// Changes that are replicated and recovered together.
 #[derive(Debug, Default)]
 pub(super) struct Entry {
-    /// For the replicas of the shared log.
-    pub(super) changes: Vec<Change>,
+    /// For the replicas of the shared log. Once joined, there is usually one.
+    pub(super) changes: SmallVec<[Change; 1]>,
     pub(super) groups: GroupSet,
     /// For the append-only log.
     pub(super) buffers: SmallVec<[Buffer; 1]>,

@@ -116,8 +116,6 @@ pub(crate) struct Output {
 /// What the log has for one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    /// The waiters whose waits are over.
-    pub(crate) ended: Vec<Waiter>,
     /// Those of its store in the current round.
     pub(crate) tasks: Vec<Task>,
     pub(crate) ranges: Vec<RangeRequest>,
@@ -245,13 +243,13 @@ impl Log {
         (Output { messages, proposals }, due_ms)
     }
 
-    pub(super) fn take_notices(&mut self, shard: u16, now_ms: u64) -> Notices {
-        let (ended, tasks) = (self.take_ended(shard, now_ms), self.stores.take_tasks(shard, true));
-        Notices { ended, tasks, ..std::mem::take(&mut self.notices[usize::from(shard)]) }
+    pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
+        let tasks = self.stores.take_tasks(shard, true);
+        Notices { tasks, ..std::mem::take(&mut self.notices[usize::from(shard)]) }
     }
 
-    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64) -> Vec<Waiter> {
-        self.waiters.take_ended(shard, now_ms)
+    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64, ended: &mut Vec<Waiter>) {
+        self.waiters.take_ended(shard, now_ms, ended);
     }
 
     pub(super) fn take_tasks(&mut self, store: u16) -> Vec<Task> {

@@ -1,7 +1,7 @@
 //! What waits for earlier entries: first for the shared log's replicas, then for the append-only log.
 //! Both positions are fixed when the wait begins, so the round trip and the fsync overlap.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use velodrome_ring::replication::{Level, Member, Outcome, Replica, Version, WAITING_MAX};
@@ -93,8 +93,8 @@ impl Waiter {
 #[derive(Default)]
 pub(super) struct Waiters {
     aof: Option<Arc<Aof>>,
-    /// Those that wait for replicas, each with its position.
-    by_ticket: BTreeMap<u64, (Version, Waiter)>,
+    /// Those that wait for replicas, each with its ticket and position. Most end in this order.
+    by_ticket: VecDeque<(u64, Version, Waiter)>,
     last_ticket: u64,
     /// All others, by shard.
     replicated: Vec<Vec<Waiter>>,
@@ -123,7 +123,7 @@ impl Waiters {
         }
         self.last_ticket += 1;
         let (ticket, position) = (self.last_ticket, replica.as_ref().map(|it| it.position()));
-        self.by_ticket.insert(ticket, (position.unwrap_or_default(), waiter));
+        self.by_ticket.push_back((ticket, position.unwrap_or_default(), waiter));
         let begun = replica.map(|replica| match (level, until_ms) {
             // More replicas than there are would never confirm.
             (Level::Copies(count), Some(until_ms)) => {
@@ -144,7 +144,8 @@ impl Waiters {
         (ticket, outcome): (u64, Outcome),
         replica: Option<&Replica<Change>>,
     ) {
-        let (position, mut waiter) = self.by_ticket.remove(&ticket).expect("it has one outcome");
+        let at = self.index_of(ticket);
+        let (_, position, mut waiter) = self.by_ticket.remove(at).expect("it was found");
         if waiter.condition.until_ms.is_some() {
             waiter.position = Some(position);
             waiter.replicas = Some(replica.map_or(0, |it| it.copies_at(position)));
@@ -153,6 +154,10 @@ impl Waiters {
             waiter.condition.needs_fsync = false;
         }
         self.await_fsync(now_ms, waiter);
+    }
+
+    fn index_of(&self, ticket: u64) -> usize {
+        self.by_ticket.binary_search_by_key(&ticket, |it| it.0).expect("it has one outcome")
     }
 
     fn await_fsync(&mut self, now_ms: u64, mut waiter: Waiter) {
@@ -164,11 +169,11 @@ impl Waiters {
         self.replicated[usize::from(waiter.shard)].push(waiter);
     }
 
-    /// Those of a shard that are over.
-    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64) -> Vec<Waiter> {
+    /// Moves those of a shard that are over to `ended`.
+    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64, ended: &mut Vec<Waiter>) {
         let (aof, all) = (self.aof.as_deref(), &mut self.replicated[usize::from(shard)]);
         aof.inspect(|it| it.cancel_wake(shard));
-        all.extract_if(.., |it| it.poll(aof, now_ms)).collect()
+        ended.extend(all.extract_if(.., |it| it.poll(aof, now_ms)));
     }
 
     pub(super) fn add_messages(
@@ -204,13 +209,13 @@ impl Waiters {
 
     /// Whether a ticket is for one of these replies in a shard's store.
     pub(super) fn is_for(&self, ticket: u64, shard: u16, ids: &[u64]) -> bool {
-        let (_, waiter) = &self.by_ticket[&ticket];
+        let (.., waiter) = &self.by_ticket[self.index_of(ticket)];
         waiter.shard == shard && waiter.stored.iter().any(|id| ids.contains(id))
     }
 
     /// Whether any needs more than a quorum, or gains from the replica with the faster fsync.
     pub(super) fn need_all_replicas(&self) -> bool {
-        let mut conditions = self.by_ticket.values().map(|(_, waiter)| waiter.condition);
+        let mut conditions = self.by_ticket.iter().map(|(.., waiter)| waiter.condition);
         conditions.any(|it| it.level != Level::Quorum || it.needs_fsync)
     }
 }

@@ -49,9 +49,9 @@ impl Shard {
     }
 
     fn take_log_notices(&mut self, wire: &mut impl Wire) {
-        let notices = self.env.log.take_notices(self.env.ctx.now_ms);
+        let (ended, notices) = self.env.log.take_notices(self.env.ctx.now_ms);
         self.release_messages(wire);
-        for waiter in notices.ended {
+        for waiter in ended {
             self.store.end_wait(&mut self.env, waiter);
         }
 
