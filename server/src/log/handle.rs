@@ -32,7 +32,7 @@ pub(crate) const SENDER: u16 = 0;
 const OPEN: u64 = u64::MAX;
 /// The initial capacity for a turn's replies.
 const REPLIES_EXPECTED: usize = 32;
-/// The same for the waiters that have ended, which is allocated before the mutex is taken.
+/// The initial capacity for a turn's ended waiters. It is allocated before the mutex is taken.
 const ENDED_EXPECTED: usize = 4;
 
 /// The log, with what its shards read without the mutex.

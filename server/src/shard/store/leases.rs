@@ -36,7 +36,7 @@ impl Store {
 
     /// For how long reads have seen a slot at its current version. It must be settled and unlocked.
     pub(crate) fn age_ns(&mut self, revision: u64, slot: u16, now_ns: u64) -> u64 {
-        self.sightings.age_ns(revision, slot, self.engine.slot_version(slot), now_ns)
+        self.slot_ages.age_ns(revision, slot, self.engine.slot_version(slot), now_ns)
     }
 
     /// Whether this shard has a lease on a group, so that no other can currently be its primary.

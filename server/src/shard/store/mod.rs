@@ -39,7 +39,7 @@ pub(crate) mod replica_memory;
 mod replication;
 pub(crate) mod replies;
 mod shared_log;
-mod sightings;
+mod slot_ages;
 mod snapshot;
 mod wait;
 
@@ -56,7 +56,7 @@ use crate::shard::replication::Replication;
 use crate::shard::store::handover::Handover;
 use crate::shard::store::memory_requests::MemoryRequests;
 use crate::shard::store::quota::NodeLimits;
-use crate::shard::store::sightings::Sightings;
+use crate::shard::store::slot_ages::SlotAges;
 use crate::shard::store::wait::FsyncWaits;
 
 /// A shard's data, with its locks, its memory quota, its replicas and its files.
@@ -78,7 +78,7 @@ pub(crate) struct Store {
     /// Replies that wait for groups' own logs, and those to `WAIT`.
     deferred_replies: DeferredReplies,
     fsync_waits: FsyncWaits,
-    sightings: Sightings,
+    slot_ages: SlotAges,
     /// `None` while it is disabled.
     aof: Option<Arc<Aof>>,
     /// How many bytes of its records count against the turn's budget.
@@ -108,7 +108,7 @@ impl Store {
             replication: Replication::default(),
             deferred_replies: DeferredReplies::default(),
             fsync_waits: FsyncWaits::default(),
-            sightings: Sightings::default(),
+            slot_ages: SlotAges::default(),
             aof: None,
             counted_bytes: 0,
             aof_backpressure: Backpressure::Admit,

@@ -88,8 +88,9 @@ struct SentRequest {
     to: u16,
     writes: bool,
     until_ms: u64,
-    /// It is a tracked read, and whoever serves it takes this shard for the client's.
-    hides_reader: bool,
+    /// It is a CLIENT TRACKING read whose invalidations would go to this shard, not to the client's.
+    /// The client's cache must then be flushed after the reply.
+    needs_flush: bool,
 }
 
 /// Whether a connection id is the placeholder of a forwarded batch.
@@ -148,8 +149,8 @@ impl Forwarding {
         self.queues.entry(QueueKey::of(from, request)).or_default().running += 1;
     }
 
-    /// The shard to which invalidations go for a request that shard `me` now serves. If that has
-    /// retried it, this is its first sender, whose cache then needs no flush.
+    /// Returns the shard that gets the invalidations for a request that this shard, `me`, now serves.
+    /// For one of its own retries, that is the original sender, which then needs no flush.
     pub(crate) fn take_reader(&mut self, me: u16, mut from: u16, request: &Request) -> u16 {
         let mut ticket = request.ticket;
         while from == me
@@ -157,7 +158,7 @@ impl Forwarding {
             && is_forwarded(conn)
             && let Some(sent) = self.sent.get_mut(&reply_index)
         {
-            sent.hides_reader = false;
+            sent.needs_flush = false;
             (from, ticket) = (sent.queue.from, sent.request.ticket);
         }
         from
@@ -275,8 +276,8 @@ impl Worker {
         let writes = spec.flags.contains(flags::WRITE);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
-        let hides_reader = request.caller.tracks && !writes && queue.from != env.id;
-        let sent = SentRequest { queue, request, to, writes, until_ms, hides_reader };
+        let needs_flush = request.caller.tracks && !writes && queue.from != env.id;
+        let sent = SentRequest { queue, request, to, writes, until_ms, needs_flush };
         self.forwarding.sent.insert(reply_index, sent);
         let request = Request { ticket: Ticket::Reply { conn, reply_index }, ..request };
         let offset = env.mail.order.next_offset();
@@ -295,7 +296,7 @@ impl Worker {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
             self.end_forwarding(env, sent.queue.from, sent.request.ticket, reply, tail);
             self.end_running(env, sent.queue, reply);
-            if sent.hides_reader {
+            if sent.needs_flush {
                 env.send_invalidation(sent.queue.from, Invalidation::All);
             }
         }

@@ -95,7 +95,7 @@ fn a_key_that_expires_during_a_read_is_validated() {
         let (reader, writer) = (sim.connect_to(0), sim.connect_to(1));
         sim.request(writer, &named("PEXPIRE @2 2400"));
         sim.request(reader, &named("MGET @1 @2"));
-        let ttl_ms: u64 = sim.request(writer, &named("PTTL @2"))[1..].parse().unwrap();
+        let ttl_ms: u64 = sim.request(writer, &named("PTTL @2"))[1..].parse().expect("a TTL");
         sim.advance_time(ttl_ms - 400);
         sim.partitions = vec![raft::pair(0, 2)];
         sim.send(reader, &named("MGET @1 @2"));

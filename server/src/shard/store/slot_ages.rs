@@ -1,19 +1,19 @@
-//! Since when reads without locks (`transaction/validated_read.rs`) have seen each slot unchanged.
+//! How long each slot has been unchanged, for reads without locks (`transaction/validated_read.rs`).
 //!
-//! Reads keep this table, so it costs writes nothing.
+//! Only those reads update this table, so an age is a lower bound, and writes cost nothing extra.
 
 use hashbrown::HashMap;
 use velodrome_engine::Version;
 
 /// For each slot that was read, its latest version and when a read first saw that.
 #[derive(Debug, Default)]
-pub(crate) struct Sightings {
+pub(crate) struct SlotAges {
     /// Versions are comparable only within one revision of the cluster state.
     revision: u64,
     slots: HashMap<u16, (Version, u64)>,
 }
 
-impl Sightings {
+impl SlotAges {
     /// Notes that a slot is unlocked and confirmed at `version`. Returns for how long it has been so.
     /// `now_ns` must have been read since the store was acquired.
     pub(crate) fn age_ns(
@@ -26,11 +26,11 @@ impl Sightings {
         if self.revision != revision {
             *self = Self { revision, slots: HashMap::new() };
         }
-        let sighting = self.slots.entry(slot).or_insert((version, now_ns));
-        if sighting.0 != version {
-            *sighting = (version, now_ns);
+        let (seen, since_ns) = self.slots.entry(slot).or_insert((version, now_ns));
+        if *seen != version {
+            (*seen, *since_ns) = (version, now_ns);
         }
-        now_ns.saturating_sub(sighting.1)
+        now_ns.saturating_sub(*since_ns)
     }
 }
 
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn a_write_or_a_new_cluster_state_resets_the_age() {
-        let mut sightings = Sightings::default();
+        let mut slot_ages = SlotAges::default();
         let reads = [
             (1, 7, 5, 100),
             (1, 7, 5, 130),
@@ -50,7 +50,7 @@ mod tests {
             (2, 7, 6, 200),
         ];
         let ages = reads.map(|(revision, slot, version, now_ns)| {
-            sightings.age_ns(revision, slot, Version(version), now_ns)
+            slot_ages.age_ns(revision, slot, Version(version), now_ns)
         });
         assert_eq!(ages, [0, 30, 0, 0, 20, 0]);
     }
