@@ -1,7 +1,7 @@
 //! A shard's event loop. Each turn reads events, runs commands and writes replies.
 //!
 //! This connects the shard, which has no sockets, to the driver, which has no commands. The thread
-//! polls the kernel at most once per turn and never sleeps while it has work. Tests run the same
+//! normally polls the kernel once per turn, and never sleeps while it has work. Tests run the same
 //! turns with a simulated [`Wire`].
 
 use std::io;
@@ -127,6 +127,9 @@ impl Turn<Driver> {
                 self.lend_store();
             }
             if let Some(sharing) = sharing.filter(|it| it.is_due(self.served_connections)) {
+                if sharing.sends_first() {
+                    self.wire.poll(Wait::Now)?;
+                }
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
             if lazy_free::free_step() || has_work {
