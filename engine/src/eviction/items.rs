@@ -196,14 +196,18 @@ impl<E: Effects> Engine<E> {
         &mut self,
         sample: impl FnOnce(&Index, &mut SmallRng, &mut dyn FnMut(KeyHash, Address)),
     ) {
-        let mut work = Work::default();
+        let (mut work, mut samples) = (Work::default(), Vec::with_capacity(EVICTION_SAMPLES));
         sample(&self.index, &mut self.rng, &mut |hash, at| {
+            self.segments.prefetch(at);
+            samples.push((hash, at));
+        });
+        for (hash, at) in samples {
             work.items += 1;
             let record = self.segments.record(at);
             if self.policy.can_evict(record) {
                 self.pool.add_candidate(Candidate { hash, at, score: self.policy.score(record) });
             }
-        });
+        }
         self.counters.longest_step.record_max(work);
     }
 
