@@ -45,6 +45,8 @@ pub struct Engine<E: Effects> {
     pub(crate) overdraft: u64,
     /// See [`Engine::limit_large_values`].
     pub(crate) mapping_bytes_max: u64,
+    /// See [`Engine::inline_len_max`], which also depends on the length of a segment.
+    pub(crate) inline_len_limit: usize,
     pub(crate) index: Index,
     pub(crate) segments: Segments,
     pub(crate) large: LargeValues,
@@ -111,6 +113,7 @@ impl<E: Effects> Engine<E> {
             ceiling: config.limits.memory_bytes_max,
             overdraft: 0,
             mapping_bytes_max: u64::MAX,
+            inline_len_limit: 0,
             index: Index::reserve(bytes).map_err(reserve_error)?,
             segments,
             large: LargeValues::default(),
@@ -141,6 +144,7 @@ impl<E: Effects> Engine<E> {
             scratch: Vec::new(),
             offered: None,
         };
+        engine.update_inline_len_limit();
         engine.find_kept_stores(engine.hasher.databases);
         engine.set_dictionary_mode(config.dictionary_mode);
         Ok(engine)

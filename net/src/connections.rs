@@ -64,13 +64,15 @@ pub(crate) struct Connection {
     pub(crate) corked_until_ns: u64,
     /// Whether the server wants to receive (has not paused the connection).
     pub(crate) wants_receive: bool,
-    /// io_uring: whether a multishot receive is armed. epoll: unused.
+    /// io_uring: whether a receive, or a poll for a direct read, is armed. epoll: unused.
     pub(crate) receiving: bool,
     /// io_uring: whether to receive at most once per turn, so that a high-volume peer cannot starve
     /// the others.
     pub(crate) throttled: bool,
     /// How many of the next receives take only the head of a direct read.
     pub(crate) heads_left: u8,
+    /// Whether the server wants to read the next input itself.
+    pub(crate) expects_long_input: bool,
     /// Whether the driver must not receive, because the connection is in `DirectReads`.
     pub(crate) reads_directly: bool,
     /// Whether a send is in flight or waiting for the socket to become writable.

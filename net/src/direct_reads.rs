@@ -4,12 +4,10 @@
 //! Only the server knows where bytes belong, and only once it has parsed their start. So after
 //! [`Driver::expect_long_input`](crate::Driver::expect_long_input), a connection alternates:
 //!
-//! 1. The driver receives a short *head* into a block, and reports `Event::Received`.
-//! 2. If the head is full, the connection queues here. From a later turn on it gets
-//!    `Event::Readable`, for as long as the server reads all of that.
-//!
-//! The driver does not receive in step 2, which keeps the stream in order. The end of the stream
-//! and errors are found in step 1.
+//! 1. For as long as the server repeats that call, the connection queues here whenever it has input, and
+//!    gets `Event::Readable`. The driver does not receive meanwhile, which keeps the stream in order.
+//! 2. The driver receives a short *head* into a block, and reports `Event::Received`. It may begin the
+//!    next long input. The end of the stream and errors are found in this step.
 
 use std::collections::VecDeque;
 
@@ -32,6 +30,8 @@ struct Reader {
     conn: ConnId,
     /// How many more bytes it may read ahead of the others.
     quantum_bytes: usize,
+    /// The kernel has reported it readable, so if it has no input, its stream has ended.
+    is_ready: bool,
 }
 
 impl DirectReads {
@@ -45,11 +45,29 @@ impl DirectReads {
         let Some(connection) = connections.get_mut(conn) else { return };
         assert!(!connection.reads_directly && !connection.receiving);
         connection.reads_directly = true;
-        self.queued.push_back(Reader { conn, quantum_bytes: DIRECT_READ_QUANTUM_BYTES });
+        let quantum_bytes = DIRECT_READ_QUANTUM_BYTES;
+        self.queued.push_back(Reader { conn, quantum_bytes, is_ready: false });
     }
 
-    /// Reports queued connections, up to one turn's bytes. Returns those from which the driver must
-    /// receive again.
+    /// The same for one that has become readable. If it is the only one, it is reported in this turn.
+    pub(crate) fn queue_ready(
+        &mut self,
+        connections: &mut Connections,
+        conn: ConnId,
+        events: &mut VecDeque<Event>,
+    ) {
+        let is_only = self.is_empty();
+        self.queue(connections, conn);
+        let Some(reader) = self.queued.back_mut() else { return };
+        reader.is_ready = true;
+        let reader = *reader;
+        if is_only && self.report(connections, reader, DIRECT_READ_BYTES_MAX, events) > 0 {
+            self.queued.clear();
+        }
+    }
+
+    /// Reports queued connections, up to one turn's bytes. Returns those for which the driver must
+    /// wait again.
     pub(crate) fn advance(
         &mut self,
         connections: &mut Connections,
@@ -60,34 +78,51 @@ impl DirectReads {
             // The server has not yet seen all heads, or all reports.
             return returned;
         }
+        let mut give_back = |connections: &mut Connections, conn, needs_head: bool| {
+            if let Some(connection) = connections.get_mut(conn) {
+                connection.reads_directly = false;
+                connection.expects_long_input &= !needs_head;
+                returned.push(conn);
+            }
+        };
         for (reader, unread_len) in self.reported.drain(..).rev() {
             match unread_len == 0 && reader.quantum_bytes > 0 {
                 true => self.queued.push_front(reader),
-                false => returned.push(reader.conn),
+                false => give_back(connections, reader.conn, unread_len > 0),
             }
         }
         let mut left = DIRECT_READ_BYTES_MAX;
         while left > 0
-            && let Some(Reader { conn, quantum_bytes }) = self.queued.pop_front()
+            && let Some(reader) = self.queued.pop_front()
         {
-            let connection = connections.get(conn).filter(|it| it.is_receivable());
-            let socket = connection.and_then(|it| it.socket.as_ref());
-            let Some(len @ 1..) = socket.and_then(|it| rustix::io::ioctl_fionread(it).ok()) else {
-                returned.push(conn);
-                continue;
-            };
-            let len = (len as usize).min(DIRECT_READ_BYTES_MAX);
-            left = left.saturating_sub(len);
-            let quantum_bytes = quantum_bytes.saturating_sub(len);
-            self.reported.push((Reader { conn, quantum_bytes }, len));
-            events.push_back(Event::Readable { conn, len });
-        }
-        for conn in &returned {
-            if let Some(connection) = connections.get_mut(*conn) {
-                connection.reads_directly = false;
+            match self.report(connections, reader, left, events) {
+                0 => give_back(connections, reader.conn, reader.is_ready),
+                len => left -= len,
             }
         }
         returned
+    }
+
+    /// Reports a connection if it has input that the server expects. Returns how much it may read.
+    fn report(
+        &mut self,
+        connections: &mut Connections,
+        Reader { conn, quantum_bytes, .. }: Reader,
+        len_max: usize,
+        events: &mut VecDeque<Event>,
+    ) -> usize {
+        let Some(connection) = connections.get_mut(conn) else { return 0 };
+        let is_wanted = connection.is_receivable() && connection.expects_long_input;
+        let socket = connection.socket.as_ref().filter(|_| is_wanted);
+        let Some(len @ 1..) = socket.and_then(|it| rustix::io::ioctl_fionread(it).ok()) else {
+            return 0;
+        };
+        connection.expects_long_input = false;
+        let len = (len as usize).min(len_max);
+        let quantum_bytes = quantum_bytes.saturating_sub(len);
+        self.reported.push((Reader { conn, quantum_bytes, is_ready: false }, len));
+        events.push_back(Event::Readable { conn, len });
+        len
     }
 
     /// Reads from a connection that was reported in this turn. Returns the number of bytes.

@@ -146,6 +146,7 @@ impl Driver {
     /// Sends queued output, waits as requested, and collects events. Does not wait if events are
     /// already pending.
     pub fn poll(&mut self, wait: Wait) -> io::Result<()> {
+        self.hub.splicer.begin_turn();
         dispatch!(self.poll(wait))?;
         self.hub.drive_handshakes();
         Ok(())
@@ -197,6 +198,18 @@ impl Driver {
         connection.map(|connection| connection.output.push_shared(bytes)).is_some()
     }
 
+    /// Whether [`Driver::send_frozen`] would save the kernel's copy for this connection.
+    pub fn can_splice(&self, conn: ConnId) -> bool {
+        self.hub.connections.get(conn).is_some_and(|it| self.hub.splicer.serves(it))
+    }
+
+    /// Like [`Driver::send_shared`], for bytes whose memory is never written again, not even after they
+    /// are dropped. The socket then references their pages. `SIGPIPE` must be ignored, as it is by default.
+    pub fn send_frozen(&mut self, conn: ConnId, bytes: SharedBytes) -> bool {
+        let connection = self.hub.writable(conn);
+        connection.map(|connection| connection.output.push_frozen(bytes)).is_some()
+    }
+
     /// Queues owned bytes without a copy, in order with `output`. Returns false if the connection
     /// is gone.
     pub fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>) -> bool {
@@ -240,12 +253,13 @@ impl Driver {
         dispatch!(self.pause(conn))
     }
 
-    /// Has the connection's next input reported as a short `Received` followed by `Readable`, so that
-    /// the server can [`read`](Driver::read) most of it without a copy. This ends by itself, unless it
-    /// is called again. It has no effect with TLS.
+    /// Has the connection's next input reported as `Readable`, so that the server can
+    /// [`read`](Driver::read) it without a copy. Call it again after each event, for as long as that
+    /// input goes on. It has no effect with TLS.
     pub fn expect_long_input(&mut self, conn: ConnId) {
         let connection = self.hub.connections.get_mut(conn);
         let Some(connection) = connection.filter(|it| it.output.tls.is_none()) else { return };
+        connection.expects_long_input = true;
         let heads_left = std::mem::replace(&mut connection.heads_left, HEADS_PER_LONG_INPUT);
         if let (0, true, Backend::Uring(uring)) =
             (heads_left, connection.receiving, &mut self.backend)

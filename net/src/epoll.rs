@@ -291,6 +291,9 @@ impl EpollDriver {
             let Some(socket) = connection.socket.as_ref().filter(|_| should_receive) else {
                 return;
             };
+            if connection.expects_long_input {
+                return hub.direct_reads.queue_ready(&mut hub.connections, conn, &mut hub.events);
+            }
             let is_head = connection.heads_left > 0;
             let filled = self.writer.fill(|free| {
                 let len = if is_head { free.len().min(HEAD_BYTES) } else { free.len() };
@@ -330,6 +333,12 @@ impl EpollDriver {
     /// Sends until the socket is full or the turn's budget is spent. Ends a closing connection once
     /// its output is flushed.
     fn send(&mut self, hub: &mut Hub, conn: ConnId) {
+        if let Some(connection) = hub.connections.get_mut(conn)
+            && connection.output.has_pieces()
+        {
+            hub.splicer.send(connection, false);
+            hub.update_backlog(conn);
+        }
         loop {
             let Some(connection) = hub.connections.get_mut(conn) else { return };
             if connection.broken {

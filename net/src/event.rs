@@ -46,7 +46,7 @@ pub enum Event {
         bytes: Chunk,
     },
     /// Bytes have arrived that `Driver::read` can take until the next poll. Those that it leaves are
-    /// reported again. This happens only after `Driver::expect_long_input`.
+    /// received as usual. This happens at most once after each `Driver::expect_long_input`.
     Readable {
         /// The connection.
         conn: ConnId,

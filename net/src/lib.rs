@@ -15,6 +15,7 @@ mod limits;
 mod listeners;
 mod output;
 mod sockets;
+mod splice;
 mod timers;
 mod tls;
 mod uring;

@@ -19,8 +19,8 @@ pub(crate) const ACCEPTS_PER_TURN_MAX: usize = 64;
 pub(crate) const SHED_PER_TURN_MAX: usize = 16;
 /// Maximum bytes that the epoll driver receives from one connection per turn.
 pub(crate) const RECEIVE_BYTES_PER_TURN_MAX: usize = 256 << 10;
-/// Maximum bytes per direct read. A turn begins no further one once it has read as much.
-pub(crate) const DIRECT_READ_BYTES_MAX: usize = 256 << 10;
+/// Maximum bytes that all direct reads take per turn.
+pub(crate) const DIRECT_READ_BYTES_MAX: usize = 512 << 10;
 /// A connection reads this much before the next one has its turn. If all took turns piece by piece,
 /// their values would all be in memory at once, and all be late.
 pub(crate) const DIRECT_READ_QUANTUM_BYTES: usize = 8 << 20;
@@ -45,6 +45,8 @@ pub(crate) const SEND_BLOCKING_BYTES_MAX: usize = 128 << 10;
 pub(crate) const ENCRYPT_BYTES_MAX: usize = 64 << 10;
 /// Send budget per turn. Connections with small output are exempt.
 pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 256 << 10;
+/// The same for frozen bytes, which cost a quarter as much.
+pub(crate) const SPLICE_BYTES_PER_TURN_MAX: usize = 1 << 20;
 /// Output up to this size is small, and goes out in one send unless the peer is slow.
 pub(crate) const SEND_SMALL_BYTES_MAX: usize = 128 << 10;
 /// A send of up to this size is written in full, whatever the peer's window, provided that the peer

@@ -8,7 +8,7 @@
 use core::ops::{Deref, Range};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -33,6 +33,10 @@ const PIN_CHECKS_MAX: usize = 16;
 const RETIRED_KEPT_MAX: usize = 256;
 /// Entries that one sample probes to find a stored value.
 const SAMPLE_ENTRIES_MAX: usize = 64;
+/// A longer value is never frozen, because the copy for its first edit would stall its shard.
+const FROZEN_LEN_MAX: usize = 8 << 20;
+/// Fresh pages for a frozen value's successor cost about as much as the copies of the sends before this one.
+const SENDS_TO_FREEZE: u8 = 5;
 
 /// A value in its own mapping.
 #[derive(Debug)]
@@ -48,6 +52,9 @@ pub struct LargeValue {
     /// The records that store it, and the queues in which it waits to be freed. Only its last owner
     /// queues it, because two queues would wait for each other's reference for ever.
     owners: AtomicUsize,
+    was_edited: bool,
+    /// Counts up to `SENDS_TO_FREEZE`.
+    sends: AtomicU8,
 }
 
 impl Deref for LargeValue {
@@ -78,8 +85,8 @@ impl LargeValue {
             }
             None => (Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?, 0),
         };
-        let mut value =
-            Self { mapping, start, len, written: 0, reused, owners: AtomicUsize::new(0) };
+        let (written, owners, was_edited, sends) = Default::default();
+        let mut value = Self { mapping, start, len, written, reused, owners, was_edited, sends };
         value.remap(mapped)?;
         Ok(value)
     }
@@ -102,6 +109,26 @@ impl LargeValue {
     /// The most memory that the value can take.
     pub fn mapped_len(&self) -> usize {
         self.mapping.len()
+    }
+
+    /// Call it for each send that could reference the value's pages instead of copying them. Returns
+    /// whether it may, because they will never change.
+    ///
+    /// The next value then needs fresh pages, and an edit needs a copy. So this freezes only a value that is
+    /// sent repeatedly and has never been edited.
+    pub fn freeze_for_send(&self) -> bool {
+        if self.was_edited || self.len > FROZEN_LEN_MAX {
+            return false;
+        }
+        // A writer sees this, because it first waits for the sender to drop its reference.
+        let count = |sends| (sends < SENDS_TO_FREEZE).then(|| sends + 1);
+        let _ = self.sends.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        self.is_frozen()
+    }
+
+    /// Whether sockets may reference its pages, which are then never written or reused, only unmapped.
+    fn is_frozen(&self) -> bool {
+        self.sends.load(Ordering::Relaxed) == SENDS_TO_FREEZE
     }
 
     /// The bytes by which the mapping grows if the value grows to `len`.
@@ -161,6 +188,8 @@ impl LargeValue {
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
+        assert!(!self.is_frozen(), "a frozen value is edited in a copy");
+        self.was_edited = true;
         let (start, end) = (self.start, self.start + self.len);
         self.written = self.written.max(end);
         &mut self.mapping.bytes_mut()[start..end]
@@ -486,7 +515,7 @@ impl LargeValues {
         Some(collection)
     }
 
-    /// Extends a string to `len` bytes, and returns them. A pinned one is replaced by a copy.
+    /// Extends a string to `len` bytes, and returns them. A pinned or frozen one is replaced by a copy.
     pub(crate) fn grow_unshared(
         &mut self,
         number: u32,
@@ -495,7 +524,7 @@ impl LargeValues {
         let Entry { value, store, counted_bytes, .. } = &mut self.stored[number as usize];
         let Some(OutOfLine::Value(value)) = value else { unreachable!("only strings are patched") };
         let before = value.mapped_len() as u64;
-        if Arc::strong_count(value) > 1 {
+        if Arc::get_mut(value).is_none_or(|it| it.is_frozen()) {
             let copy =
                 LargeValue { owners: AtomicUsize::new(1), ..LargeValue::copied(value, len)? };
             let original = core::mem::replace(value, Arc::new(copy));
@@ -677,7 +706,9 @@ impl LargeValues {
             && let Some((value, counted)) = self.next_to_free()
         {
             let mapped = value.mapped_len();
-            let Some(mapping) = spare::keep(value.mapping) else {
+            let unwanted =
+                if value.is_frozen() { Some(value.mapping) } else { spare::keep(value.mapping) };
+            let Some(mapping) = unwanted else {
                 return self.account_freed(mapped, counted).min(STEP_BYTES_MAX);
             };
             self.freeing = Some((LargeValue { mapping, ..value }, counted));

@@ -8,6 +8,7 @@
 use core::ops::Range;
 use core::ptr::NonNull;
 use std::io;
+use std::sync::LazyLock;
 
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags};
 
@@ -24,7 +25,9 @@ pub(crate) fn page_len() -> usize {
     if let Some(len) = tests::PAGE_LEN_OVERRIDE.get() {
         return len;
     }
-    rustix::param::page_size()
+    // The C library would look it up each time.
+    static PAGE_LEN: LazyLock<usize> = LazyLock::new(rustix::param::page_size);
+    *PAGE_LEN
 }
 
 /// Whether a huge page, which is what one page of 8-byte table entries maps, has `HUGE_PAGE_LEN`

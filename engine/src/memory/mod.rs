@@ -1,7 +1,7 @@
 //! Item storage.
 //!
 //! Records are stored contiguously in segments, which are slices of one reserved address range. A
-//! value longer than an eighth of a segment has its own mapping, a large collection has heap pages,
+//! long value (see `Engine::inline_len_max`) has its own mapping, a large collection has heap pages,
 //! and their records refer to them.
 
 mod busy;

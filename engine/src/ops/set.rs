@@ -14,11 +14,12 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{
-    COLLECTION_LEN_BYTES_MAX, INDEX_GROWTH_BYTES_MAX, KEY_LEN_BYTES_MAX, REMAINING_SEGMENTS_MIN,
-    SEGMENT_LEN_BYTES_MIN, SEGMENT_SHARE,
+    COLLECTION_LEN_BYTES_MAX, INDEX_GROWTH_BYTES_MAX, INLINE_VALUE_PAGES_MAX, KEY_LEN_BYTES_MAX,
+    REMAINING_SEGMENTS_MIN, SEGMENT_LEN_BYTES_MIN, SEGMENT_SHARE,
 };
 use crate::memory::{
     Address, INLINE_LEN_MAX, LargeRequest, LargeValue, Meta, is_value_of, mapping_slack_max,
+    page_len,
 };
 
 /// Keys and values up to this length are accepted with every segment length.
@@ -316,11 +317,19 @@ impl<E: Effects> Engine<E> {
         memory_bytes.saturating_sub(reserved_bytes + 2 * INDEX_GROWTH_BYTES_MAX)
     }
 
-    /// The longest value that is stored inline. Longer ones should be received as a
-    /// [`LargeRequest`].
+    /// The longest value that is written inline, until the next [`Engine::maintain`]. Longer ones should be
+    /// received as a [`LargeRequest`].
     #[inline]
     pub fn inline_len_max(&self) -> usize {
-        INLINE_LEN_MAX.min(self.segments.segment_len() / SEGMENT_SHARE)
+        self.inline_len_limit.min(self.segments.segment_len() / SEGMENT_SHARE)
+    }
+
+    /// Gives mappings to values that would fit a record, unless the rest could run out before the memory does.
+    pub(crate) fn update_inline_len_limit(&mut self) {
+        let unused = self.limits.large_values_max.saturating_sub(self.large.mappings()) as u64;
+        let is_plentiful = unused > self.limits.memory_bytes_max / (INLINE_LEN_MAX as u64 + 1);
+        let len_max = if is_plentiful { INLINE_VALUE_PAGES_MAX * page_len() } else { usize::MAX };
+        self.inline_len_limit = len_max.min(INLINE_LEN_MAX);
     }
 
     /// Converts a value with type tag `tag` to its storage form: inline bytes, a large string in

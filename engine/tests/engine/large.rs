@@ -160,7 +160,7 @@ fn an_unpinned_value_grows_in_place() {
 fn boundary_lengths_round_trip() {
     let mut engine = engine(256 << 20, None, ());
     let name = key(&support::hasher(), 0, b"key");
-    let boundary = (1 << 20) / 8 - 1;
+    let boundary = engine.inline_len_max();
     for len in [0, 1, 7, 8, boundary - 1, boundary, boundary + 1, 1 << 20, (1 << 20) + 1] {
         let value: Vec<u8> = (0..len).map(|i| (i % 249) as u8).collect();
         engine.set(&name, Write::plain(&value), START_MS).expect("stores");
@@ -171,8 +171,48 @@ fn boundary_lengths_round_trip() {
         set(&mut engine, b"key", 6, len);
         let item = engine.get(&name, START_MS).expect("exists");
         assert!(item.value.as_bytes().iter().all(|byte| *byte == 6) && item.value.len() == len);
-        assert_eq!(matches!(item.value, ValueRef::Large(_)), len > engine.inline_len_max());
+        assert_eq!(matches!(item.value, ValueRef::Large(_)), len > boundary);
     }
+}
+
+#[test]
+fn values_that_fit_a_record_leave_enough_mappings_for_longer_ones() {
+    const MEMORY: usize = 256 << 20;
+    const RECORD_VALUE_MAX: usize = (128 << 10) - 1;
+    let mut engine = engine(MEMORY as u64, None, ());
+    let is_mapped_early = engine.inline_len_max() < RECORD_VALUE_MAX;
+    let large_values_max = MEMORY / (RECORD_VALUE_MAX + 1) + 5;
+    engine.set_limits(Limits { large_values_max, ..*engine.limits() }).expect("valid limits");
+    let mut mapped = 0;
+    for number in 0..10 {
+        engine.maintain(START_MS, 1);
+        let name = key(&support::hasher(), 0, std::slice::from_ref(&number));
+        // As on a replica, which must not take more mappings than its primary.
+        let value = Write::plain(&[7; RECORD_VALUE_MAX]);
+        engine.without_limits(|engine| engine.set(&name, value, START_MS)).expect("stores");
+        let item = engine.get(&name, START_MS).expect("exists");
+        mapped += usize::from(matches!(item.value, ValueRef::Large(_)));
+    }
+    // With pages of 16 KiB or more, none is mapped.
+    assert_eq!(mapped, 5 * usize::from(is_mapped_early));
+}
+
+#[test]
+fn a_value_is_frozen_by_repeated_sends_and_then_edited_in_a_copy() {
+    let mut engine = engine(32 << 20, None, ());
+    let name = key(&support::hasher(), 0, b"big");
+    set(&mut engine, b"big", 1, LEN);
+    let sends = |engine: &mut Engine<()>| [(); 6].map(|()| pin(engine, b"big").freeze_for_send());
+    assert_eq!(sends(&mut engine), [false, false, false, false, true, true]);
+    let frozen = pin(&mut engine, b"big").as_ptr();
+    assert_eq!(engine.set_range(&name, 0, b"x", 0, START_MS), Ok(LEN));
+    let copy = pin(&mut engine, b"big").as_ptr();
+    assert_ne!(copy, frozen);
+    assert_eq!(sends(&mut engine), [false; 6]);
+    assert_eq!(engine.set_range(&name, 1, b"y", 0, START_MS), Ok(LEN));
+    assert_eq!(pin(&mut engine, b"big").as_ptr(), copy, "only the first edit copies");
+    while engine.maintain(START_MS, 10).more {}
+    assert_eq!((engine.stats().large_bytes, engine.pinned_bytes()), (LEN as u64, 0));
 }
 
 #[test]

@@ -172,7 +172,9 @@ impl UringDriver {
         let fd = raw_fd(connection).expect("the socket is open");
         connection.receiving = true;
         connection.requests += 1;
-        if connection.heads_left > 0 {
+        if connection.expects_long_input {
+            self.ring.await_readable(fd, Token::Readable(conn));
+        } else if connection.heads_left > 0 {
             connection.heads_left -= 1;
             self.ring.receive_once(fd, GROUP, HEAD_BYTES, Token::Receive(conn));
         } else if connection.throttled {
@@ -305,8 +307,11 @@ impl UringDriver {
         if connection.broken {
             connection.output.discard_all();
         }
-        let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
         let nonblocking = mode == SendMode::NonBlocking;
+        if connection.output.has_pieces() && nonblocking {
+            hub.splicer.send(connection, true);
+        }
+        let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
         if is_bulk && nonblocking && self.send_bytes >= SEND_BYTES_PER_TURN_MAX {
             self.send_deferred = true;
             return hub.mark_dirty(conn);
@@ -383,6 +388,7 @@ impl UringDriver {
     fn complete(&mut self, hub: &mut Hub, completion: Completion) {
         match completion.token {
             Token::Receive(conn) => self.received(hub, conn, completion),
+            Token::Readable(conn) => self.readable(hub, conn),
             Token::Send(conn) => self.sent(hub, conn, completion.result),
             Token::Accept(slot) => self.accepted(hub, slot as usize, completion),
             Token::Connect(conn) => self.connected(hub, conn, completion.result),
@@ -439,6 +445,17 @@ impl UringDriver {
                 connection.throttled = false;
                 self.arm_receive(hub, conn);
             }
+        }
+    }
+
+    /// Handles the end of the wait for a direct read. After a failure, the next receive finds the cause.
+    fn readable(&mut self, hub: &mut Hub, conn: ConnId) {
+        let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
+        connection.receiving = false;
+        connection.requests -= 1;
+        match connection.phase {
+            Phase::Ending => self.finish_if_idle(hub, conn),
+            _ => hub.direct_reads.queue_ready(&mut hub.connections, conn, &mut hub.events),
         }
     }
 

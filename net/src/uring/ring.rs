@@ -41,6 +41,8 @@ pub(crate) enum Token {
     /// The completion is ignored (cancellations, the initial probe).
     Ignored,
     Receive(ConnId),
+    /// A connection has input for a direct read.
+    Readable(ConnId),
     Send(ConnId),
     Connect(ConnId),
     /// A listener, by slot.
@@ -68,6 +70,7 @@ impl Token {
             Token::Message => 6 << 56,
             Token::Wake(target) => 7 << 56 | u64::from(target),
             Token::Alarm => 8 << 56,
+            Token::Readable(conn) => connection(9, conn),
         }
     }
 
@@ -84,6 +87,7 @@ impl Token {
             6 => Token::Message,
             7 => Token::Wake(low),
             8 => Token::Alarm,
+            9 => Token::Readable(ConnId::new(low, index)),
             _ => Token::Ignored,
         }
     }
@@ -191,6 +195,10 @@ impl Ring {
         let entry = opcode::Recv::new(Fd(fd), std::ptr::null_mut(), len_max as u32);
         let entry = entry.buf_group(group).build().flags(squeue::Flags::BUFFER_SELECT);
         self.queue(entry, token);
+    }
+
+    pub(crate) fn await_readable(&mut self, fd: RawFd, token: Token) {
+        self.queue(opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).build(), token);
     }
 
     pub(crate) fn watch_readable(&mut self, fd: RawFd, token: Token) {
@@ -378,6 +386,7 @@ mod tests {
         for token in [
             Token::Ignored,
             Token::Receive(conn),
+            Token::Readable(conn),
             Token::Send(conn),
             Token::Connect(ConnId::new(1, 0)),
             Token::Accept(63),

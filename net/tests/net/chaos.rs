@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use crate::rig::{driver, for_each_backend, local_addr};
@@ -20,6 +20,9 @@ use velodrome_net::{
 
 const PEERS_MAX: usize = 24;
 const STEPS: usize = 3000;
+
+/// The start of every stream, longer than any that is sent.
+static STREAM: LazyLock<Vec<u8>> = LazyLock::new(|| bytes(0, 4 << 20));
 
 #[test]
 fn nothing_is_lost_duplicated_or_leaked() {
@@ -198,6 +201,14 @@ impl Chaos {
             2..10 => return self.driver.pause(conn),
             10..22 => return self.driver.resume(conn),
             22..25 => return self.driver.expect_long_input(conn),
+            52.. => {
+                // A socket may reference the bytes after the driver has dropped them, so they are static.
+                let frozen = &STREAM[end.queued..][..len];
+                if self.driver.send_frozen(conn, Arc::new(frozen)) {
+                    end.queued += len;
+                }
+                return;
+            }
             25..32 => {
                 let sent = bytes(end.queued, len);
                 let (first, second) = sent.split_at(len / 3);
@@ -224,6 +235,9 @@ impl Chaos {
     }
 
     fn turn(&mut self, wait: Wait) {
+        if self.rng.random_bool(0.2) {
+            self.driver.poll(Wait::Now).unwrap();
+        }
         self.driver.poll(wait).unwrap();
         let mut kept = Vec::new();
         while let Some(event) = self.driver.next_event() {
@@ -245,6 +259,9 @@ impl Chaos {
                     check(end.received, &bytes[..count]);
                     end.received += count;
                     self.read_directly += count;
+                    if self.rng.random_bool(0.7) {
+                        self.driver.expect_long_input(conn);
+                    }
                 }
                 Event::PeerClosed { conn, reason } => self.peer_closed(conn, reason),
                 Event::Closed { conn } => {

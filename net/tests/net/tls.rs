@@ -8,7 +8,7 @@ use std::thread;
 use crate::rig::{Rig, client, for_each_backend, pattern};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
-use velodrome_net::{CloseReason, Limits, Wait, mono_ns};
+use velodrome_net::{CloseReason, Driver, Limits, Wait, mono_ns};
 
 type Client = StreamOwned<ClientConnection, TcpStream>;
 
@@ -121,7 +121,8 @@ fn large_values_are_encrypted_incrementally_and_in_order() {
         for round in 0..20_u8 {
             let header = vec![round; usize::from(round)];
             rig.driver.output(conn).unwrap().extend_from_slice(&header);
-            assert!(rig.driver.send_shared(conn, value.clone()));
+            let send = if round % 2 == 0 { Driver::send_shared } else { Driver::send_frozen };
+            assert!(send(&mut rig.driver, conn, value.clone()));
             expected.extend_from_slice(&header);
             expected.extend_from_slice(&value);
         }

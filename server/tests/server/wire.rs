@@ -12,6 +12,7 @@ on_every_topology! {
     inline_requests,
     fragmented_requests,
     values_that_are_sent_from_their_records,
+    unread_replies_outlast_changes_of_their_values,
     values_of_a_mebibyte,
     values_of_64_mebibytes,
     large_values_in_a_pipeline,
@@ -126,6 +127,34 @@ fn values_that_are_sent_from_their_records(topology: Topology) {
     assert_eq!(info_number(&mut node.connect(), "keyspace_hits"), 202);
 }
 
+/// The readers' sockets reference the pages of a value that is read repeatedly.
+fn unread_replies_outlast_changes_of_their_values(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut writer, mut info) = (RawClient::connect(node.address()), node.connect());
+    let (old, new, get) = (value(60_000), value(60_001), request(&[b"GET", b"k"]));
+    let changes: [(&[&[u8]], &[u8]); 3] = [
+        (&[b"SETRANGE", b"k", b"0", &new], b":60001\r\n"),
+        (&[b"SET", b"k", &new], b"+OK\r\n"),
+        (&[b"DEL", b"k"], b":1\r\n"),
+    ];
+    for (change, reply) in changes {
+        writer.send(&request(&[b"SET", b"k", &old]));
+        writer.expect(b"+OK\r\n");
+        let hits = info_number(&mut info, "keyspace_hits");
+        let mut readers = [(); 8].map(|()| RawClient::connect(node.address()));
+        readers.iter_mut().for_each(|reader| reader.send(&get));
+        eventually("all have run", || info_number(&mut info, "keyspace_hits") >= hits + 8);
+        writer.send(&request(change));
+        writer.expect(reply);
+        // These would reuse the mapping.
+        for _ in 0..20 {
+            writer.send(&request(&[b"SET", b"k", &new]));
+            writer.expect(b"+OK\r\n");
+        }
+        readers.iter_mut().for_each(|reader| expect_large(reader, &old));
+    }
+}
+
 fn values_of_a_mebibyte(topology: Topology) {
     let node = Node::start(topology, &[]);
     for len in [MEBIBYTE - 1, MEBIBYTE, MEBIBYTE + 1, 100 << 10, 64 << 10, 4 << 10] {
@@ -194,9 +223,9 @@ fn large_values_in_a_pipeline(topology: Topology) {
 
 /// A connection changes between direct reads and receive blocks, and also ends during the former.
 fn long_and_short_requests_alternate(topology: Topology) {
-    // Values of up to 128 KiB are then stored inline.
+    // Values of up to 32 KiB are then stored inline.
     let node = Node::start(topology, &["--max-memory=1gb"]);
-    let lens = [50_000, 41_000, 131_072, 131_073, 700_000, 65_536];
+    let lens = [50_000, 32_768, 32_769, 41_000, 131_072, 131_073, 700_000, 65_536];
     let (mut sent, mut expected) = (Vec::new(), Vec::new());
     for (len, pings) in lens.into_iter().cycle().zip([0, 1, 0, 3, 40_000].repeat(4)) {
         let (key, value) = (len.to_string(), value(len));
