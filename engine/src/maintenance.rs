@@ -21,7 +21,9 @@ impl<E: Effects> Engine<E> {
         self.check_big_keys(now_ms);
         self.maintain_reuse_tracker(now_ms);
         self.bound_idle_memory();
-        self.update_inline_len_limit();
+        if self.large.count() > 0 {
+            self.update_inline_len_limit();
+        }
         self.victim.is_stuck = false;
         let mut more = true;
         for _ in 0..steps_max {

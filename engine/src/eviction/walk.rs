@@ -61,9 +61,11 @@ impl<E: Effects> Engine<E> {
     /// With `SIMPLE`, no item is protected and none is compressed.
     #[inline(always)]
     fn walk_records<const SIMPLE: bool>(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
+        if self.large.is_retiring() {
+            return false;
+        }
         let (mut work, mut scanned) = (Work::default(), 0);
-        let mut is_retiring = self.large.is_retiring();
-        while scanned < scan_bytes && is_within_step_budget(&work) && !is_retiring {
+        while scanned < scan_bytes && is_within_step_budget(&work) {
             let Some((at, rule)) = self.next_to_walk(&mut work) else { break };
             let shape = self.segments.record(at).shape();
             scanned += shape.len();
@@ -72,7 +74,9 @@ impl<E: Effects> Engine<E> {
                 self.abort_evacuation();
                 break;
             }
-            is_retiring = !shape.is_plain() && self.large.is_retiring();
+            if !shape.is_plain() && self.large.is_retiring() {
+                break;
+            }
         }
         self.counters.longest_step.record_max(work);
         work.items > 0
@@ -176,7 +180,7 @@ impl<E: Effects> Engine<E> {
             work.bytes += len;
             return WalkOutcome::Copied;
         }
-        if !expired && queue == Queue::New && self.policy.kind.order() == Order::Queues {
+        if self.policy.kind.order() == Order::Queues && !expired && queue == Queue::New {
             self.add_to_ghost(hash, len as u64);
         }
         self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);

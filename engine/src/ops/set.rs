@@ -325,6 +325,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Gives mappings to values that would fit a record, unless the rest could run out before the memory does.
+    #[inline(never)]
     pub(crate) fn update_inline_len_limit(&mut self) {
         let unused = self.limits.large_values_max.saturating_sub(self.large.mappings()) as u64;
         let is_plentiful = unused > self.limits.memory_bytes_max / (INLINE_LEN_MAX as u64 + 1);
