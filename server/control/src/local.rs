@@ -515,7 +515,12 @@ impl RaftContext {
     pub(crate) async fn write(&self, local: &LocalNode, proposal: Proposal) -> Result<u64, String> {
         let written = timeout(local.extend(COMMIT_TIMEOUT), self.raft.client_write(proposal)).await;
         let timed_out = "too few nodes are reachable: the change may or may not be committed";
-        Ok(written.or(Err(timed_out))?.map_err(|error| error.to_string())?.log_id.index)
+        let deposed = "the leader has changed: the change may or may not be committed; try again";
+        match written.or(Err(timed_out))? {
+            Ok(response) => Ok(response.log_id.index),
+            Err(error) if error.forward_to_leader().is_some() => Err(deposed.to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 
