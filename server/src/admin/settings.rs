@@ -128,6 +128,9 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
             (shard.store.memory_quota(&shard.env, memory_bytes), "maxmemory");
     }
     shard.store.engine_mut().set_limits(limits).map_err(|error| failure(setting_name, error))?;
+    if max_memory_changed {
+        shard.store.renew_overdraft();
+    }
     shard.store.engine_mut().set_policy(config.eviction);
     shard.store.engine_mut().set_compression(config.compression());
     shard.store.engine_mut().set_dictionary_mode(config.dictionary_mode());

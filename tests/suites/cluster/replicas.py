@@ -98,6 +98,19 @@ def small_followers_keep_their_quorum(velodrome: str) -> None:
         eventually(lambda: raw.call("SET", "key", 1) == b"+OK\r\n", WAIT_MAX_S, "writes resume")
 
 
+def a_limit_lowered_just_after_growth_keeps_the_quorum(velodrome: str) -> None:
+    for count in (3, 4):
+        with Cluster(velodrome, count, flags=lambda _: ["--max-memory=128mb", "--eviction=noeviction"]) as cluster:
+            clients = [node.client() for node in cluster.nodes]
+            jobs = [clients[0].xadd("jobs", {"job": number}) for number in range(10)]
+            clients[0].xgroup_create("jobs", "workers", 0)
+            clients[0].setrange("{jobs}:large", 40 << 20, "x")
+            for client in clients:
+                client.config_set("maxmemory", "24mb")
+            for job in jobs:
+                equal(clients[0].xreadgroup("workers", "one", {"jobs": ">"}, count=1)[0][1][0][0], job)
+
+
 def a_raised_limit_admits_writes_at_once(velodrome: str) -> None:
     with Cluster(velodrome, flags=lambda _: ["--max-memory=128mb", "--eviction=allkeys-lru"]) as cluster:
         primary, *followers = (node.client() for node in by_role(cluster))

@@ -147,6 +147,11 @@ impl Store {
         *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
+    /// Counts the overdraft from the current size. Since the last tick, a replica may have grown by more.
+    pub(crate) fn renew_overdraft(&mut self) {
+        self.replication.shortages.overdraft_from_bytes = self.engine.stored_bytes();
+    }
+
     /// Declining an entry of the shared log would stop all groups, so the overdraft then also covers all
     /// that a primary may have in flight.
     fn in_flight_bytes(&self, env: &Env) -> u64 {
