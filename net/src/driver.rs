@@ -255,11 +255,14 @@ impl Driver {
 
     /// Has the connection's next input reported as `Readable`, so that the server can
     /// [`read`](Driver::read) it without a copy. Call it again after each event, for as long as that
-    /// input goes on. It has no effect with TLS.
-    pub fn expect_long_input(&mut self, conn: ConnId) {
+    /// input goes on. The report may wait until `missing_len` bytes have arrived. It has no effect with TLS.
+    pub fn expect_long_input(&mut self, conn: ConnId, missing_len: usize) {
         let connection = self.hub.connections.get_mut(conn);
         let Some(connection) = connection.filter(|it| it.output.tls.is_none()) else { return };
         connection.expects_long_input = true;
+        if connection.reads_directly && self.hub.events.is_empty() {
+            self.hub.direct_reads.expect(conn, missing_len);
+        }
         let heads_left = std::mem::replace(&mut connection.heads_left, HEADS_PER_LONG_INPUT);
         if let (0, true, Backend::Uring(uring)) =
             (heads_left, connection.receiving, &mut self.backend)

@@ -443,6 +443,7 @@ impl Hub {
         loop {
             match self.timers.take_due(now_ns)? {
                 Due::Token(token) => self.events.push_back(Event::Timer { token }),
+                Due::LowWater => self.direct_reads.marks.reset_all(&self.connections),
                 Due::Linger(conn)
                     if self.connections.get(conn).is_none_or(|c| c.phase != Phase::Closing) => {}
                 due => return Some(due),

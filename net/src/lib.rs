@@ -13,6 +13,7 @@ mod event;
 mod hub;
 mod limits;
 mod listeners;
+mod low_water;
 mod output;
 mod sockets;
 mod splice;

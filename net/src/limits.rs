@@ -24,6 +24,10 @@ pub(crate) const DIRECT_READ_BYTES_MAX: usize = 512 << 10;
 /// A connection reads this much before the next one has its turn. If all took turns piece by piece,
 /// their values would all be in memory at once, and all be late.
 pub(crate) const DIRECT_READ_QUANTUM_BYTES: usize = 8 << 20;
+/// A connection sleeps until its next direct read is complete, if that lacks at least this much.
+pub(crate) const LOW_WATER_BYTES_MIN: usize = 32 << 10;
+/// It does so for at most this long.
+pub(crate) const LOW_WATER_MS_MAX: u64 = 50;
 /// Bytes that are received ahead of a direct read, from which the server learns its destination.
 pub(crate) const HEAD_BYTES: usize = 2 << 10;
 /// Heads that are received after each notice of long input. A client that mixes short and long

@@ -30,6 +30,8 @@ pub(crate) enum Due {
     Linger(ConnId),
     /// Resume accepting on a listener, by slot.
     Accept(usize),
+    /// Reset all receive low-water marks.
+    LowWater,
 }
 
 #[derive(Default)]

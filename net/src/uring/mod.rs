@@ -240,7 +240,9 @@ impl UringDriver {
             self.arm_receive(hub, conn);
         }
         if !hub.direct_reads.is_empty() {
-            for conn in hub.direct_reads.advance(&mut hub.connections, &mut hub.events) {
+            for conn in
+                hub.direct_reads.advance(&mut hub.connections, &mut hub.timers, &mut hub.events)
+            {
                 self.arm_receive(hub, conn);
             }
         }
@@ -379,7 +381,7 @@ impl UringDriver {
             match due {
                 Due::Accept(slot) => self.arm_accept(hub, slot),
                 Due::Linger(conn) => self.end(hub, conn, true),
-                Due::Token(_) => {}
+                Due::Token(_) | Due::LowWater => {}
             }
         }
     }

@@ -200,7 +200,7 @@ impl Chaos {
             1 => self.driver.abort(conn),
             2..10 => return self.driver.pause(conn),
             10..22 => return self.driver.resume(conn),
-            22..25 => return self.driver.expect_long_input(conn),
+            22..25 => return self.driver.expect_long_input(conn, 1),
             52.. => {
                 // A socket may reference the bytes after the driver has dropped them, so they are static.
                 let frozen = &STREAM[end.queued..][..len];
@@ -260,7 +260,7 @@ impl Chaos {
                     end.received += count;
                     self.read_directly += count;
                     if self.rng.random_bool(0.7) {
-                        self.driver.expect_long_input(conn);
+                        self.driver.expect_long_input(conn, self.rng.random_range(0..1 << 16));
                     }
                 }
                 Event::PeerClosed { conn, reason } => self.peer_closed(conn, reason),

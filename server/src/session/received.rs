@@ -51,9 +51,9 @@ impl PartialRequest {
             || self.argument.as_ref().is_some_and(|it| it.len() > inline_len_max)
     }
 
-    /// Whether its argument is worth reading directly.
-    pub(crate) fn has_long_argument(&self) -> bool {
-        self.argument.as_ref().is_some_and(|it| it.len() > DIRECT_READ_BYTES_MIN)
+    /// The end of its argument, if that is worth reading directly.
+    pub(crate) fn long_argument_end(&self) -> Option<usize> {
+        self.argument.as_ref().filter(|it| it.len() > DIRECT_READ_BYTES_MIN).map(|it| it.end)
     }
 }
 

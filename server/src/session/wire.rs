@@ -33,8 +33,8 @@ pub(crate) trait Wire {
     fn wake(&mut self, waker: &Waker);
     /// Chooses whether to receive small amounts at a time or everything available.
     fn throttle_receives(&mut self, throttled: bool);
-    /// Asks for [`Event::Readable`] in place of most of the connection's next input.
-    fn expect_long_input(&mut self, conn: ConnId);
+    /// Asks for [`Event::Readable`] in place of most of the connection's next `missing_len` bytes.
+    fn expect_long_input(&mut self, conn: ConnId, missing_len: usize);
     /// Reads the input of an [`Event::Readable`], and returns its length.
     fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize;
     /// The buffer for replies to this connection; `None` if it is closed.
@@ -129,8 +129,8 @@ impl Wire for Driver {
         Driver::throttle_receives(self, throttled);
     }
 
-    fn expect_long_input(&mut self, conn: ConnId) {
-        Driver::expect_long_input(self, conn);
+    fn expect_long_input(&mut self, conn: ConnId, missing_len: usize) {
+        Driver::expect_long_input(self, conn, missing_len);
     }
 
     fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize {

@@ -180,7 +180,7 @@ impl Wire for SimulatedWire {
 
     fn throttle_receives(&mut self, _: bool) {}
 
-    fn expect_long_input(&mut self, _: ConnId) {}
+    fn expect_long_input(&mut self, _: ConnId, _: usize) {}
 
     fn read(&mut self, _: ConnId, _: &mut [u8]) -> usize {
         unreachable!("simulated input is always received, as with TLS")
