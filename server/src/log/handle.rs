@@ -194,8 +194,10 @@ impl LogHandle {
     /// Sends a reply once the condition holds for all changes so far.
     #[inline]
     pub(crate) fn defer(&mut self, condition: Condition, reply: DeferredReply) {
-        self.local_replies += usize::from(reply.is_for_client_of(self.shard));
-        let replies = &mut self.waiter(self.shard, condition).replies;
+        let is_local = usize::from(reply.is_for_client_of(self.shard));
+        self.local_replies += is_local;
+        let Waiter { replies, local_replies, .. } = self.waiter(self.shard, condition);
+        *local_replies += is_local;
         if replies.is_empty() {
             replies.reserve(REPLIES_EXPECTED);
         }
@@ -263,9 +265,8 @@ impl LogHandle {
     }
 
     fn count_ended(&mut self, ended: &[Waiter]) {
-        for Waiter { replies, acks, .. } in ended {
-            self.local_replies -=
-                replies.iter().filter(|it| it.is_for_client_of(self.shard)).count();
+        for Waiter { local_replies, acks, .. } in ended {
+            self.local_replies -= local_replies;
             self.acks -= acks.len();
         }
     }

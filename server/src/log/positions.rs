@@ -53,6 +53,16 @@ impl Positions {
         self.changed.merge(groups);
     }
 
+    /// Records a primary's entry, which its stores have applied already.
+    pub(super) fn append(&mut self, groups: GroupSet, log: Standing) {
+        let group = Standing { position: log.position, is_mixed: false };
+        groups.iter().map(usize::from).for_each(|at| {
+            (self.current[at], self.complete[at]) = (group, group);
+        });
+        self.unlogged.get_or_insert_default().merge(groups);
+        self.complete(log);
+    }
+
     pub(super) fn set_mixed(&mut self, group: u16, is_mixed: bool) {
         self.set(group, Standing { is_mixed, ..self.current[usize::from(group)] });
     }
@@ -109,10 +119,13 @@ impl Positions {
 
     /// Records that all stores have reached this position of the log.
     pub(super) fn complete(&mut self, log: Standing) {
-        let changed = std::mem::take(&mut self.changed);
-        changed.iter().map(usize::from).for_each(|at| self.complete[at] = self.current[at]);
-        if std::mem::replace(&mut self.complete[GROUP_COUNT], log) != log || !changed.is_empty() {
+        if !self.changed.is_empty() {
+            let changed = std::mem::take(&mut self.changed);
+            changed.iter().map(usize::from).for_each(|at| self.complete[at] = self.current[at]);
             self.unlogged.get_or_insert_default().merge(changed);
+        }
+        if std::mem::replace(&mut self.complete[GROUP_COUNT], log) != log {
+            self.unlogged.get_or_insert_default();
         }
     }
 

@@ -340,8 +340,7 @@ impl Log {
                     primary.follow(self.now_ms, change, &mut self.actions);
                 }
                 self.sequencer.appended(primary.position().seq(), number, bytes);
-                self.positions.advance(entry.groups, primary.position());
-                self.positions.complete(primary.standing());
+                self.positions.append(entry.groups, primary.standing());
             }
             Item::Waiter(mut waiter) => {
                 waiter.submission = self.last_submission();

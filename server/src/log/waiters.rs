@@ -38,6 +38,8 @@ pub(crate) struct Waiter {
     pub(super) shard: u16,
     pub(super) condition: Condition,
     pub(crate) replies: Vec<DeferredReply>,
+    /// How many of those are for the shard's own clients.
+    pub(super) local_replies: usize,
     /// The ids of replies in the shard's store, where they may wait for groups' own logs too.
     pub(crate) stored: Vec<u64>,
     /// Acknowledgements to primaries.
@@ -62,6 +64,7 @@ impl Waiter {
             shard,
             condition,
             replies,
+            local_replies: 0,
             stored,
             acks,
             fsyncs,

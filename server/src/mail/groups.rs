@@ -41,7 +41,16 @@ impl GroupSet {
 
     /// The groups in ascending order.
     pub(crate) fn iter(mut self) -> impl Iterator<Item = u16> {
-        std::iter::from_fn(move || self.take())
+        // A bit for each word that has groups.
+        let mut words = self.0.iter().rfold(0_u64, |bits, word| bits << 1 | u64::from(*word != 0));
+        std::iter::from_fn(move || {
+            let at = words.trailing_zeros() as usize;
+            let word = self.0.get_mut(at)?;
+            let bit = word.trailing_zeros();
+            *word &= *word - 1;
+            words ^= u64::from(*word == 0) << at;
+            Some((at * 64) as u16 + bit as u16)
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
