@@ -1,9 +1,9 @@
 //! Sends frozen bytes without copying them: `vmsplice` puts references to their pages into a pipe, and
 //! `splice` moves those to the socket.
 //!
-//! The kernel does not report when it is done with the pages, and on loopback that is only once the peer
-//! has read them. So frozen bytes must never be overwritten, not even after they are dropped; they may
-//! only be unmapped. `MSG_ZEROCOPY` has such a report, but copies for every peer on the same host.
+//! There is no completion notification, and on loopback the kernel uses the pages until the peer has read
+//! them. So frozen bytes must never be overwritten, not even after they are dropped; they may only be
+//! unmapped. `MSG_ZEROCOPY` has such a notification, but falls back to copying on loopback.
 //!
 //! This precedes a connection's ordinary send, which takes whatever is left, and so handles errors, full
 //! sockets and fairness.

@@ -35,7 +35,7 @@ const RETIRED_KEPT_MAX: usize = 256;
 const SAMPLE_ENTRIES_MAX: usize = 64;
 /// A longer value is never frozen, because the copy for its first edit would stall its shard.
 const FROZEN_LEN_MAX: usize = 8 << 20;
-/// Fresh pages for a frozen value's successor cost about as much as the copies of the sends before this one.
+/// An overwrite cannot reuse a frozen value's pages. New ones cost about as much as the copies of four sends.
 const SENDS_TO_FREEZE: u8 = 5;
 
 /// A value in its own mapping.
