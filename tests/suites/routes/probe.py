@@ -220,7 +220,8 @@ class Probe:
         changes = max(0, int(info["rdb_changes_since_last_save"]) - changes_before)
         peers = [_fields(peer.require("INFO", *sections)) for peer in self._peers]
         # Hits and misses count where the keys are, and changes on each replica.
-        lookups = [f"{name}={sum(int(it[name]) for it in (info, *peers))}" for name in ("keyspace_hits", "keyspace_misses")]
+        nodes = self._read_settled_statistics() if self._is_spread else [info, *peers]
+        lookups = [f"{name}={sum(int(it[name]) for it in nodes)}" for name in ("keyspace_hits", "keyspace_misses")]
         # A coordinator reads the keys of a command at once, and so also those after one of the wrong type.
         if trial.section.name == "random" and "errorstat_WRONGTYPE" in info:
             lookups = []
@@ -240,6 +241,11 @@ class Probe:
             "slow log": self._slow_log_lines(slow_log, trial, address),
             "ACL LOG": self._acl_log_lines(acl_log, address),
         }
+
+    def _read_settled_statistics(self) -> list[dict[str, str]]:
+        """A transaction's reads count once it releases their locks, which may follow its reply."""
+        self._admin.require("DBSIZE")
+        return [_fields(it.require("INFO", "stats")) for it in (self._admin, *self._peers)]
 
     def _slow_log_lines(self, reply: Reply, trial: Trial, address: str) -> list[str]:
         """Sorted, because the commands of a transaction may run on several shards at once."""
