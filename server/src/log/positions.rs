@@ -16,21 +16,30 @@ const EMPTY: Version = Version(1);
 
 #[derive(Debug)]
 pub(super) struct Positions {
-    current: Vec<Standing>,
+    groups: Vec<GroupPosition>,
     /// The groups that have changed since the last entry or round was complete.
     changed: GroupSet,
-    /// As they were then, and last that of the log. Only these go to disk.
-    complete: Vec<Standing>,
+    /// The log's position at that time.
+    complete: Standing,
     /// The groups that the append-only log lacks; `None` if it has the position of the log too.
     unlogged: Option<GroupSet>,
+}
+
+/// Aligned, so that an entry touches one cache line for each of its groups.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(32))]
+struct GroupPosition {
+    current: Standing,
+    /// As of the last complete entry or round. Only this goes to disk.
+    complete: Standing,
 }
 
 impl Default for Positions {
     fn default() -> Self {
         Self {
-            current: vec![Standing::default(); GROUP_COUNT],
+            groups: vec![GroupPosition::default(); GROUP_COUNT],
             changed: GroupSet::default(),
-            complete: vec![Standing::default(); GROUP_COUNT + 1],
+            complete: Standing::default(),
             unlogged: None,
         }
     }
@@ -43,55 +52,62 @@ impl Positions {
     }
 
     pub(super) fn set(&mut self, group: u16, position: Standing) {
-        self.current[usize::from(group)] = position;
+        self.group(group).current = position;
         self.changed.add(group);
     }
 
     /// Records that an entry changes these groups.
     pub(super) fn advance(&mut self, groups: GroupSet, entry: Version) {
-        groups.iter().for_each(|group| self.current[usize::from(group)].position = entry);
+        groups.iter().for_each(|group| self.group(group).current.position = entry);
         self.changed.merge(groups);
     }
 
     /// Records a primary's entry, which its stores have applied already.
     pub(super) fn append(&mut self, groups: GroupSet, log: Standing) {
-        let group = Standing { position: log.position, is_mixed: false };
-        groups.iter().map(usize::from).for_each(|at| {
-            (self.current[at], self.complete[at]) = (group, group);
-        });
+        let current = Standing { position: log.position, is_mixed: false };
+        groups.iter().for_each(|it| *self.group(it) = GroupPosition { current, complete: current });
         self.unlogged.get_or_insert_default().merge(groups);
         self.complete(log);
     }
 
     pub(super) fn set_mixed(&mut self, group: u16, is_mixed: bool) {
-        self.set(group, Standing { is_mixed, ..self.current[usize::from(group)] });
+        self.group(group).current.is_mixed = is_mixed;
+        self.changed.add(group);
     }
 
     /// The position of one of the log's first replicas, which has all that the groups' own logs had.
     pub(super) fn begin_log(&mut self, first_epoch: u32) -> Standing {
-        self.current.iter_mut().for_each(|it| it.position = it.position.max(EMPTY));
-        let is_mixed = self.current.iter().any(|it| it.is_mixed);
+        self.groups.iter_mut().for_each(|it| it.current.position = it.current.position.max(EMPTY));
+        let is_mixed = self.current().any(|it| it.is_mixed);
         Standing { position: Version::new(first_epoch, 0), is_mixed }
     }
 
     /// The position of a replica that has had no part in the log. Any data ranks it above an empty one.
     pub(super) fn outside_log(&self) -> Standing {
-        let highest = self.current.iter().map(|it| it.position).max().unwrap_or_default();
+        let highest = self.iter().max().unwrap_or_default();
         Standing { position: highest.min(EMPTY), is_mixed: true }
     }
 
     /// Makes whatever a new primary has in unknown groups their data as of its `first` position.
     pub(super) fn promote(&mut self, first: Version) {
         for group in GroupSet::ALL.iter() {
-            if !is_known(self.current[usize::from(group)]) {
+            if !is_known(self.group(group).current) {
                 self.set(group, Standing { position: first, is_mixed: false });
             }
         }
-        assert!(self.current.iter().all(|it| is_known(*it)), "a primary defines all groups");
+        assert!(self.current().all(is_known), "a primary defines all groups");
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Version> {
-        self.current.iter().map(|it| it.position)
+        self.current().map(|it| it.position)
+    }
+
+    fn current(&self) -> impl Iterator<Item = Standing> {
+        self.groups.iter().map(|it| it.current)
+    }
+
+    fn group(&mut self, group: u16) -> &mut GroupPosition {
+        &mut self.groups[usize::from(group)]
     }
 
     /// The groups whose data may differ from that of a primary with these positions.
@@ -100,8 +116,8 @@ impl Positions {
             true => own.position >= other,
             false => is_known(own) && own.position == other,
         };
-        let pairs = (0..).zip(self.current.iter().zip(primary));
-        let equal = pairs.filter(|(_, (own, other))| is_equal(**own, *other));
+        let pairs = (0..).zip(self.current().zip(primary));
+        let equal = pairs.filter(|(_, (own, other))| is_equal(*own, *other));
         GroupSet::ALL.without(equal.map(|(group, _)| group).collect())
     }
 
@@ -114,17 +130,17 @@ impl Positions {
     }
 
     pub(super) fn mixed(&self) -> GroupSet {
-        (0..).zip(&self.current).filter(|(_, it)| it.is_mixed).map(|(group, _)| group).collect()
+        (0..).zip(self.current()).filter(|(_, it)| it.is_mixed).map(|(group, _)| group).collect()
     }
 
     /// Records that all stores have reached this position of the log.
     pub(super) fn complete(&mut self, log: Standing) {
         if !self.changed.is_empty() {
             let changed = std::mem::take(&mut self.changed);
-            changed.iter().map(usize::from).for_each(|at| self.complete[at] = self.current[at]);
+            changed.iter().for_each(|it| self.group(it).complete = self.group(it).current);
             self.unlogged.get_or_insert_default().merge(changed);
         }
-        if std::mem::replace(&mut self.complete[GROUP_COUNT], log) != log {
+        if std::mem::replace(&mut self.complete, log) != log {
             self.unlogged.get_or_insert_default();
         }
     }
@@ -136,7 +152,8 @@ impl Positions {
 
     /// The complete positions of these groups and of the log.
     pub(super) fn of(&self, groups: GroupSet) -> impl Iterator<Item = (u16, Standing)> {
-        groups.iter().chain([SHARED_LOG]).map(|it| (it, self.complete[usize::from(it)]))
+        let groups = groups.iter().map(|it| (it, self.groups[usize::from(it)].complete));
+        groups.chain([(SHARED_LOG, self.complete)])
     }
 }
 
