@@ -15,7 +15,7 @@ from node import Cluster, Node, NodeConfig
 from resp import Connection, Reply, as_list, elements_of, error_of, show
 from routes import sessions
 from routes.probe import Probe, Record, Section, Trial, polled_commands
-from routes.servers import ROUTES, SINGLE_SHARD, Entrance, Setup, start_cluster, start_route
+from routes.servers import ROUTES, SINGLE_SHARD, Entrance, Setup, await_rebalancing, start_cluster, start_route
 
 CASES = pathlib.Path(__file__).parent / "cases"
 MODES = (Mode.BARE, Mode.MULTI, Mode.SCRIPT)
@@ -111,6 +111,8 @@ class Comparison:
             cluster = stack.enter_context(start_cluster(programs.velodrome, run.entrance))
             members, nodes[run.entrance.name] = cluster.nodes, cluster[run.entrance.index]
             primary = cluster.status()["primary"]
+            if primary is None:
+                await_rebalancing(cluster)
             stack.callback(lambda: equal(cluster.status()["primary"], primary, "the primary at the end"))
         self._sharded = Deployment(members)
         sentinels = self._sharded.sentinels

@@ -2,12 +2,15 @@
 
 import dataclasses
 
-from node import Cluster, Node, NodeConfig
+from harness import eventually
+from node import CLUSTER_PORT_OFFSET, Cluster, Node, NodeConfig
+from resp import Connection
 
 SHARDS = 3
 FLAGS = ("--eviction=noeviction", "--max-memory=1gb", "--log-format=json")
 # With a threshold that no command reaches, the latency monitor runs but its events do not depend on the machine.
 LATENCY_THRESHOLD_MS = 60_000
+REBALANCING_WAIT_MAX_S = 60
 
 
 @dataclasses.dataclass(frozen=True)
@@ -84,3 +87,14 @@ def start_route(velodrome: str, route: Route) -> Node:
 def start_cluster(velodrome: str, entrance: Entrance) -> Cluster:
     # A cluster node rejects SAVE unless it has a snapshot schedule.
     return Cluster(velodrome, entrance.nodes, flags=lambda _: [*FLAGS, "--save=86400 1"])
+
+
+def await_rebalancing(cluster: Cluster) -> None:
+    """Ten seconds after it has formed, a spread cluster moves primaries once, to even out its cores.
+
+    That would invalidate all tracked keys, and interrupt a transaction that cannot be repeated.
+    """
+    with Connection(cluster[0].port + CLUSTER_PORT_OFFSET) as connection:
+        initial = connection.require("CLUSTER", "SLOTS")
+        eventually(lambda: connection.require("CLUSTER", "SLOTS") != initial, REBALANCING_WAIT_MAX_S, "primaries move")
+    cluster.wait_until_healthy()
