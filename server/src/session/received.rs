@@ -45,10 +45,12 @@ pub(crate) struct PartialRequest {
 }
 
 impl PartialRequest {
-    /// Whether it needs a buffer of its own.
+    /// Whether it needs a buffer of its own. A direct read does, because a reused mapping need not be
+    /// zeroed first.
     pub(crate) fn is_large(&self, inline_len_max: usize) -> bool {
+        let len_max = inline_len_max.min(DIRECT_READ_BYTES_MIN);
         self.parsed_arguments > COPIED_ARGUMENTS_MAX
-            || self.argument.as_ref().is_some_and(|it| it.len() > inline_len_max)
+            || self.argument.as_ref().is_some_and(|it| it.len() > len_max)
     }
 
     /// The end of its argument, if that is worth reading directly.
@@ -172,14 +174,7 @@ impl Received {
         let len = len_max.min((argument.end + TRAILING_ARGS_BYTES).saturating_sub(self.len()));
         match self {
             Self::Large(large) if large.trailing.is_empty() => large.request.extend_with(len, read),
-            Self::Buffered { bytes, .. } => {
-                let from = bytes.len();
-                bytes.resize(from + len, 0);
-                let count = read(&mut bytes[from..]);
-                bytes.truncate(from + count);
-                count
-            }
-            Self::Large(_) | Self::Chunk(_) => 0,
+            Self::Large(_) | Self::Buffered { .. } | Self::Chunk(_) => 0,
         }
     }
 
@@ -319,10 +314,9 @@ mod tests {
     #[test]
     fn a_direct_read_ends_soon_after_its_argument() {
         let bytes = numbered(60_000);
-        for (end, is_large) in [(900, false), (20_000, true)] {
+        for (end, inline_len_max) in [(20_000, INLINE_LEN_MAX), (45_000, usize::MAX)] {
             let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
-            received.prepare_for_more(awaiting(Some(20..end)), INLINE_LEN_MAX).expect("memory");
-            assert_eq!(received.large_request().is_some(), is_large);
+            received.prepare_for_more(awaiting(Some(20..end)), inline_len_max).expect("memory");
             for _ in 0..100 {
                 let from = received.len();
                 let count = received.read_argument(awaiting(Some(20..end)), 700, |to| {
