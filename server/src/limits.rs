@@ -297,6 +297,12 @@ pub(crate) const LINK_SILENCE_MS_MAX: u64 = 1_000;
 /// A frame of at least this size extends the receiving node's timeout.
 pub(crate) const LARGE_FRAME_BYTES: usize = 1 << 20;
 
+/// Forwarded requests are corked for at most this many turns, and only up to this length.
+pub(crate) const LINK_CORK_TURNS_MAX: u8 = 2;
+pub(crate) const LINK_CORK_BYTES_MAX: usize = 8 << 10;
+/// Long enough that the count of turns decides, even if other shards use the CPU in between.
+pub(crate) const LINK_CORK_US_MAX: u64 = 5_000;
+
 /// A link accepts no more requests while its unsent bytes exceed this plus the maximum value size.
 pub(crate) const LINK_UNSENT_BYTES_MAX: usize = 64 << 20;
 

@@ -553,6 +553,15 @@ impl MessageBatch {
         self.has_store_message || !self.requests.is_empty()
     }
 
+    /// Whether it has only requests that hold no locks, so that a delay affects their own clients alone.
+    pub(crate) fn has_only_requests(&self) -> bool {
+        self.entries.iter().all(|entry| match entry {
+            BatchEntry::Requests(_) => true,
+            BatchEntry::Message(message) => matches!(**message, Message::Read(_)),
+            BatchEntry::Replies { .. } | BatchEntry::SingleReply { .. } => false,
+        })
+    }
+
     /// Lets the receiver admit a client's request, and check and record its calls.
     pub(crate) fn add_client(&mut self, client: Arc<Client>) {
         if self.clients.last().is_none_or(|last| !Arc::ptr_eq(last, &client)) {

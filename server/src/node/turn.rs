@@ -234,7 +234,10 @@ impl<W: Wire> Turn<W> {
 
     /// Whether work is pending, so that the event loop must not sleep.
     pub(crate) fn has_work(&self) -> bool {
-        self.shard.has_work() || self.has_pending_maintenance || self.endpoint.has_work()
+        self.shard.has_work()
+            || self.has_pending_maintenance
+            || self.endpoint.has_work()
+            || self.shard.env.links.has_corked()
     }
 
     /// Lends the store until the next turn, unless this shard is behind with its work.
@@ -563,7 +566,8 @@ impl<W: Wire> Turn<W> {
             shard.store.send_log(&mut shard.env);
             shard.wake_for_log(wire);
         }
-        shard.send_to_links(wire);
+        // A single client sends nothing more until its reply, and pending work would make the next turn long.
+        shard.send_to_links(self.served_connections > 1 && !shard.has_work(), wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
             let requests = std::mem::take(&mut shard.env.control_requests).into_iter();

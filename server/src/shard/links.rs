@@ -59,6 +59,7 @@ impl Shard {
             interest: Interest::default(),
             callers: Callers::default(),
             is_full: false,
+            corked_turns: 0,
         });
         self.env.links.count_peers();
         match features.contains(Features::PACKED) {
@@ -210,20 +211,23 @@ impl Shard {
         }
     }
 
-    /// Sends the turn's message batches to other nodes.
-    pub(crate) fn send_to_links(&mut self, wire: &mut impl Wire) {
+    /// Sends the turn's message batches to other nodes. If it `expects_requests` in the next turn, it corks
+    /// the links that carry only requests.
+    pub(crate) fn send_to_links(&mut self, expects_requests: bool, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         // A single value must not fill a link.
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
         // The newest link of a node first: an older one may be dead.
         for link in self.env.links.all.iter_mut().rev() {
-            let Some(peer) = self.env.routes.peer_of(link.peer) else {
+            let peer = self.env.routes.peer_of(link.peer);
+            let Some((peer, out)) = peer.and_then(|it| Some((it, wire.output(link.conn)?))) else {
+                link.update_cork(false, wire);
                 continue;
             };
-            let Some(out) = wire.output(link.conn) else { continue };
-            let before = out.len();
+            let (before, mut may_wait) = (out.len(), expects_requests);
             for (core, address) in peer.addresses.clone().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
+                may_wait = may_wait && batch.has_only_requests();
                 // Without the shared log, a deferred reply may leave from another shard.
                 let is_due = |it: &Records| {
                     !batch.is_empty()
@@ -231,10 +235,12 @@ impl Shard {
                 };
                 if let Some(records) = self.env.mail.records.take_if(address, is_due) {
                     batch.prepend_message(Message::Records(records));
+                    may_wait = false;
                 }
                 if core == 0 && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS {
                     link.clock_sent_ms = now_ms;
                     batch.prepend_message(Message::Clock { now_ms });
+                    may_wait = false;
                 }
                 if !batch.requests.is_empty() && link.features.contains(Features::CALLERS) {
                     link.callers.send(batch, self.env.thresholds);
@@ -245,6 +251,7 @@ impl Shard {
                     batch.clear();
                 }
             }
+            may_wait &= out.len() > before && link.lane.is_empty();
             if out.len() == before && now_ms >= link.sent_ms + LINK_HEARTBEAT_MS {
                 write_frame(out, 0, self.env.id, |_| {});
             }
@@ -252,6 +259,7 @@ impl Shard {
             if written > 0 {
                 link.sent_ms = now_ms;
             }
+            link.update_cork(may_wait, wire);
             let mut largest_write_bytes = written;
             if !link.lane.is_empty() {
                 let release = |value| self.store.engine_mut().release(value);

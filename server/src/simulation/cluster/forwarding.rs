@@ -5,6 +5,7 @@ use velodrome_protocol::resp::ArgumentBuffer;
 
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
+use crate::limits::{CHUNK_BYTES, LINK_CORK_BYTES_MAX};
 use crate::mail::batch::{ForwardedRequest, MessageBatch};
 use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
@@ -32,6 +33,47 @@ fn commands_with_a_non_leading_key_are_routed_from_every_node() {
         }
         sim.recover_and_check_replicas();
     });
+}
+
+/// `@n` is a key of node n, and the clients are on node 0.
+#[test]
+fn only_requests_wait_for_the_next_turn_and_only_while_clients_keep_sending() {
+    let mut sim = SimCluster::<HistoryClient>::with_size(1, false, CHUNK_BYTES, 3..=3, 1..=1);
+    sim.old_node = None;
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    let keys = [0, 1, 2].map(|at| sim.key_on_node(at));
+    let long_write = format!("SET @1 {}", "x".repeat(LINK_CORK_BYTES_MAX / 2));
+    // For each turn, how many clients send the request, and whether it then waits.
+    let cases: [(&str, &[(usize, bool)]); 6] = [
+        ("GET @1", &[(2, true), (0, false)]),
+        ("GET @1", &[(1, false)]),
+        ("GET @1", &[(2, true), (2, true), (2, false), (2, true)]),
+        ("MGET @1 @2", &[(2, true), (0, false)]),
+        ("SET @0 replicated\nGET @1", &[(2, false)]),
+        (&long_write, &[(2, false)]),
+    ];
+    for (number, (request, turns)) in cases.into_iter().enumerate() {
+        let request =
+            (0..3).fold(request.to_owned(), |it, at| it.replace(&format!("@{at}"), &keys[at]));
+        let mut clients = Vec::new();
+        sim.advance_time(500);
+        // Whatever is due at this time leaves first.
+        sim.turn(0, 0);
+        for &(count, waits) in turns {
+            for _ in 0..count {
+                let client = sim.connect_to(0);
+                sim.send(client, &request);
+                clients.push(client);
+            }
+            let turn = &mut sim.nodes[0].as_mut().expect("it runs").shards.turns[0];
+            turn.turn();
+            assert_eq!(turn.shard.env.links.has_corked(), waits, "case {number}");
+            assert!(!waits || turn.has_work(), "the shard would sleep");
+        }
+        for client in clients {
+            assert!(!sim.replies(client).starts_with('-'), "case {number}");
+        }
+    }
 }
 
 #[test]
