@@ -32,7 +32,8 @@ pub(crate) struct ClientBudget {
 #[derive(Debug, Default)]
 pub(crate) struct ClientUsage {
     bytes: CachePadded<AtomicUsize>,
-    /// The memory of the clients in each size class.
+    /// The memory of the clients in each size class, as of each shard's last tick. Memory of no single
+    /// client is in the first class.
     by_class: [AtomicUsize; SIZE_CLASSES],
     /// What the running `KEYS`, `KEYTREE` and `FT.SEARCH` commands have found.
     pub(crate) swept_bytes: Arc<AtomicUsize>,
@@ -75,6 +76,7 @@ impl ClientBudget {
         replace_part(&self.node.bytes, &mut self.reported_bytes, own_bytes);
         let mut by_class = [0; SIZE_CLASSES];
         clients.for_each(|bytes| by_class[class_of(bytes)] += bytes);
+        by_class[0] += own_bytes.saturating_sub(by_class.iter().sum());
         for (class, bytes) in by_class.into_iter().enumerate() {
             replace_part(&self.node.by_class[class], &mut self.reported_by_class[class], bytes);
         }
@@ -96,6 +98,14 @@ impl ClientBudget {
     pub(crate) fn blames(&self, client_bytes: usize, own_bytes: usize) -> bool {
         let larger = &self.node.by_class[class_of(client_bytes) + 1..];
         self.excess_bytes(own_bytes) > larger.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// Whether such a client may be closed. Memory that a shard has taken since its last tick does not
+    /// count, because it may belong to a heavier client.
+    pub(crate) fn may_close(&self, client_bytes: usize, own_bytes: usize) -> bool {
+        let not_larger = &self.node.by_class[..=class_of(client_bytes)];
+        not_larger.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>() > self.bytes_max
+            && self.blames(client_bytes, own_bytes)
     }
 
     /// How much each of about `connections` on the node may buffer. The threshold is dynamic: it
@@ -215,5 +225,19 @@ mod tests {
         assert!(!other.blames(60 * MIB, 60 * MIB), "the node is within its limit");
         assert!(!budget.blames(10 * MIB, 10 * MIB));
         assert!(budget.blames(MIB, 70 * MIB), "seventy such clients exceed the limit themselves");
+    }
+
+    #[test]
+    fn no_client_is_closed_until_another_shard_has_reported_who_took_its_memory() {
+        let [mut budget, mut other] = two_of(8);
+        budget.report(10 * MIB, [10 * MIB].into_iter());
+        other.report_if_changed(60 * MIB);
+        assert!(!budget.may_close(10 * MIB, 10 * MIB));
+        for (clients, is_to_blame) in [(&[60 * MIB][..], false), (&[MIB; 60], true), (&[], true)] {
+            other.report(60 * MIB, clients.iter().copied());
+            assert_eq!(budget.may_close(10 * MIB, 10 * MIB), is_to_blame, "{clients:?}");
+        }
+        other.report_if_changed(0);
+        assert!(!budget.may_close(10 * MIB, 10 * MIB), "freed memory counts at once");
     }
 }

@@ -171,7 +171,7 @@ impl Shard {
         if !(slow && self.worker.sessions().any(|it| it.inbound().awaits_memory)) {
             return;
         }
-        if !self.env.client_budget.blames(bytes, self.client_bytes(wire)) {
+        if !self.env.client_budget.may_close(bytes, self.client_bytes(wire)) {
             return self.admit_next(wire);
         }
         tracing::warn!("closed a client that sends too slowly while client-memory-max is reached");
@@ -222,7 +222,7 @@ impl Shard {
             .filter(|session| session.is_stuck(self.env.ctx.now_ms) && !session.profile().no_evict)
             .map(|session| (memory_of(session, pinned_bytes, wire), session.conn()))
             .filter(|(bytes, _)| {
-                *bytes > allowance.unparsed_bytes && budget.blames(*bytes, own_bytes)
+                *bytes > allowance.unparsed_bytes && budget.may_close(*bytes, own_bytes)
             })
             .collect();
         slow.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
