@@ -347,7 +347,7 @@ impl Shard {
         let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
         peer.iter().flat_map(|it| self.env.links.to(*it)).for_each(|link| wire.abort(link.conn));
         self.env.mail.discard_from(addresses);
-        self.worker.fail_forwarded(&mut self.env, addresses);
+        self.worker.lose_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);

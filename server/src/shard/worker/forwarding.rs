@@ -66,6 +66,8 @@ struct QueueKey {
 struct Queue {
     /// Earlier requests that have been forwarded or run as a transaction, and have no reply yet.
     running: usize,
+    /// The id of the latest request that has been forwarded.
+    latest_id: u32,
     /// Oldest first.
     waiting: VecDeque<WaitingRequest>,
     /// No request times out before this, because an earlier one was served.
@@ -84,10 +86,8 @@ struct WaitingRequest {
 #[derive(Debug)]
 struct SentRequest {
     queue: QueueKey,
-    request: Request,
+    retry: WaitingRequest,
     to: u16,
-    writes: bool,
-    until_ms: u64,
     /// It is a CLIENT TRACKING read whose invalidations would go to this shard, not to the client's.
     /// The client's cache must then be flushed after the reply.
     needs_flush: bool,
@@ -110,6 +110,10 @@ impl QueueKey {
 }
 
 impl WaitingRequest {
+    fn writes(&self) -> bool {
+        self.spec.flags.contains(flags::WRITE)
+    }
+
     /// Whether it may become a transaction, so that the rest of its batch would only queue again.
     fn ends_batch(&self) -> bool {
         !self.spec.routes_by_key
@@ -159,7 +163,7 @@ impl Forwarding {
             && let Some(sent) = self.sent.get_mut(&reply_index)
         {
             sent.needs_flush = false;
-            (from, ticket) = (sent.queue.from, sent.request.ticket);
+            (from, ticket) = (sent.queue.from, sent.retry.request.ticket);
         }
         from
     }
@@ -190,7 +194,7 @@ impl Worker {
         // Being requeued does not extend the deadline.
         let until_ms = match request.ticket {
             Ticket::Reply { conn, reply_index } if from == env.id && is_forwarded(conn) => {
-                self.forwarding.sent.get(&reply_index).map_or(0, |sent| sent.until_ms)
+                self.forwarding.sent.get(&reply_index).map_or(0, |sent| sent.retry.until_ms)
             }
             _ => env.ctx.now_ms + env.node_state.retry_timeout_ms(),
         };
@@ -253,9 +257,9 @@ impl Worker {
                 queue.waiting.push_front(waiting);
                 break;
             } else {
-                self.forward_request(env, (to, conn), key, &waiting);
-                queue.running += 1;
                 may_send = !waiting.ends_batch() && waiting.request.slot == key.slot;
+                queue.latest_id = self.forward_request(env, (to, conn), key, waiting);
+                queue.running += 1;
             }
             self.forwarding.waiting_count -= 1;
         }
@@ -264,25 +268,25 @@ impl Worker {
         }
     }
 
+    /// Returns the id of the request.
     fn forward_request(
         &mut self,
         env: &mut Env,
         (to, conn): (u16, ConnId),
         queue: QueueKey,
-        waiting: &WaitingRequest,
-    ) {
-        let WaitingRequest { request, spec, until_ms, .. } = *waiting;
+        retry: WaitingRequest,
+    ) -> u32 {
+        let WaitingRequest { request, spec, .. } = retry;
         debug_assert!(!makes_calls(spec), "it would lose its client");
-        let writes = spec.flags.contains(flags::WRITE);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
-        let needs_flush = request.caller.tracks && !writes && queue.from != env.id;
-        let sent = SentRequest { queue, request, to, writes, until_ms, needs_flush };
-        self.forwarding.sent.insert(reply_index, sent);
+        let needs_flush = request.caller.tracks && !retry.writes() && queue.from != env.id;
         let request = Request { ticket: Ticket::Reply { conn, reply_index }, ..request };
         let offset = env.mail.order.next_offset();
-        env.mail.outbox[to].push_again(&request, spec, waiting.args.all(), offset);
+        env.mail.outbox[to].push_again(&request, spec, retry.args.all(), offset);
         env.mail.outstanding += usize::from(env.routes.is_local(to));
+        self.forwarding.sent.insert(reply_index, SentRequest { queue, retry, to, needs_flush });
+        reply_index
     }
 
     /// Handles the reply to a forwarded request.
@@ -294,7 +298,7 @@ impl Worker {
         tail: Option<ZeroCopyValue>,
     ) {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
-            self.end_forwarding(env, sent.queue.from, sent.request.ticket, reply, tail);
+            self.end_forwarding(env, sent.queue.from, sent.retry.request.ticket, reply, tail);
             self.end_running(env, sent.queue, reply);
             if sent.needs_flush {
                 env.send_invalidation(sent.queue.from, Invalidation::All);
@@ -343,9 +347,9 @@ impl Worker {
         batch.push_reply(ticket, tail);
     }
 
-    /// Fails the requests that were forwarded to shards that are now unreachable. Those that have
-    /// come from them are dropped: they must not run after their clients have received an error.
-    pub(crate) fn fail_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
+    /// Repeats or fails the requests that were forwarded to shards that are now unreachable. Those that
+    /// have come from them are dropped: they must not run after their clients have received an error.
+    pub(crate) fn lose_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
         self.forwarding.queues.retain(|key, queue| {
             if addresses.contains(&key.from) {
                 self.forwarding.waiting_count -= std::mem::take(&mut queue.waiting).len();
@@ -353,8 +357,22 @@ impl Worker {
             queue.running > 0 || !queue.waiting.is_empty()
         });
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
-        let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
-        for SentRequest { queue, request, writes, .. } in lost {
+        let mut lost: Vec<(u32, SentRequest)> = all.collect();
+        // Newest first: a read is repeated only if all that follow it in its batch are.
+        lost.sort_unstable_by_key(|(id, _)| self.forwarding.next_id.wrapping_sub(*id));
+        for (id, SentRequest { queue, retry, .. }) in lost {
+            let (request, writes) = (retry.request, retry.writes());
+            if !writes
+                && !addresses.contains(&queue.from)
+                && let Some(queue) = self.forwarding.queues.get_mut(&queue)
+                && queue.latest_id == id
+            {
+                queue.latest_id = id.wrapping_sub(1);
+                queue.running -= 1;
+                queue.waiting.push_front(retry);
+                self.forwarding.waiting_count += 1;
+                continue;
+            }
             let reply = node_lost_reply(writes, request.caller.proto);
             self.end_forwarding(env, queue.from, request.ticket, &reply, None);
             self.end_running(env, queue, &node_lost_reply(writes, Proto::Resp2));

@@ -37,6 +37,21 @@ fn a_lost_read_is_repeated() {
 }
 
 #[test]
+fn a_repeated_read_may_be_lost_again() {
+    each_seed("flapping links", 12, |seed| {
+        let mut sim = Sim::formed(seed);
+        let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+        assert_eq!(sim.request(client, &format!("SET {key} a")), "+OK");
+        sim.send(client, &format!("GET {key}\nSTRLEN {key}"));
+        for _ in 0..20 {
+            sim.links.iter_mut().for_each(|link| link.is_cut = true);
+            (0..=seed % 12).for_each(|_| sim.step());
+        }
+        assert_eq!(sim.replies(client), "$1 a :1");
+    });
+}
+
+#[test]
 fn a_lost_write_closes_the_connection_after_the_earlier_replies() {
     let mut sim = Sim::formed(1);
     let (here, there, client) = (sim.key_on_node(0), sim.key_on_node(1), sim.connect_to(0));
