@@ -234,6 +234,14 @@ impl LargeValue {
         }
         (mapped - kept, Some(self))
     }
+
+    /// Like [`LargeValue::shrink`], unless all of its mapping can become a spare one.
+    fn recycle(self, len_max: usize) -> (usize, Option<Self>) {
+        let mapped = self.mapped_len();
+        let unwanted =
+            if self.is_frozen() { Some(self.mapping) } else { spare::keep(self.mapping) };
+        unwanted.map_or((mapped, None), |mapping| Self { mapping, ..self }.shrink(len_max))
+    }
 }
 
 /// A received value is stored zero-copy only if its mapping is at most this much longer than the
@@ -638,8 +646,20 @@ impl LargeValues {
     }
 
     /// Queues a value to be freed once no client references it. It does not count against the
-    /// memory limit meanwhile.
+    /// memory limit meanwhile. Values can arrive faster than maintenance frees them, so this first frees
+    /// up to as many bytes of the queue as it adds.
     fn pin(&mut self, value: Arc<LargeValue>) {
+        if let Some((begun, _)) = self.freeing.take_if(|(_, is_counted)| !*is_counted) {
+            self.pinned.push_front(Arc::new(begun));
+        }
+        let mut owed = value.mapped_len();
+        while owed > 0
+            && let Some(earlier) = self.next_unpinned()
+        {
+            let (freed_len, rest) = earlier.recycle(owed);
+            owed = owed.saturating_sub(self.account_freed(freed_len, false));
+            rest.into_iter().for_each(|rest| self.pinned.push_front(Arc::new(rest)));
+        }
         self.pinned_bytes += value.mapped_len() as u64;
         self.pinned.push_back(value);
     }
@@ -702,21 +722,15 @@ impl LargeValues {
             self.account_collection_freed(freed as u64);
             return freed;
         }
-        if self.freeing.is_none()
-            && let Some((value, counted)) = self.next_to_free()
-        {
-            let mapped = value.mapped_len();
-            let unwanted =
-                if value.is_frozen() { Some(value.mapping) } else { spare::keep(value.mapping) };
-            let Some(mapping) = unwanted else {
-                return self.account_freed(mapped, counted).min(STEP_BYTES_MAX);
-            };
-            self.freeing = Some((LargeValue { mapping, ..value }, counted));
-        }
-        let Some((value, counted)) = self.freeing.take() else { return self.free_discarded_step() };
-        let (freed_len, rest) = value.shrink(STEP_BYTES_MAX);
+        let ((freed_len, rest), counted) = if let Some((value, counted)) = self.freeing.take() {
+            (value.shrink(STEP_BYTES_MAX), counted)
+        } else if let Some((value, counted)) = self.next_to_free() {
+            (value.recycle(STEP_BYTES_MAX), counted)
+        } else {
+            return self.free_discarded_step();
+        };
         self.freeing = rest.map(|value| (value, counted));
-        self.account_freed(freed_len, counted)
+        self.account_freed(freed_len, counted).min(STEP_BYTES_MAX)
     }
 
     fn account_freed(&mut self, len: usize, is_counted: bool) -> usize {
@@ -739,10 +753,15 @@ impl LargeValues {
             let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");
             return Some((value, true));
         }
+        Some((self.next_unpinned()?, false))
+    }
+
+    /// Takes a queued value that no client references any more.
+    fn next_unpinned(&mut self) -> Option<LargeValue> {
         for _ in 0..self.pinned.len().min(PIN_CHECKS_MAX) {
             let value = self.pinned.pop_front()?;
             match Arc::try_unwrap(value) {
-                Ok(value) => return Some((value, false)),
+                Ok(value) => return Some(value),
                 // It has been stored again.
                 Err(value) if value.disown() => self.pinned_bytes -= value.mapped_len() as u64,
                 Err(value) => self.pinned.push_back(value),
@@ -853,6 +872,22 @@ mod tests {
         drop(pin);
         while values.free_step() > 0 {}
         assert_eq!((values.pinned_bytes(), values.is_pinned()), (0, false));
+    }
+
+    #[test]
+    fn pinned_values_do_not_pile_up_while_maintenance_lags() {
+        let mut values = LargeValues::default();
+        for _ in 0..5 {
+            let reply = Arc::new(copied(1 << 20));
+            let number = values.insert(0, OutOfLine::Value(Arc::clone(&reply)));
+            values.retire(number);
+            drop(reply);
+            for request_len in [1 << 18, 1 << 20] {
+                values.release_large(Arc::new(copied(request_len)));
+                assert_eq!(values.pinned_bytes(), 1 << 20);
+            }
+            values.free_step();
+        }
     }
 
     #[test]

@@ -87,7 +87,7 @@ fn many_watched_keys(topology: Topology) {
 
 fn long_client_names(topology: Topology) {
     let name = vec![b'n'; 16 * MEBIBYTE];
-    check_memory_bounded(topology, 12, true, &request(&[b"CLIENT", b"SETNAME", &name]));
+    check_memory_bounded(topology, 40, true, &request(&[b"CLIENT", b"SETNAME", &name]));
 }
 
 /// On two shards, one of these hash tags is local to the client's shard and the other is not.
