@@ -33,6 +33,8 @@ const PIN_CHECKS_MAX: usize = 16;
 const RETIRED_KEPT_MAX: usize = 256;
 /// Entries that one sample probes to find a stored value.
 const SAMPLE_ENTRIES_MAX: usize = 64;
+/// How much of a reused mapping is prefetched.
+const PREFETCHED_LEN_MAX: usize = 512 << 10;
 /// A longer value is never frozen, because the copy for its first edit would stall its shard.
 const FROZEN_LEN_MAX: usize = 8 << 20;
 /// An overwrite cannot reuse a frozen value's pages. New ones cost about as much as the copies of four sends.
@@ -88,6 +90,7 @@ impl LargeValue {
         let (written, owners, was_edited, sends) = Default::default();
         let mut value = Self { mapping, start, len, written, reused, owners, was_edited, sends };
         value.remap(mapped)?;
+        value.mapping.prefetch_pages(value.reused.min(PREFETCHED_LEN_MAX));
         Ok(value)
     }
 

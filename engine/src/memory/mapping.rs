@@ -19,7 +19,9 @@ const HUGE_PAGE_LEN: usize = 2 << 20;
 const SMALL_PAGES_BYTES: usize = 32 << 20;
 
 /// The kernel's page size in bytes: 4 KiB on x86-64, and 4, 16 or 64 KiB on ARM64.
-#[inline]
+///
+/// Inlined, its lazy initialisation would cost every `SET` 35 instructions in lost optimisations.
+#[inline(never)]
 pub(crate) fn page_len() -> usize {
     #[cfg(test)]
     if let Some(len) = tests::PAGE_LEN_OVERRIDE.get() {
@@ -173,6 +175,12 @@ impl Mapping {
         };
     }
 
+    /// Prefetches one line of each page in the first `len` bytes, so that their TLB misses overlap. Writing
+    /// 64 KiB then takes 2.5 µs instead of 3.3. Prefetching every line gains nothing.
+    pub(crate) fn prefetch_pages(&self, len: usize) {
+        self.bytes()[..len].iter().step_by(page_len()).for_each(prefetch_l2);
+    }
+
     /// Changes the length of a mapping that is usable throughout. The start may move.
     pub(crate) fn resize(&mut self, len: usize) -> io::Result<()> {
         assert!(len > 0 && len.is_multiple_of(page_len()) && self.usable == self.len);
@@ -216,16 +224,29 @@ const PREFETCH_AHEAD_LEN: usize = 4 << 10;
 /// Copies bytes to memory that is probably in no CPU cache.
 #[inline(always)]
 pub(crate) fn copy_to_uncached(to: &mut [u8], from: &[u8]) {
-    if from.len() < 2 * PREFETCH_AHEAD_LEN {
+    // The short path of `Engine::set` has the same limit, so it is compiled without this check.
+    if from.len() <= 2 * PREFETCH_AHEAD_LEN {
         to.copy_from_slice(from)
     } else {
         std::hint::cold_path();
-        copy_with_prefetch(to, from)
+        copy_long(to, from)
     }
 }
 
-/// This takes 8 µs for 64 KiB, where `memcpy` takes 12 and non-temporal stores 15.
+/// For 64 KiB, a Xeon takes 8 µs with prefetching, 12 with `memcpy` and 15 with non-temporal stores. An
+/// EPYC is fastest with `memcpy`.
 #[inline(never)]
+fn copy_long(to: &mut [u8], from: &[u8]) {
+    // In a virtual machine, `cpuid` traps.
+    static IS_INTEL: LazyLock<bool> = LazyLock::new(|| {
+        #[cfg(target_arch = "x86_64")]
+        return core::arch::x86_64::__cpuid(0).ebx == u32::from_le_bytes(*b"Genu");
+        #[cfg(not(target_arch = "x86_64"))]
+        false
+    });
+    if *IS_INTEL { copy_with_prefetch(to, from) } else { to.copy_from_slice(from) }
+}
+
 fn copy_with_prefetch(to: &mut [u8], from: &[u8]) {
     assert_eq!(to.len(), from.len());
     let ((lines, rest), (sources, last)) = (to.as_chunks_mut::<LINE_LEN>(), from.as_chunks());
@@ -342,6 +363,16 @@ pub(crate) mod tests {
         assert_eq!(mapping.bytes()[4 * page_len()], 0);
         mapping.resize(page_len()).expect("shrinks");
         assert_eq!(mapping.bytes().len(), page_len());
+    }
+
+    #[test]
+    fn a_prefetching_copy_handles_any_length() {
+        for len in [0, 1, LINE_LEN, 3 * PREFETCH_AHEAD_LEN + LINE_LEN - 1] {
+            let from: Vec<u8> = (0..len).map(|at| (at % 251) as u8 + 1).collect();
+            let mut to = vec![0; len];
+            copy_with_prefetch(&mut to, &from);
+            assert_eq!(to, from);
+        }
     }
 
     #[test]
