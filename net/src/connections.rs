@@ -3,11 +3,15 @@
 //! A slot is freed only after the server has taken its last event, so the server never sees two
 //! connections with one index.
 
+use std::io::IoSlice;
 use std::os::fd::OwnedFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
-use crate::output::Output;
+use crate::limits::{SEND_PIECES_MAX, SEND_TINY_BYTES_MAX};
+use crate::output::{Output, Staged};
 
 /// Identifies a connection of one driver: `generation:32 | index:32`.
 #[derive(
@@ -111,6 +115,40 @@ impl Connection {
         };
         let mut polled = [PollFd::new(socket, PollFlags::RDHUP)];
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// Sends tiny output ahead of the driver's flush, which takes what is left and reports errors.
+    pub(crate) fn send_if_tiny(&mut self) {
+        if self.phase == Phase::Open
+            && !self.sending
+            && self.output.unsent_bytes() <= SEND_TINY_BYTES_MAX
+            && let Some(Ok(count)) = self.send_staged(SEND_TINY_BYTES_MAX)
+        {
+            self.output.advance(count);
+        }
+    }
+
+    /// Sends up to `bytes_max` of the output with one system call. Returns `None` if there is none.
+    pub(crate) fn send_staged(&mut self, bytes_max: usize) -> Option<Result<usize, Errno>> {
+        let socket = self.socket.as_ref()?;
+        match self.output.stage(bytes_max) {
+            Staged::Nothing => None,
+            Staged::Bytes(bytes) => {
+                Some(retry_on_intr(|| send(socket, bytes, SendFlags::NOSIGNAL)))
+            }
+            Staged::Pieces(pieces) => {
+                let mut vectors = [IoSlice::new(&[]); SEND_PIECES_MAX];
+                let mut count = 0;
+                for (vector, slice) in vectors.iter_mut().zip(pieces.slices()) {
+                    *vector = IoSlice::new(slice);
+                    count += 1;
+                }
+                Some(retry_on_intr(|| {
+                    let mut control = SendAncillaryBuffer::default();
+                    sendmsg(socket, &vectors[..count], &mut control, SendFlags::NOSIGNAL)
+                }))
+            }
+        }
     }
 }
 

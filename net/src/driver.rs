@@ -224,6 +224,14 @@ impl Driver {
         self.hub.send_now(conn, parts)
     }
 
+    /// Sends a connection's output at once, ahead of all that waits for the next `poll`. It has no
+    /// effect on long output, or while the socket is full.
+    pub fn expedite(&mut self, conn: ConnId) {
+        if let Some(connection) = self.hub.writable(conn) {
+            connection.send_if_tiny();
+        }
+    }
+
     /// Unsent bytes, excluding shared ones; 0 for an invalid id.
     #[inline]
     pub fn unsent_bytes(&self, conn: ConnId) -> usize {

@@ -3,14 +3,12 @@
 //! It is the fallback where io_uring is unavailable, and behaves identically. A send is attempted
 //! immediately; only the remainder of a partial write waits for the socket to become writable.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
-use rustix::io::Errno;
-use rustix::net::{
-    RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags, accept_with, recv, send, sendmsg,
-};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{RecvFlags, SocketFlags, accept_with, recv};
 use rustix::time::Timespec;
 use socket2::{SockAddr, SockRef};
 
@@ -20,11 +18,9 @@ use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
     ACCEPTS_PER_TURN_MAX, HEAD_BYTES, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
-    RECEIVE_BYTES_THROTTLED_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_PIECES_MAX,
-    SEND_SMALL_BYTES_MAX,
+    RECEIVE_BYTES_THROTTLED_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SMALL_BYTES_MAX,
 };
 use crate::listeners::is_transient;
-use crate::output::Staged;
 use crate::sockets;
 use crate::timers::Due;
 
@@ -297,7 +293,7 @@ impl EpollDriver {
             let is_head = connection.heads_left > 0;
             let filled = self.writer.fill(|free| {
                 let len = if is_head { free.len().min(HEAD_BYTES) } else { free.len() };
-                retry(|| recv(socket, &mut free[..len], RecvFlags::empty()))
+                retry_on_intr(|| recv(socket, &mut free[..len], RecvFlags::empty()))
                     .map(|(count, _)| count)
                     .map_err(Into::into)
             });
@@ -336,7 +332,7 @@ impl EpollDriver {
         if let Some(connection) = hub.connections.get_mut(conn)
             && connection.output.has_pieces()
         {
-            hub.splicer.send(connection, false);
+            hub.splicer.send(connection);
             hub.update_backlog(conn);
         }
         loop {
@@ -352,7 +348,7 @@ impl EpollDriver {
             }
             let bytes_max =
                 if is_bulk { self.send_left.min(SEND_BYTES_MAX) } else { SEND_SMALL_BYTES_MAX };
-            let sent = send_staged(connection, bytes_max);
+            let sent = connection.send_staged(bytes_max);
             if let (true, Some(Ok(count))) = (is_bulk, &sent) {
                 self.send_left = self.send_left.saturating_sub(*count);
             }
@@ -430,36 +426,4 @@ fn timeout(sleep: Sleep) -> Option<Timespec> {
         Sleep::For(duration) => duration.as_nanos().div_ceil(1_000_000).min(1 << 30) as i64,
     };
     Some(Timespec { tv_sec: millis / 1000, tv_nsec: millis % 1000 * 1_000_000 })
-}
-
-/// Retries a system call on `EINTR`.
-fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
-    loop {
-        match call() {
-            Err(Errno::INTR) => {}
-            done => return done,
-        }
-    }
-}
-
-/// Sends up to `bytes_max` of the staged output. Returns `None` if nothing is staged.
-fn send_staged(connection: &mut Connection, bytes_max: usize) -> Option<Result<usize, Errno>> {
-    let Connection { socket, output, .. } = connection;
-    let socket = socket.as_ref()?;
-    match output.stage(bytes_max) {
-        Staged::Nothing => None,
-        Staged::Bytes(bytes) => Some(retry(|| send(socket, bytes, SendFlags::NOSIGNAL))),
-        Staged::Pieces(pieces) => {
-            let mut vectors = [IoSlice::new(&[]); SEND_PIECES_MAX];
-            let mut count = 0;
-            for (vector, slice) in vectors.iter_mut().zip(pieces.slices()) {
-                *vector = IoSlice::new(slice);
-                count += 1;
-            }
-            Some(retry(|| {
-                let mut control = SendAncillaryBuffer::default();
-                sendmsg(socket, &vectors[..count], &mut control, SendFlags::NOSIGNAL)
-            }))
-        }
-    }
 }

@@ -23,9 +23,8 @@ pub(crate) fn prepare(socket: impl AsFd) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// Sets or clears non-blocking mode. Returns the previous mode. epoll needs non-blocking
-/// descriptors. io_uring needs blocking ones, because it fails a request on a non-blocking
-/// descriptor instead of waiting.
+/// Sets or clears non-blocking mode. Returns the previous mode. Open connections are non-blocking
+/// with both drivers: io_uring's sends and receives wait all the same. Its accepts and connects may not.
 pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Result<bool> {
     let flags = fcntl_getfl(&socket)?;
     let mut new_flags = flags;

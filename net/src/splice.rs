@@ -12,7 +12,7 @@
 
 use std::os::fd::OwnedFd;
 
-use rustix::io::{Errno, ioctl_fionbio};
+use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 use rustix::pipe::{
     IoSliceRaw, PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice, vmsplice,
@@ -50,19 +50,14 @@ impl Splicer {
 
     /// Sends the frozen bytes that are next in a connection's output. No send may be in flight.
     #[inline(never)]
-    pub(crate) fn send(&mut self, connection: &mut Connection, is_socket_blocking: bool) {
+    pub(crate) fn send(&mut self, connection: &mut Connection) {
         if !self.serves(connection) || connection.output.next_frozen().is_none() {
             return;
         }
         let Connection { socket: Some(socket), output, .. } = connection else { return };
-        // `SPLICE_F_NONBLOCK` applies only to the pipe.
-        if is_socket_blocking && ioctl_fionbio(&*socket, true).is_err() {
-            return;
-        }
         while self.send_next(socket, output) == Some(true) {}
-        if is_socket_blocking {
-            ioctl_fionbio(&*socket, false).expect("it has just succeeded on this socket");
-        }
+        // If the end of the reply waited for the other connections' splices, the peer would wake up twice.
+        connection.send_if_tiny();
     }
 
     /// Sends a pipeful, after the bytes that precede it. Returns whether the socket has taken all.

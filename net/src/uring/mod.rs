@@ -34,7 +34,12 @@ use crate::sockets;
 use crate::timers::{Due, mono_ns, thread_cpu_ns};
 use crate::waker::Waker;
 
-static ALARM: Timespec = Timespec::new().nsec(TINY_SEND_SLEEP_US_MAX as u32 * 1000);
+/// The longest sleep after tiny sends, and after others.
+const ALARMS_US: [u64; 2] = [TINY_SEND_SLEEP_US_MAX, SEND_SLEEP_US_MAX];
+static ALARMS: [Timespec; 2] = [
+    Timespec::new().nsec(ALARMS_US[0] as u32 * 1000),
+    Timespec::new().nsec(ALARMS_US[1] as u32 * 1000),
+];
 
 /// The io_uring driver of one core.
 pub(crate) struct UringDriver {
@@ -60,8 +65,8 @@ pub(crate) struct UringDriver {
     send_bytes: usize,
     /// Whether a bulk send was deferred to the next turn.
     send_deferred: bool,
-    /// Whether a timeout of `ALARM` is in flight.
-    has_alarm: bool,
+    /// Which of the `ALARMS` are in flight.
+    has_alarm: [bool; 2],
 }
 
 impl UringDriver {
@@ -93,7 +98,7 @@ impl UringDriver {
             longest_send_bytes: 0,
             send_bytes: 0,
             send_deferred: false,
-            has_alarm: false,
+            has_alarm: [false; 2],
         })
     }
 
@@ -147,7 +152,7 @@ impl UringDriver {
     }
 
     pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
-        sockets::set_nonblocking(&socket, false)?;
+        sockets::set_nonblocking(&socket, true)?;
         sockets::prepare(&socket)?;
         let conn = hub.insert(socket, Phase::Open)?;
         self.arm_receive(hub, conn);
@@ -311,7 +316,7 @@ impl UringDriver {
         }
         let nonblocking = mode == SendMode::NonBlocking;
         if connection.output.has_pieces() && nonblocking {
-            hub.splicer.send(connection, true);
+            hub.splicer.send(connection);
         }
         let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
         if is_bulk && nonblocking && self.send_bytes >= SEND_BYTES_PER_TURN_MAX {
@@ -342,18 +347,15 @@ impl UringDriver {
     /// Caps the sleep after sends. A send that completes within the system call does not end the
     /// wait, even if it was partial and the rest must still be sent.
     fn cap_after_sends(&mut self, sleep: Sleep) -> Sleep {
-        let tiny_max = Duration::from_micros(TINY_SEND_SLEEP_US_MAX);
-        match self.longest_send_bytes {
-            // One timer serves many sleeps. One for each takes 4 % of a request at light load.
-            1..=SEND_TINY_BYTES_MAX if sleep.at_most(tiny_max) != sleep => {
-                if !std::mem::replace(&mut self.has_alarm, true) {
-                    self.ring.alarm(&ALARM);
-                }
-                Sleep::Forever
-            }
-            0..=SEND_TINY_BYTES_MAX => sleep,
-            _ => sleep.at_most(Duration::from_micros(SEND_SLEEP_US_MAX)),
+        let alarm = usize::from(self.longest_send_bytes > SEND_TINY_BYTES_MAX);
+        if self.sends == 0 || sleep.at_most(Duration::from_micros(ALARMS_US[alarm])) == sleep {
+            return sleep;
         }
+        // One timer serves many sleeps. One for each takes 4 % of a request at light load.
+        if !std::mem::replace(&mut self.has_alarm[alarm], true) {
+            self.ring.alarm(&ALARMS[alarm], Token::Alarm(alarm as u32));
+        }
+        Sleep::Forever
     }
 
     /// How many completions to wait for, and how many microseconds to wait after the first (0 means
@@ -402,7 +404,7 @@ impl UringDriver {
             }
             // The message has already done its work by ending the sleep.
             Token::Message | Token::Ignored => {}
-            Token::Alarm => self.has_alarm = false,
+            Token::Alarm(alarm) => self.has_alarm[alarm as usize] = false,
             Token::Wake(target) => self.targets[target as usize].signal(),
         }
     }
@@ -523,6 +525,9 @@ impl UringDriver {
             return hub.connect_failed(conn, io::Error::from_raw_os_error(-result));
         }
         let socket = connection.socket.as_ref().expect("the socket is open");
+        if let Err(error) = sockets::set_nonblocking(socket, true) {
+            return hub.connect_failed(conn, error);
+        }
         // Ignore errors: a socket without these options still works.
         let _ = sockets::prepare(socket);
         connection.phase = Phase::Open;

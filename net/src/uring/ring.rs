@@ -53,8 +53,8 @@ pub(crate) enum Token {
     Message,
     /// Waking another ring failed; with the index of that ring's driver.
     Wake(u32),
-    /// The timeout that outlasts a sleep.
-    Alarm,
+    /// A timeout that outlasts a sleep, by its index.
+    Alarm(u32),
 }
 
 impl Token {
@@ -69,7 +69,7 @@ impl Token {
             Token::Eventfd => 5 << 56,
             Token::Message => 6 << 56,
             Token::Wake(target) => 7 << 56 | u64::from(target),
-            Token::Alarm => 8 << 56,
+            Token::Alarm(alarm) => 8 << 56 | u64::from(alarm),
             Token::Readable(conn) => connection(9, conn),
         }
     }
@@ -86,7 +86,7 @@ impl Token {
             5 => Token::Eventfd,
             6 => Token::Message,
             7 => Token::Wake(low),
-            8 => Token::Alarm,
+            8 => Token::Alarm(low),
             9 => Token::Readable(ConnId::new(low, index)),
             _ => Token::Ignored,
         }
@@ -221,8 +221,8 @@ impl Ring {
     }
 
     /// Completes after this time, and then ends a sleep whatever that waits for.
-    pub(crate) fn alarm(&mut self, after: &'static Timespec) {
-        self.queue(opcode::Timeout::new(after).build(), Token::Alarm);
+    pub(crate) fn alarm(&mut self, after: &'static Timespec, token: Token) {
+        self.queue(opcode::Timeout::new(after).build(), token);
     }
 
     pub(crate) fn nop(&mut self) {
@@ -393,6 +393,7 @@ mod tests {
             Token::Eventfd,
             Token::Message,
             Token::Wake(7),
+            Token::Alarm(1),
         ] {
             assert_eq!(Token::unpack(token.pack()), token);
         }

@@ -217,10 +217,13 @@ impl Chaos {
                 }
                 return;
             }
-            32..45 => {
+            step @ 32..45 => {
                 if let Some(output) = self.driver.output(conn) {
                     output.extend(bytes(end.queued, len));
                     end.queued += len;
+                }
+                if step >= 40 {
+                    self.driver.expedite(conn);
                 }
                 return;
             }

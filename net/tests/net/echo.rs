@@ -2,12 +2,13 @@
 //! split.
 
 use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crate::rig::{Rig, client, for_each_backend, pattern};
-use velodrome_net::{Driver, DriverChoice, DriverConfig, Event, Limits, Wait, mono_ns};
+use velodrome_net::{Address, Driver, DriverChoice, DriverConfig, Event, Limits, Wait, mono_ns};
 
 fn echo(choice: DriverChoice, clients: usize, len: usize, piece: usize) {
     println!("{choice:?}: {clients} clients, {len} bytes in pieces of {piece}");
@@ -217,6 +218,38 @@ fn borrowed_bytes_are_copied_only_if_the_socket_is_full() {
         });
         rig.until("all is sent", |rig| rig.driver.sent_total(conn) == total);
         reading.join().unwrap();
+    });
+}
+
+#[test]
+fn short_output_is_expedited_without_a_poll() {
+    for_each_backend(|choice| {
+        let mut rig = Rig::new(choice);
+        let (mut client, conn) = rig.pair();
+        rig.driver.output(conn).unwrap().extend_from_slice(b"first");
+        rig.driver.expedite(conn);
+        let mut got = [0; 5];
+        client.read_exact(&mut got).unwrap();
+        assert_eq!(&got, b"first");
+        rig.driver.output(conn).unwrap().extend(pattern(20_000, 1));
+        rig.driver.expedite(conn);
+        assert_eq!((rig.driver.unsent_bytes(conn), rig.driver.sent_total(conn)), (20_000, 5));
+    });
+}
+
+#[test]
+fn a_full_socket_that_the_driver_has_connected_does_not_block_it() {
+    for_each_backend(|choice| {
+        let (mut rig, unread) = (Rig::new(choice), TcpListener::bind("127.0.0.1:0").unwrap());
+        let conn = rig.driver.connect(&Address::Tcp(unread.local_addr().unwrap())).unwrap();
+        rig.driver.output(conn).unwrap().push(0);
+        rig.until("it is connected", |rig| rig.driver.sent_total(conn) == 1);
+        let is_full = (0..10_000).any(|_| {
+            rig.driver.output(conn).unwrap().extend_from_slice(&[0; 10_000]);
+            rig.driver.expedite(conn);
+            rig.driver.unsent_bytes(conn) > 0
+        });
+        assert!(is_full);
     });
 }
 
