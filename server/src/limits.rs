@@ -302,6 +302,8 @@ pub(crate) const LINK_CORK_TURNS_MAX: u8 = 2;
 pub(crate) const LINK_CORK_BYTES_MAX: usize = 8 << 10;
 /// Long enough that the count of turns decides, even if other shards use the CPU in between.
 pub(crate) const LINK_CORK_US_MAX: u64 = 5_000;
+/// A turn that has served this many connections sends to other nodes first, with a system call for each.
+pub(crate) const EXPEDITE_CONNECTIONS_MIN: usize = 8;
 
 /// A link accepts no more requests while its unsent bytes exceed this plus the maximum value size.
 pub(crate) const LINK_UNSENT_BYTES_MAX: usize = 64 << 20;

@@ -566,8 +566,7 @@ impl<W: Wire> Turn<W> {
             shard.store.send_log(&mut shard.env);
             shard.wake_for_log(wire);
         }
-        // A single client sends nothing more until its reply, and pending work would make the next turn long.
-        shard.send_to_links(self.served_connections > 1 && !shard.has_work(), wire);
+        shard.send_to_links(self.served_connections, wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
             let requests = std::mem::take(&mut shard.env.control_requests).into_iter();

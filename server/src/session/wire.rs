@@ -45,6 +45,8 @@ pub(crate) trait Wire {
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
     /// Writes to the socket without blocking, and buffers the rest of a partial write.
     fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]);
+    /// Sends short output at once, ahead of the other connections'.
+    fn expedite(&mut self, conn: ConnId);
     /// Delays sending, because more output will follow soon: within `us_max`, or else the driver's default.
     fn cork(&mut self, conn: ConnId, us_max: Option<u64>);
     /// Sends corked output.
@@ -155,6 +157,10 @@ impl Wire for Driver {
 
     fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]) {
         Driver::send_now(self, conn, parts);
+    }
+
+    fn expedite(&mut self, conn: ConnId) {
+        Driver::expedite(self, conn);
     }
 
     fn cork(&mut self, conn: ConnId, us_max: Option<u64>) {

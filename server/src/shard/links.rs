@@ -13,8 +13,8 @@ use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
-    FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
-    LINK_UNSENT_BYTES_MAX,
+    EXPEDITE_CONNECTIONS_MIN, FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS,
+    LINK_SILENCE_MS_MAX, LINK_UNSENT_BYTES_MAX,
 };
 use crate::mail::Delivery;
 use crate::mail::batch::{Message, MessageBatch};
@@ -211,9 +211,10 @@ impl Shard {
         }
     }
 
-    /// Sends the turn's message batches to other nodes. If it `expects_requests` in the next turn, it corks
-    /// the links that carry only requests.
-    pub(crate) fn send_to_links(&mut self, expects_requests: bool, wire: &mut impl Wire) {
+    /// Sends the message batches of a turn that has served `served_connections` to other nodes.
+    pub(crate) fn send_to_links(&mut self, served_connections: usize, wire: &mut impl Wire) {
+        // A single client sends nothing more until its reply, and pending work would make the next turn long.
+        let expects_requests = served_connections > 1 && !self.has_work();
         let now_ms = self.env.ctx.now_ms;
         // A single value must not fill a link.
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
@@ -280,6 +281,13 @@ impl Shard {
             if written > 0 || link.is_full || !link.lane.is_empty() {
                 let unsent_bytes = wire.unsent_bytes(link.conn) + link.lane.backlog_bytes();
                 link.is_full = unsent_bytes > unsent_bytes_max;
+            }
+            // The other node then works while this one sends its replies, so its answer is a turn earlier.
+            if written > 0
+                && link.corked_turns == 0
+                && served_connections >= EXPEDITE_CONNECTIONS_MIN
+            {
+                wire.expedite(link.conn);
             }
         }
         self.env.links.lanes_bytes =

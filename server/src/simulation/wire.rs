@@ -209,6 +209,9 @@ impl Wire for SimulatedWire {
         }
     }
 
+    /// Simulated sends take no time, so their order makes no difference.
+    fn expedite(&mut self, _: ConnId) {}
+
     fn cork(&mut self, conn: ConnId, _: Option<u64>) {
         if let Some(connection) = self.connections.get_mut(&conn) {
             connection.corked = connection.state == SocketState::Open;
