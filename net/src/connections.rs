@@ -117,7 +117,8 @@ impl Connection {
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
-    /// Sends tiny output ahead of the driver's flush, which takes what is left and reports errors.
+    /// Sends the output now if it is at most `SEND_TINY_BYTES_MAX`. The driver's next flush sends the
+    /// rest of a partial write, and reports errors.
     pub(crate) fn send_if_tiny(&mut self) {
         if self.phase == Phase::Open
             && !self.sending

@@ -224,8 +224,8 @@ impl Driver {
         self.hub.send_now(conn, parts)
     }
 
-    /// Sends a connection's output at once, ahead of all that waits for the next `poll`. It has no
-    /// effect on long output, or while the socket is full.
+    /// Sends a connection's output at once, instead of at the next `poll`. It has no effect on
+    /// more than 16 KiB, or while the socket is full.
     pub fn expedite(&mut self, conn: ConnId) {
         if let Some(connection) = self.hub.writable(conn) {
             connection.send_if_tiny();

@@ -24,7 +24,8 @@ pub(crate) fn prepare(socket: impl AsFd) -> io::Result<()> {
 }
 
 /// Sets or clears non-blocking mode. Returns the previous mode. Open connections are non-blocking
-/// with both drivers: io_uring's sends and receives wait all the same. Its accepts and connects may not.
+/// with both drivers, because io_uring ignores `O_NONBLOCK` for sends and receives. It needs
+/// blocking sockets only to accept and connect.
 pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Result<bool> {
     let flags = fcntl_getfl(&socket)?;
     let mut new_flags = flags;

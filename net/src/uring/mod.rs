@@ -1,4 +1,4 @@
-//! The io_uring driver: one ring, and one system call per turn.
+//! The io_uring driver: one ring, and normally one system call per turn.
 //!
 //! Each turn returns receive blocks to the kernel, queues a send for every connection with output,
 //! enters the kernel once, and turns completions into events. A connection counts its in-flight

@@ -193,7 +193,7 @@ impl Routes {
     /// The address of the shard that serves a slot.
     #[inline]
     pub(crate) fn shard_of(&self, slot: u16) -> u16 {
-        // Large values evict the table from the CPU's caches, so read only its first line if that will do.
+        // If one shard has all slots, reading the first entry avoids a CPU cache miss.
         self.addresses[if self.run_starts.is_empty() { 0 } else { usize::from(slot) }]
     }
 

@@ -282,7 +282,7 @@ impl Shard {
                 let unsent_bytes = wire.unsent_bytes(link.conn) + link.lane.backlog_bytes();
                 link.is_full = unsent_bytes > unsent_bytes_max;
             }
-            // The other node then works while this one sends its replies, so its answer is a turn earlier.
+            // Replicas then apply the writes while this node replies to clients, and acknowledge a turn earlier.
             if written > 0
                 && link.corked_turns == 0
                 && served_connections >= EXPEDITE_CONNECTIONS_MIN
