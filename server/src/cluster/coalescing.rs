@@ -2,6 +2,9 @@
 //!
 //! Under heavy write load the next turn follows at once, and a message costs about the same for
 //! several changes as for one. Delayed changes stay in their store, so its next user may send them.
+//!
+//! The delay ends by itself once all clients wait for their replies. A multiplexing client, which sends
+//! while it waits, never lets that happen, so a turn with such input delays nothing.
 
 use velodrome_sync::ShardSet;
 
@@ -12,8 +15,8 @@ use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 pub(crate) struct Coalescing {
     /// The changes of this turn.
     changes: u64,
-    /// How many turns in a row have left changes unsent.
-    turns: u32,
+    /// For how many more turns changes may stay unsent.
+    turns_left: u32,
     /// The stores that may have them.
     stores: ShardSet,
 }
@@ -21,13 +24,22 @@ pub(crate) struct Coalescing {
 impl Coalescing {
     #[inline]
     pub(crate) fn begin_turn(&mut self) {
-        self.turns = if self.stores.is_empty() { 0 } else { self.turns + 1 };
+        self.turns_left = match self.stores.is_empty() {
+            true => COALESCE_TURNS_MAX,
+            false => self.turns_left.saturating_sub(1),
+        };
         self.changes = 0;
     }
 
     #[inline]
     pub(crate) fn count(&mut self, changes: usize) {
         self.changes += changes as u64;
+    }
+
+    /// Makes all changes due in this turn.
+    #[inline]
+    pub(crate) fn skip_turn(&mut self) {
+        self.turns_left = 0;
     }
 
     /// Whether the changes in a shard's store wait for the next turn.
@@ -50,7 +62,7 @@ impl Coalescing {
     }
 
     fn is_worth_waiting(&self) -> bool {
-        self.changes >= COALESCE_CHANGES_MIN && self.turns < COALESCE_TURNS_MAX
+        self.changes >= COALESCE_CHANGES_MIN && self.turns_left > 0
     }
 }
 

@@ -73,6 +73,9 @@ impl Shard {
         self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
         session.profile_mut().activity.total.input_bytes += chunk.len() as u64;
+        if !session.replies().is_empty() {
+            self.env.coalescing.skip_turn();
+        }
         let inbound = session.inbound_mut();
         inbound.active_ms = now_ms;
         let received = inbound.input.map_or(&inbound.pending, |input| &inputs[input].bytes).len();

@@ -10,7 +10,7 @@ use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Message, Proposal, Version};
 
 use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups, items};
-use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
+use crate::limits::{CHUNK_BYTES, COALESCE_CHANGES_MIN, RESYNC_QUIET_MS};
 use crate::mail::replication::Change as Entry;
 use crate::planted::{Bug, PLANTED};
 
@@ -130,6 +130,26 @@ fn replies_wait_for_the_entries_of_their_slots_without_locks() {
             assert!(sim.replies(writer).contains("*2 :"));
             assert!(!sim.replies(reader).contains("-TRYAGAIN"));
         }
+    }
+}
+
+#[test]
+fn writes_are_coalesced_only_while_their_clients_wait() {
+    for is_multiplexing in [false, true] {
+        let (mut sim, primary) = cluster(0, 1);
+        let client = sim.connect_to(primary);
+        let wire = sim.wire_of(client);
+        *wire = std::mem::take(wire).with_clock_step(0);
+        let other = sim.connect_to(primary);
+        let is_delayed = [client, if is_multiplexing { client } else { other }].map(|client| {
+            sim.send(client, &"INCR a\n".repeat(COALESCE_CHANGES_MIN as usize));
+            let turn = &mut sim.nodes[primary].as_mut().unwrap().shards.turns[0];
+            turn.turn();
+            !turn.shard.env.coalescing.delayed().is_empty()
+        });
+        assert_eq!(is_delayed, [true, !is_multiplexing]);
+        assert!(sim.replies(client).starts_with(":1 :2 "));
+        sim.recover_and_check_replicas();
     }
 }
 
