@@ -305,6 +305,9 @@ pub(crate) const LINK_CORK_US_MAX: u64 = 5_000;
 /// A turn that has served this many connections sends to other nodes first, with a system call for each.
 pub(crate) const EXPEDITE_CONNECTIONS_MIN: usize = 8;
 
+/// The time slice of the thread that acknowledges a primary's writes: the shortest that Linux grants.
+pub(crate) const SHORT_TIME_SLICE_NS: u64 = 100_000;
+
 /// A link accepts no more requests while its unsent bytes exceed this plus the maximum value size.
 pub(crate) const LINK_UNSENT_BYTES_MAX: usize = 64 << 20;
 

@@ -11,6 +11,7 @@ mod monitor;
 mod pacing;
 mod redis_data;
 pub(crate) mod replay;
+mod time_slice;
 pub(crate) mod turn;
 mod watchdog;
 

@@ -28,6 +28,7 @@ use crate::limits::{
     DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS, RECLAIM_SPIN_NS_MAX,
     SELF_DELIVERY_ROUNDS_MAX, TICK_MS,
 };
+use crate::log::handle::SENDER;
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::event::ShardEvent;
 use crate::mail::listener_kind::ListenerKind;
@@ -35,6 +36,7 @@ use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::node::compression_worker::CompressionWorker;
 use crate::node::pacing::{CpuSharing, Spin};
 use crate::node::replay::Replay;
+use crate::node::time_slice::TimeSlice;
 use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::input::Input;
@@ -121,7 +123,10 @@ impl Turn<Driver> {
         self.shard.env.metrics.turn_times.start(self.wire.cpu_ns());
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         lazy_free::enable();
+        let (is_sender, mut time_slice) = (self.shard.env.id == SENDER, TimeSlice::default());
         while !self.stopped() {
+            // Writes wait for a follower's acknowledgement. On other shards, preemption would shrink the batches.
+            time_slice.set_short(is_sender && self.shard.store.replication().follows_log());
             let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
             if has_siblings {
                 self.lend_store();

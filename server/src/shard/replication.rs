@@ -171,6 +171,12 @@ impl Replication {
         matches!(self.logs, Logs::Shared(SharedRole { primary_epoch: Some(_), .. }))
     }
 
+    /// Whether this store is a follower of the shared log.
+    #[inline]
+    pub(crate) fn follows_log(&self) -> bool {
+        self.has_one_order() && !self.leads_log()
+    }
+
     /// Prefetches what a batch will use: for each slot whether it is written. `of_store` finds the
     /// state of an acquired store.
     #[inline]
