@@ -54,6 +54,13 @@ struct Pieces {
     capacity_bytes: usize,
 }
 
+impl Pieces {
+    /// Whether a send of `bytes_max` can take all of these and more.
+    fn leave_space(&self, bytes_max: usize) -> bool {
+        self.queue.len() < SEND_PIECES_MAX && self.copied_bytes + self.shared_bytes < bytes_max
+    }
+}
+
 /// What to send next.
 pub(crate) enum Staged<'a> {
     Nothing,
@@ -188,6 +195,10 @@ impl Output {
                 true => Staged::Nothing,
                 false => Staged::Bytes(truncated(bytes_max, &self.in_flight)),
             };
+        }
+        if self.pieces.as_ref().is_some_and(|it| it.leave_space(bytes_max)) {
+            // Otherwise the end of a reply would take a send and a TCP segment of its own.
+            self.queued_to_piece();
         }
         if let Some(pieces) = &self.pieces {
             return Staged::Pieces(StagedPieces(pieces, bytes_max));
@@ -379,6 +390,16 @@ mod tests {
             assert_eq!(wrote, read);
             assert_eq!(output.sent_total(), wrote.len() as u64);
         }
+    }
+
+    #[test]
+    fn the_end_of_a_reply_is_sent_with_its_shared_value() {
+        let mut output = Output::default();
+        output.queued.extend_from_slice(b"$3\r\n");
+        output.push_shared(Arc::new(b"abc"));
+        output.queued.extend_from_slice(b"\r\n");
+        assert_eq!(take(&mut output, usize::MAX), b"$3\r\nabc\r\n");
+        assert!(output.is_empty());
     }
 
     #[test]
