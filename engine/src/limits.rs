@@ -62,9 +62,9 @@ pub const PATCHED_VALUE_BYTES_MIN: usize = 512;
 
 /// A key or an inline value may take 1/N of a segment. Longer values get their own mapping.
 pub const SEGMENT_SHARE: usize = 8;
-/// While mappings are plentiful, a value of more pages gets one too, so that it is received and sent without
-/// a copy. On average, half of its last page is wasted.
-pub const INLINE_VALUE_PAGES_MAX: usize = 8;
+/// While mappings are plentiful, a value of more pages gets one too, so that it is received in place. A shorter
+/// one usually arrives in one piece. On average, half of a mapping's last page is wasted.
+pub const INLINE_VALUE_PAGES_MAX: usize = 15;
 /// 1/N of a segment is kept free, so that a write waits for at most one bounded step.
 pub const RESERVE_SHARE: usize = 4;
 /// The longest value must leave enough memory for this many segments.

@@ -47,7 +47,7 @@ pub(crate) const SPARE_MAPPINGS_BYTES_MAX: usize = 64 << 20;
 
 /// A longer argument is read from the socket to where it belongs. For a shorter one, the system calls
 /// would cost more than the copy.
-pub(crate) const DIRECT_READ_BYTES_MIN: usize = 40 << 10;
+pub(crate) const DIRECT_READ_BYTES_MIN: usize = 60 << 10;
 
 /// Receives are throttled for this long after part of a large value arrives.
 pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;

@@ -5,7 +5,7 @@
 //! value is immutable. After a value is replaced or removed, its memory is freed incrementally once
 //! it is no longer pinned. Several keys, also of different engines, may store the same value.
 
-use core::ops::{Deref, Range};
+use core::ops::{Deref, Range, RangeInclusive};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -35,8 +35,9 @@ const RETIRED_KEPT_MAX: usize = 256;
 const SAMPLE_ENTRIES_MAX: usize = 64;
 /// How much of a reused mapping is prefetched.
 const PREFETCHED_LEN_MAX: usize = 512 << 10;
-/// A longer value is never frozen, because the copy for its first edit would stall its shard.
-const FROZEN_LEN_MAX: usize = 8 << 20;
+/// The lengths of values that can be frozen. A shorter one takes less time to copy than to splice. For a
+/// longer one, the copy for its first edit would stall its shard.
+const FROZEN_LENS: RangeInclusive<usize> = 128 << 10..=8 << 20;
 /// An overwrite cannot reuse a frozen value's pages. New ones cost about as much as the copies of four sends.
 const SENDS_TO_FREEZE: u8 = 5;
 
@@ -120,7 +121,7 @@ impl LargeValue {
     /// The next value then needs fresh pages, and an edit needs a copy. So this freezes only a value that is
     /// sent repeatedly and has never been edited.
     pub fn freeze_for_send(&self) -> bool {
-        if self.was_edited || self.len > FROZEN_LEN_MAX {
+        if self.was_edited || !FROZEN_LENS.contains(&self.len) {
             return false;
         }
         // A writer sees this, because it first waits for the sender to drop its reference.

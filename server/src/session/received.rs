@@ -313,8 +313,8 @@ mod tests {
 
     #[test]
     fn a_direct_read_ends_soon_after_its_argument() {
-        let bytes = numbered(60_000);
-        for (end, inline_len_max) in [(20_000, INLINE_LEN_MAX), (45_000, usize::MAX)] {
+        let bytes = numbered(80_000);
+        for (end, inline_len_max) in [(20_000, INLINE_LEN_MAX), (65_000, usize::MAX)] {
             let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
             received.prepare_for_more(awaiting(Some(20..end)), inline_len_max).expect("memory");
             for _ in 0..100 {

@@ -131,9 +131,9 @@ fn values_that_are_sent_from_their_records(topology: Topology) {
 fn unread_replies_outlast_changes_of_their_values(topology: Topology) {
     let node = Node::start(topology, &[]);
     let (mut writer, mut info) = (RawClient::connect(node.address()), node.connect());
-    let (old, new, get) = (value(60_000), value(60_001), request(&[b"GET", b"k"]));
+    let (old, new, get) = (value(140_000), value(140_001), request(&[b"GET", b"k"]));
     let changes: [(&[&[u8]], &[u8]); 3] = [
-        (&[b"SETRANGE", b"k", b"0", &new], b":60001\r\n"),
+        (&[b"SETRANGE", b"k", b"0", &new], b":140001\r\n"),
         (&[b"SET", b"k", &new], b"+OK\r\n"),
         (&[b"DEL", b"k"], b":1\r\n"),
     ];
@@ -223,9 +223,9 @@ fn large_values_in_a_pipeline(topology: Topology) {
 
 /// A connection changes between direct reads and receive blocks, and also ends during the former.
 fn long_and_short_requests_alternate(topology: Topology) {
-    // Values of up to 32 KiB are then stored inline.
+    // Values of up to 60 KiB are then stored inline.
     let node = Node::start(topology, &["--max-memory=1gb"]);
-    let lens = [50_000, 32_768, 32_769, 41_000, 131_072, 131_073, 700_000, 65_536];
+    let lens = [50_000, 61_440, 61_441, 90_000, 131_072, 131_073, 700_000, 65_536];
     let (mut sent, mut expected) = (Vec::new(), Vec::new());
     for (len, pings) in lens.into_iter().cycle().zip([0, 1, 0, 3, 40_000].repeat(4)) {
         let (key, value) = (len.to_string(), value(len));
