@@ -68,6 +68,11 @@ hostname reader
 for last in {1..9}; do ip address add "10.0.0.$last/32" dev lo; done
 redis-server --bind 10.0.0.5 --protected-mode no --save '' --daemonize yes >/dev/null
 memcached -u nobody -l 10.0.0.6 -d
+# Both detach before they listen.
+for _ in {1..300}; do
+    ncat -z 10.0.0.5 6379 && ncat -z 10.0.0.6 11211 && break
+    sleep 0.1
+done
 redis-cli -h 10.0.0.5 SET session:1 Ann EX 1000 >/dev/null
 printf 'set greeting 0 0 5\r\nhello\r\nquit\r\n' | ncat 10.0.0.6 11211 >/dev/null
 # Make error replies fail the page, as connection failures do.
