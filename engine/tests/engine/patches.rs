@@ -15,7 +15,7 @@ use crate::support::{
 
 #[test]
 fn a_short_patch_neither_logs_nor_copies_the_whole_string() {
-    for len in [2000, 60_000, 5_000_000] {
+    for len in [2000, 50_000, 62_000, 5_000_000] {
         let mut engine = engine(256 << 20, None, EffectRecorder::default());
         let name = key(&hasher(), 0, b"key");
         engine.set(&name, Write::plain(&vec![1; len]), START_MS).unwrap();
@@ -30,6 +30,18 @@ fn a_short_patch_neither_logs_nor_copies_the_whole_string() {
         let written_bytes = engine.stats().written_bytes;
         assert!(written_bytes < 200_000, "{len}: {written_bytes}");
     }
+}
+
+#[test]
+fn a_string_that_outgrows_its_record_is_logged_whole_once() {
+    let mut engine = engine(256 << 20, None, EffectRecorder::default());
+    let name = key(&hasher(), 0, b"key");
+    engine.set(&name, Write::plain(&vec![1; engine.inline_len_max() - 1440]), START_MS).unwrap();
+    take(&mut engine);
+    for _ in 0..1000 {
+        engine.append(&name, b"ten bytes.", 0, START_MS).unwrap();
+    }
+    assert_eq!(log(&mut engine).iter().filter(|effect| effect.len() > 39).count(), 1);
 }
 
 #[test]
