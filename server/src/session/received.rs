@@ -317,7 +317,7 @@ mod tests {
         for (end, inline_len_max) in [(20_000, INLINE_LEN_MAX), (65_000, usize::MAX)] {
             let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
             received.prepare_for_more(awaiting(Some(20..end)), inline_len_max).expect("memory");
-            for _ in 0..100 {
+            for _ in 0..150 {
                 let from = received.len();
                 let count = received.read_argument(awaiting(Some(20..end)), 700, |to| {
                     let count = to.len().min(500);
