@@ -69,7 +69,7 @@ pub const INLINE_VALUE_PAGES_MAX: usize = 15;
 pub const RESERVE_SHARE: usize = 4;
 /// The longest value must leave enough memory for this many segments.
 pub const REMAINING_SEGMENTS_MIN: u64 = 4;
-/// Free segments that stay resident for reuse.
+/// Free segments that stay resident for reuse, unless more queues than this are being filled.
 pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// Segments that may be in use beyond the limit, because they are not fully charged: two unsealed
 /// ones per queue, the front one of each queue, and those waiting to be released.

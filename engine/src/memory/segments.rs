@@ -789,8 +789,15 @@ impl Segments {
     }
 
     /// Whether there are more resident free segments than are kept for reuse.
+    ///
+    /// The queues may all fill their open segments at about the same time, so one is kept for each. A full
+    /// shard would otherwise keep releasing pages that it soon faults in again, which splits its huge pages.
     pub(crate) fn is_releasing(&self) -> bool {
-        self.free.len() > if self.is_oversized { 0 } else { FREE_RESIDENT_SEGMENTS_MAX }
+        let free = self.free.len();
+        if self.is_oversized {
+            return free > 0;
+        }
+        free > FREE_RESIDENT_SEGMENTS_MAX && free > self.open.iter().flatten().count()
     }
 
     /// Adapts the number of resident free segments to the memory limit.
@@ -986,6 +993,22 @@ mod tests {
         assert_eq!((segments.in_use(), segments.release_step()), (2, 0));
         // Segments with resident pages are reused first.
         assert!(segments.open_next(Queue::New) && segments.free.len() == kept - 1);
+    }
+
+    #[test]
+    fn a_free_segment_stays_resident_for_each_queue_that_is_being_filled() {
+        let mut segments = Segments::reserve(LEN, 64 << 20).expect("reserves");
+        let survivors = [Queue::Survivors, Queue::Cooler, Queue::Cold];
+        assert!(survivors.into_iter().all(|queue| segments.open_next(queue)));
+        let at: Vec<_> = (0..10).map(|_| append(&mut segments, b"k", &[1; 60_000])).collect();
+        at[..8].iter().for_each(|at| segments.free_record(*at));
+        let release = |segments: &mut Segments| {
+            while segments.release_step() > 0 {}
+            segments.free.len()
+        };
+        assert_eq!(release(&mut segments), 4);
+        assert!(survivors.into_iter().all(|queue| segments.seal(queue).is_some()));
+        assert_eq!(release(&mut segments), FREE_RESIDENT_SEGMENTS_MAX);
     }
 
     #[test]
