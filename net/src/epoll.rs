@@ -18,9 +18,10 @@ use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
     ACCEPTS_PER_TURN_MAX, HEAD_BYTES, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
-    RECEIVE_BYTES_THROTTLED_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SMALL_BYTES_MAX,
+    RECEIVE_BYTES_THROTTLED_MAX, SEND_SMALL_BYTES_MAX,
 };
 use crate::listeners::is_transient;
+use crate::send_budget::SendBudget;
 use crate::sockets;
 use crate::timers::Due;
 
@@ -33,9 +34,9 @@ const EVENTFD: u64 = 2 << 56;
 pub(crate) struct EpollDriver {
     epoll: OwnedFd,
     writer: BlockWriter,
-    /// This turn's remaining receive budget, and its send budget for bulk output.
+    /// This turn's remaining receive budget.
     receive_left: usize,
-    send_left: usize,
+    send_budget: SendBudget,
     /// The first event that found the receive budget exhausted. It is served first in the next
     /// turn.
     first_starved: Option<u64>,
@@ -54,7 +55,7 @@ impl EpollDriver {
             epoll,
             writer: BlockWriter::new(blocks),
             receive_left: usize::MAX,
-            send_left: SEND_BYTES_PER_TURN_MAX,
+            send_budget: SendBudget::FULL,
             first_starved: None,
             ready,
         })
@@ -164,7 +165,7 @@ impl EpollDriver {
         }
         self.receive_left =
             if hub.throttle_receives { RECEIVE_BYTES_THROTTLED_MAX } else { usize::MAX };
-        self.send_left = SEND_BYTES_PER_TURN_MAX;
+        self.send_budget = SendBudget::FULL;
         // epoll keeps reporting ready sockets in the same order, so without rotation the last ones
         // would starve.
         let first = ready.iter().position(|event| Some(event.data.u64()) == self.first_starved);
@@ -340,17 +341,17 @@ impl EpollDriver {
             if connection.broken {
                 connection.output.discard_all();
             }
-            let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
-            if is_bulk && self.send_left == 0 {
+            let unsent_len = connection.output.unsent_bytes();
+            let Some(bytes_max) = self.send_budget.bytes_max(unsent_len) else {
                 // The socket is writable, so the next wait returns immediately.
                 connection.sending = true;
                 return self.update_interest(hub, conn);
-            }
-            let bytes_max =
-                if is_bulk { self.send_left.min(SEND_BYTES_MAX) } else { SEND_SMALL_BYTES_MAX };
+            };
             let sent = connection.send_staged(bytes_max);
-            if let (true, Some(Ok(count))) = (is_bulk, &sent) {
-                self.send_left = self.send_left.saturating_sub(*count);
+            if unsent_len > SEND_SMALL_BYTES_MAX
+                && let Some(Ok(count)) = sent
+            {
+                self.send_budget.spend(count);
             }
             match sent {
                 None => {

@@ -15,6 +15,7 @@ mod limits;
 mod listeners;
 mod low_water;
 mod output;
+mod send_budget;
 mod sockets;
 mod splice;
 mod timers;

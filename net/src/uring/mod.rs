@@ -26,10 +26,11 @@ use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
     BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, HEAD_BYTES, Limits, RECEIVE_PIECE_BYTES,
-    SEND_BLOCKING_BYTES_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SLEEP_US_MAX,
-    SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
+    SEND_BLOCKING_BYTES_MAX, SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX,
+    TINY_SEND_SLEEP_US_MAX,
 };
 use crate::listeners::is_transient;
+use crate::send_budget::SendBudget;
 use crate::sockets;
 use crate::timers::{Due, mono_ns, thread_cpu_ns};
 use crate::waker::Waker;
@@ -61,8 +62,7 @@ pub(crate) struct UringDriver {
     /// and the length of the longest.
     sends: u32,
     longest_send_bytes: usize,
-    /// Total length of the bulk sends.
-    send_bytes: usize,
+    send_budget: SendBudget,
     /// Whether a bulk send was deferred to the next turn.
     send_deferred: bool,
     /// Which of the `ALARMS` are in flight.
@@ -96,7 +96,7 @@ impl UringDriver {
             receives: 0,
             sends: 0,
             longest_send_bytes: 0,
-            send_bytes: 0,
+            send_budget: SendBudget::FULL,
             send_deferred: false,
             has_alarm: [false; 2],
         })
@@ -263,7 +263,7 @@ impl UringDriver {
                 Sleep::Never => (0, 0),
                 _ => self.min_completions(hub.connections.len()),
             };
-            (self.sends, self.longest_send_bytes, self.send_bytes) = (0, 0, 0);
+            (self.sends, self.longest_send_bytes, self.send_budget) = (0, 0, SendBudget::FULL);
             self.ring.enter(sleep, min_completions, batch_us)
         } else {
             Ok(())
@@ -318,21 +318,19 @@ impl UringDriver {
         if connection.output.has_pieces() && nonblocking {
             hub.splicer.send(connection);
         }
-        let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
-        if is_bulk && nonblocking && self.send_bytes >= SEND_BYTES_PER_TURN_MAX {
+        let unsent_len = connection.output.unsent_bytes();
+        let bytes_max = match mode {
+            SendMode::NonBlocking => self.send_budget.bytes_max(unsent_len),
+            SendMode::UntilWritable => Some(SEND_BLOCKING_BYTES_MAX),
+        };
+        let Some(bytes_max) = bytes_max else {
             self.send_deferred = true;
             return hub.mark_dirty(conn);
-        }
-        let left = SEND_BYTES_PER_TURN_MAX.saturating_sub(self.send_bytes);
-        let bytes_max = match mode {
-            SendMode::NonBlocking if is_bulk => left.min(SEND_BYTES_MAX),
-            SendMode::NonBlocking => SEND_SMALL_BYTES_MAX,
-            SendMode::UntilWritable => SEND_BLOCKING_BYTES_MAX,
         };
         let staged_len = self.headers.send(&mut self.ring, conn, connection, mode, bytes_max);
-        if is_bulk && nonblocking {
+        if unsent_len > SEND_SMALL_BYTES_MAX && nonblocking {
             // More may have to be sent afterwards, so the completion of this send ends the wait.
-            self.send_bytes += staged_len;
+            self.send_budget.spend(staged_len);
         } else if staged_len > 0 {
             // A closing connection depends on this completion, so it must end the wait.
             if nonblocking && connection.phase != Phase::Closing {
