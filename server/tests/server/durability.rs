@@ -718,18 +718,17 @@ fn evictions_during_replay_remove_nothing_newer() {
 #[test]
 fn clients_get_loading_errors_during_replay() {
     let dir = tempfile::tempdir().expect("a directory");
-    let args = aof_args(&dir, &[]);
-    let node = Node::start(Topology::DEFAULT, &args);
-    let mut connection = node.connect();
-    // A shard has one turn for each chunk that it replays, and a new connection needs several.
+    let args = aof_args(&dir, &["--max-memory", "1gb"]);
     let value = "v".repeat(200);
-    for thousand in 0..200 {
-        let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, &value)).collect();
-        connection.mset::<_, _, ()>(&pairs).expect("MSET");
-    }
-    stop(node);
-    // On a busy machine, the node may finish loading before the first request arrives.
-    let mut tries = (0..20).filter_map(|_| {
+    // A node that loads within 100 ms only lets its clients wait, so the data grows until it takes longer.
+    let mut tries = (1..=20).filter_map(|round| {
+        let node = Node::start(Topology::DEFAULT, &args);
+        let mut connection = node.connect();
+        for thousand in (round - 1) * 200..round * 200 {
+            let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, &value)).collect();
+            connection.mset::<_, _, ()>(&pairs).expect("MSET");
+        }
+        stop(node);
         let node = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
         eventually("it listens", || TcpStream::connect(node.address()).is_ok());
         let mut client = RawClient::connect(node.address());
@@ -740,13 +739,13 @@ fn clients_get_loading_errors_during_replay() {
         let is_loading = client.read_line().starts_with("-LOADING");
         assert!(!is_loading || fields.contains("\nloading:1\r"), "{fields}");
         stop(node);
-        is_loading.then_some(())
+        is_loading.then_some(round * 200_000)
     });
-    tries.next().expect("a node that is loading");
+    let keys = tries.next().expect("a node that is loading");
     let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     eventually("it has loaded", || !send_command(&mut connection, "PING").starts_with("-LOADING"));
-    assert_eq!(send_command(&mut connection, "DBSIZE"), ":200000");
+    assert_eq!(send_command(&mut connection, "DBSIZE"), format!(":{keys}"));
     assert_eq!(info(&mut connection, "persistence")["loading"], "0");
 }
 
