@@ -44,8 +44,8 @@ pub(crate) const SEND_PIECES_MAX: usize = 16;
 pub(crate) const SEND_BLOCKING_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes encrypted ahead of the socket for one connection.
 pub(crate) const ENCRYPT_BYTES_MAX: usize = 64 << 10;
-/// Send budget per turn. The kernel copies the bytes, and on loopback also delivers them, inside the
-/// system call. Connections with small output are exempt.
+/// Maximum bytes sent per turn (`send_budget.rs`). The kernel copies them, and on loopback also delivers
+/// them, inside the system call. Connections with small output are exempt.
 pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 256 << 10;
 /// The same for frozen bytes, which cost a quarter as much.
 pub(crate) const SPLICE_BYTES_PER_TURN_MAX: usize = 1 << 20;
