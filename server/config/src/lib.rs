@@ -243,6 +243,8 @@ pub struct Config {
     pub appendfsync: FsyncPolicy,
     /// The snapshot schedule.
     pub save: SaveRules,
+    /// Whether writes are refused while scheduled snapshots fail.
+    pub stop_writes_on_bgsave_error: bool,
     /// What to do if the append-only log is corrupt.
     pub recover: RecoveryMode,
     /// The server log's format.
@@ -338,6 +340,7 @@ impl Default for Config {
             appendonly: false,
             appendfsync: FsyncPolicy::EverySec,
             save: SaveRules::default(),
+            stop_writes_on_bgsave_error: false,
             recover: RecoveryMode::Refuse,
             log_format: LogFormat::Auto,
             log_level: LogLevel::Info,

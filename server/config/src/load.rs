@@ -418,6 +418,7 @@ impl Loaded {
     /// eviction, and snapshots.
     fn apply_redis_conf(&mut self, path: &str, text: &str, read_file: ReadFile<'_>) {
         self.config.eviction = velodrome_engine::Policy::NoEviction;
+        self.config.stop_writes_on_bgsave_error = true;
         let (mut unused, mut lists) = (Vec::new(), BTreeMap::new());
         let directives = redis_conf::read(path, text, read_file, INCLUDES_MAX, &mut self.problems);
         let sets_password =
@@ -600,6 +601,7 @@ mod tests {
                 "tls-auth-clients" => "optional",
                 "tls-cluster" => "yes",
                 "insecure" | "port-per-core" | "appendonly" => "yes",
+                "stop-writes-on-bgsave-error" => "yes",
                 "appendfsync" => "always",
                 "save" => "60 1",
                 "client-output-buffer-limit" => "normal 1 2 3 slave 4 5 6 pubsub 7 8 9",
@@ -713,6 +715,7 @@ mod tests {
         assert_eq!((config.bind.len(), config.save.show().as_str()), (2, "900 1 300 10"));
         assert_eq!(config.requirepass.as_deref(), Some("a b"));
         assert_eq!(config.eviction, velodrome_engine::Policy::NoEviction);
+        assert!(config.stop_writes_on_bgsave_error);
         assert_eq!(
             config.data_dir,
             Some(PathBuf::from(".")),

@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn real_redis_directives_are_not_reported_as_typos() {
         let names = "tcp-backlog pidfile always-show-logo set-proc-title proc-title-template \
-            stop-writes-on-bgsave-error rdbcompression rdbchecksum rdb-del-sync-files \
+            rdbcompression rdbchecksum rdb-del-sync-files \
             replica-serve-stale-data repl-diskless-sync repl-diskless-sync-delay repl-diskless-load \
             repl-disable-tcp-nodelay replica-priority acllog-max-len lazyfree-lazy-eviction \
             lazyfree-lazy-expire lazyfree-lazy-server-del replica-lazy-flush oom-score-adj \

@@ -55,6 +55,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("appendonly", Mutable("appendonly")),
     ("appendfsync", Mutable("appendfsync")),
     ("save", Mutable("save")),
+    ("stop-writes-on-bgsave-error", Mutable("stop-writes-on-bgsave-error")),
     ("alert-hit-ratio", Mutable("alert-hit-ratio")),
     ("alert-p99-ms", Mutable("alert-p99-ms")),
     ("alert-memory", Mutable("alert-memory")),

@@ -623,7 +623,7 @@ const CLUSTER: [Setting; 20] = [
     .env(&[plain("HEALTH_CHECK_INTERVAL")]),
 ];
 
-const PERSISTENCE: [Setting; 5] = [
+const PERSISTENCE: [Setting; 6] = [
     Setting::new(
         "data-dir",
         "PATH",
@@ -652,6 +652,13 @@ const PERSISTENCE: [Setting; 5] = [
         "Snapshot schedule as pairs of seconds and changes, such as '3600 1 300 100'; a snapshot \
          is also written on shutdown. Not needed with --appendonly",
         field!(save, SaveRules::parse, |it| SaveRules::show(&it)),
+    ),
+    Setting::new(
+        "stop-writes-on-bgsave-error",
+        "yes|no",
+        "Refuse writes with MISCONF while the snapshots of --save fail. With a redis.conf the \
+         default is yes",
+        field!(stop_writes_on_bgsave_error, parse_bool, show_bool),
     ),
     Setting::new(
         "recover",
