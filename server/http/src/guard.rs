@@ -90,7 +90,7 @@ pub(crate) async fn wrap_request(
 ) -> Response {
     let started = Instant::now();
     let id = request_id(request.headers());
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let mut response = match app.rate_limits.check(peer) {
         Ok(()) => next.run(request).await,
@@ -111,15 +111,17 @@ pub(crate) async fn wrap_request(
         headers.insert(REQUEST_ID, id);
     }
     let (status, took_us) = (response.status().as_u16(), started.elapsed().as_micros() as u64);
-    let route = route.as_ref().map_or("other", MatchedPath::as_str);
-    app.http_counters.count(method.as_str(), route, status, took_us);
+    // The log has the route's pattern. The path itself may contain a value, as in `/redis/set/KEY/VALUE`,
+    // and so may the error about an invalid request.
+    let path = route.as_ref().map_or("other", MatchedPath::as_str);
+    app.http_counters.count(method.as_str(), path, status, took_us);
     // A 503 from a readiness probe is normal during startup.
-    if response.status().is_server_error() && !["/ready", "/serving"].contains(&&*path) {
+    if response.status().is_server_error() && !["/ready", "/serving"].contains(&path) {
         tracing::warn!(id, %peer, %method, path, status, took_us, detail, "HTTP request failed");
     } else if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
         tracing::warn!(id, %peer, %method, path, status, detail, "HTTP request denied");
     } else {
-        tracing::debug!(id, %peer, %method, path, status, took_us, detail, "HTTP request");
+        tracing::debug!(id, %peer, %method, path, status, took_us, "HTTP request");
     }
     response
 }
