@@ -12,7 +12,7 @@ use axum::extract::path::ErrorKind;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -24,17 +24,19 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 use velodrome_collections::Kind;
-use velodrome_config::distance;
 use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
 use velodrome_protocol::resp::Value;
 
 use crate::gateway::bytes_of;
 use crate::guard::header_text;
-use crate::parse_error;
 use crate::problem::Problem;
+use crate::text::{folded, utf8_of};
+use crate::{field_names, parse_error};
 
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The query parameter that selects a database on any route.
+const DATABASE: &str = "db";
 
 /// A value's stored bytes and client flags.
 pub(crate) struct StoredValue {
@@ -222,12 +224,65 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        reject_fields_in_query::<T>(request.uri())?;
         parse(&bytes(request, state).await?).map(Self)
     }
 }
 
+/// Extracts a JSON object that may be absent, and whose fields all have defaults.
+pub(crate) struct OptionalJsonBody<T>(pub(crate) T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJsonBody<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        reject_fields_in_query::<T>(request.uri())?;
+        let bytes = bytes(request, state).await?;
+        let text = utf8_of(&bytes);
+        let text = if text.trim_ascii().is_empty() { b"{}" } else { &*text };
+        let (body, known) = (parse(text)?, field_names::of::<T>());
+        // Without this, a request that names its only field differently would run with the default.
+        let given = names_in(text).unwrap_or_default();
+        match (given.first(), known.first()) {
+            (Some(name), Some(right)) if !given.iter().any(|it| known.contains(&&**it)) => {
+                Err(Problem::bad_request(format!("Unknown field '{name}': use '{right}'")))
+            }
+            _ => Ok(Self(body)),
+        }
+    }
+}
+
+/// Rejects a query parameter that the route reads only from its body.
+fn reject_fields_in_query<T: DeserializeOwned>(uri: &Uri) -> Result<(), Problem> {
+    let Some(query) = uri.query() else { return Ok(()) };
+    let fields = field_names::of::<T>();
+    let is_field =
+        |name: &str| name != DATABASE && fields.iter().any(|it| folded(it) == folded(name));
+    match form_urlencoded::parse(query.as_bytes()).find(|(name, _)| is_field(name)) {
+        Some((name, _)) => Err(Problem::bad_request(format!(
+            "'{name}' belongs in the JSON body, not in the query"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a compressed body or a form, which would be taken for its contents.
+fn reject_wrapping(headers: &HeaderMap) -> Result<(), Problem> {
+    let header = |name| header_text(headers, name).unwrap_or_default().to_ascii_lowercase();
+    // Some clients put the character set there.
+    let text = if !["", "identity", "utf-8", "utf8"].contains(&&*header(header::CONTENT_ENCODING)) {
+        "Content-Encoding is not supported: send the body uncompressed"
+    } else if header(header::CONTENT_TYPE).starts_with("multipart/form-data") {
+        "Forms are not supported: send the data as the body, as with curl --data-binary"
+    } else {
+        return Ok(());
+    };
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))
+}
+
 /// Reads the raw request body.
 pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Problem> {
+    reject_wrapping(request.headers())?;
     let read = tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, state)).await;
     let read = read.map_err(|_| {
         Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")
@@ -248,6 +303,7 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 /// Parses JSON that must start with `begin`. Without this check, serde would accept an array for a
 /// struct.
 fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
+    let bytes = &*utf8_of(bytes);
     if bytes.trim_ascii_start().first() != Some(&begin) {
         let expected_type = if begin == b'{' { "object" } else { "array" };
         return Err(Problem::bad_request(format!("The body must be a JSON {expected_type}")));
@@ -259,72 +315,27 @@ fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
     Ok(body)
 }
 
-/// Rejects an unknown field that looks like a misspelling of a missing one. Other unknown fields are
-/// ignored.
+/// Rejects the unknown fields of a body that were meant to have an effect.
 fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
-    let mut known: &[&str] = &[];
-    let _ = T::deserialize(FieldNames(&mut known));
+    let known = field_names::of::<T>();
     if known.is_empty() {
         return Ok(());
     }
     // Malformed JSON is rejected later, with a better message.
-    let Ok(given) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(bytes) else {
-        return Ok(());
-    };
-    for name in given.keys().filter(|name| !known.contains(&name.as_str())) {
-        let mut missing = known.iter().filter(|known| !given.contains_key(**known));
-        if let Some(right) = missing.find(|right| is_misspelt(name, right)) {
-            return Err(Problem::bad_request(format!("Unknown field '{name}': use '{right}'")));
-        }
+    let given = names_in(bytes).unwrap_or_default();
+    let given: Vec<&str> = given.iter().map(String::as_str).collect();
+    if given.contains(&DATABASE) && !known.contains(&DATABASE) {
+        return Err(Problem::bad_request(
+            "'db' belongs in the query, as in ?db=3, not in the body",
+        ));
     }
-    Ok(())
+    field_names::check(known, &given)
 }
 
-/// Whether `name` is a likely misspelling of `right`: different case or separators, one edit, or two
-/// transposed letters.
-fn is_misspelt(name: &str, right: &str) -> bool {
-    let fold = |text: &str| text.to_ascii_lowercase().replace(['_', '-', ' '], "");
-    let letters = |text: &str| {
-        let mut letters = text.as_bytes().to_vec();
-        letters.sort_unstable();
-        letters
-    };
-    let (name, right) = (fold(name), fold(right));
-    let distance = if name.len().abs_diff(right.len()) > 1 { 9 } else { distance(&name, &right) };
-    name.len() > 2 && (distance <= 1 || distance == 2 && letters(&name) == letters(&right))
-}
-
-/// A deserializer that only records a struct's field names.
-struct FieldNames<'a>(&'a mut &'static [&'static str]);
-
-impl<'de> Deserializer<'de> for FieldNames<'_> {
-    type Error = serde::de::value::Error;
-
-    fn deserialize_any<V: serde::de::Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
-        Err(Self::Error::custom("there is nothing to read"))
-    }
-
-    fn deserialize_struct<V: serde::de::Visitor<'de>>(
-        self,
-        _: &'static str,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Self::Error> {
-        *self.0 = fields;
-        self.deserialize_any(visitor)
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
-        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
-    }
-}
-
-/// Whether the request body is a raw value rather than JSON.
-pub(crate) fn is_raw(headers: &HeaderMap) -> bool {
-    header_text(headers, header::CONTENT_TYPE).is_some_and(|kind| {
-        ["application/octet-stream", "text/", "image/"].iter().any(|raw| kind.starts_with(raw))
-    })
+/// The field names of a JSON object; `None` if the text is not one.
+pub(crate) fn names_in(text: &[u8]) -> Option<Vec<String>> {
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(text).ok()?;
+    Some(fields.into_keys().collect())
 }
 
 /// Whether this media type comes first in the `Accept` header.
@@ -379,6 +390,11 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T>
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        let given: Vec<_> = pairs.map(|(name, _)| name).collect();
+        field_names::check(
+            field_names::of::<T>(),
+            &given.iter().map(|it| &**it).collect::<Vec<_>>(),
+        )?;
         let query = serde_urlencoded::Deserializer::new(pairs);
         serde_path_to_error::deserialize(query).map(Self).map_err(parse_error::in_query)
     }

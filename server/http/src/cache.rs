@@ -13,14 +13,14 @@ use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{
-    AnyJson, JsonBody, LegacySuccess, PathParams, QueryParams, StoredValue, json_of,
-    json_of_collection,
+    AnyJson, JsonBody, LegacySuccess, OptionalJsonBody, PathParams, QueryParams, StoredValue,
+    json_of, json_of_collection,
 };
 use crate::gateway::{Batch, Reply, bytes_of};
 use crate::guard::{header_text, reject_unverifiable_get};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
-use crate::{AppState, body, cluster};
+use crate::{AppState, body, cluster, envelope};
 
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
@@ -234,7 +234,7 @@ async fn store(
 ) -> Result<Response, Problem> {
     let (headers, method) = (request.headers().clone(), request.method().clone());
     let bytes = body::bytes(request, &entry.app).await?;
-    let (stored, ttl_ms) = if body::is_raw(&headers) {
+    let (stored, ttl_ms) = if envelope::is_raw(&headers, &bytes)? {
         (StoredValue { bytes, flags: 0 }, None)
     } else {
         let new_value: NewValue = body::parse(&bytes)?;
@@ -430,9 +430,10 @@ struct Incremented {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Incremented),
         (status = 400, body = Problem, description = "The value is not an integer")))]
-async fn incr(entry: KeyRequest, request: Request) -> Result<Json<Incremented>, Problem> {
-    let body = body::bytes(request, &entry.app).await?;
-    let delta = if body.is_empty() { None } else { body::parse::<Increment>(&body)?.delta };
+async fn incr(
+    entry: KeyRequest,
+    OptionalJsonBody(Increment { delta }): OptionalJsonBody<Increment>,
+) -> Result<Json<Incremented>, Problem> {
     let delta = delta.unwrap_or(1).to_string();
     let reply = entry.call(b"INCRBY", &[delta.as_bytes()]).await;
     let reply = reply.map_err(|problem| problem.with_key(&entry.key))?;
@@ -566,6 +567,12 @@ async fn expire(
 ) -> Result<Json<TimeToLive>, Problem> {
     let ttl_ms = requested_ttl_ms(body.ttl, body.ttl_ms)?
         .ok_or_else(|| entry.bad_request("ttl is required: seconds, or -1 for never"))?;
+    if ttl_ms == 0 {
+        // In a write, 0 is the default TTL. PEXPIRE would delete the key.
+        return Err(
+            entry.bad_request("ttl must be above 0, or -1 for never; DELETE removes the key")
+        );
+    }
     let reply = match ttl_ms {
         -1 => entry.call(b"PERSIST", &[]).await?,
         _ => entry.call(b"PEXPIRE", &[ttl_ms.to_string().as_bytes()]).await?,

@@ -8,6 +8,7 @@
 //! | `gateway` | runs commands on the shards |
 //! | `observer` | samples metrics once a second; history, `/alerts` and `/metrics` |
 //! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
+//! | `text`, `field_names`, `envelope` | what a client meant by its body: encoding, field names, raw or JSON |
 //! | `cache`, `keyspace` | single-key and multi-key routes |
 //! | `cluster`, `node` | status and administration |
 //! | `differences` | compares the settings of all nodes |
@@ -34,6 +35,8 @@ mod cluster;
 mod console;
 mod differences;
 mod docs;
+mod envelope;
+mod field_names;
 mod gateway;
 mod guard;
 mod invitation;
@@ -48,6 +51,7 @@ mod parse_error;
 mod problem;
 mod queues;
 mod snapshots;
+mod text;
 mod ttl;
 mod upstash;
 

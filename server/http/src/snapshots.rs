@@ -13,8 +13,7 @@ use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
 use axum::Json;
-use axum::extract::FromRequestParts;
-use axum::http::request::Parts;
+use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
@@ -32,11 +31,12 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::saved::{self, SnapshotReader};
 
-use crate::body::{LegacySuccess, QueryParams, StoredValue, prefers};
+use crate::body::{LegacySuccess, OptionalJsonBody, QueryParams, StoredValue, prefers};
 use crate::gateway::{Batch, CALLER, Reply, bytes_of, text};
 use crate::guard::reject_unverifiable_get;
 use crate::json_snapshot::JsonItem;
 use crate::problem::Problem;
+use crate::text::utf8_of;
 use crate::{AppState, json_snapshot};
 
 const FILE_NAME_LEN_MAX: usize = 200;
@@ -63,13 +63,20 @@ struct Snapshot {
     file: Option<String>,
 }
 
-/// Extracts the query of `/save` or `/load`, if the request is permitted.
-impl FromRequestParts<AppState> for Snapshot {
+/// Extracts the name for `/save` or `/load`, if the request is permitted.
+impl FromRequest<AppState> for Snapshot {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, Problem> {
-        let QueryParams(Self { file }) = QueryParams::from_request_parts(parts, app).await?;
+    async fn from_request(request: Request, app: &AppState) -> Result<Self, Problem> {
+        let (mut parts, body) = request.into_parts();
+        let QueryParams(Self { mut file }) =
+            QueryParams::from_request_parts(&mut parts, app).await?;
         reject_unverifiable_get(&parts.method, &parts.headers)?;
+        if file.is_none() {
+            // Ignoring a name in the body would save or load another snapshot.
+            let request = Request::from_parts(parts, body);
+            OptionalJsonBody(Self { file }) = OptionalJsonBody::from_request(request, app).await?;
+        }
         // This prevents path traversal. Names with a leading dot are reserved for incomplete files.
         let is_plain = |file: &String| {
             (1..=FILE_NAME_LEN_MAX).contains(&file.len())
@@ -160,7 +167,7 @@ struct SavedTo {
 /// Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it.
 #[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
-async fn save(app: AppState, snapshot: Snapshot, headers: HeaderMap) -> Result<Response, Problem> {
+async fn save(app: AppState, headers: HeaderMap, snapshot: Snapshot) -> Result<Response, Problem> {
     let path = match (data_directory(&app), snapshot.file) {
         (Some(directory), file) => {
             app.gateway.call(&[b"SAVE"]).await?;
@@ -407,6 +414,8 @@ fn rows_of<'a>(elements: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Ro
 enum Opened {
     Native(SnapshotReader),
     Json(Vec<JsonItem>),
+    /// JSON with an error, which this describes.
+    InvalidJson(String),
 }
 
 /// Opens the named snapshot, or the latest. Also looks directly in the data directory, where legacy
@@ -424,7 +433,11 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
             if json.len() as u64 > json_snapshot::LEN_MAX {
                 return Err(io::Error::other("JSON snapshots larger than 1 GiB cannot be loaded"));
             }
-            json_snapshot::read(&json, now_ms).map(Opened::Json)
+            let json = utf8_of(&json);
+            if !matches!(json.trim_ascii_start(), [b'{' | b'[', ..]) {
+                return Err(InvalidData.into());
+            }
+            Ok(json_snapshot::read(&json, now_ms).map_or_else(Opened::InvalidJson, Opened::Json))
         }
         (opened, _) => opened.map(Opened::Native),
     }
@@ -435,7 +448,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
 #[utoipa::path(method(get, post), path = "/load", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
-async fn load(app: AppState, snapshot: Snapshot, headers: HeaderMap) -> Result<Response, Problem> {
+async fn load(app: AppState, headers: HeaderMap, snapshot: Snapshot) -> Result<Response, Problem> {
     let (directory, now_ms) = (directory(&app).await?, wall_ms());
     let dir = saved::saved_dir(&directory);
     let file = snapshot.file.or(data_directory(&app).is_none().then(|| DEFAULT_NAME.to_owned()));
@@ -447,6 +460,10 @@ async fn load(app: AppState, snapshot: Snapshot, headers: HeaderMap) -> Result<R
     let count = match opened {
         Opened::Native(items) => load_native(&app, items).await?,
         Opened::Json(items) => load_json(&app, &items).await?,
+        Opened::InvalidJson(cause) => {
+            let text = format!("Nothing was loaded: {cause}");
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, text));
+        }
     };
     Ok(LegacySuccess::respond(&headers, format!("{count} keys loaded").into(), "OK"))
 }

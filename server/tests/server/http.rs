@@ -117,6 +117,94 @@ fn keys_are_the_same_over_both_protocols() {
 }
 
 #[test]
+fn a_body_is_read_as_meant_whatever_its_label() {
+    const FETCH: &str = "Content-Type: text/plain;charset=UTF-8";
+    const CURL: &str = "Content-Type: application/x-www-form-urlencoded";
+    let http = HttpNode::start(&[]);
+    let envelope = r#"{"value": "abc", "ttl": 60}"#;
+    let marked = format!("\u{feff}{envelope}\r\n");
+    for (label, body, stored) in [
+        (FETCH, envelope, Ok(("abc", true))),
+        (FETCH, &marked, Ok(("abc", true))),
+        (CURL, &marked, Ok(("abc", true))),
+        (FETCH, r#"{"value": "abc"}"#, Ok(("abc", false))),
+        (FETCH, "some text", Ok(("some text", false))),
+        (FETCH, "{ not JSON", Ok(("{ not JSON", false))),
+        (FETCH, r#"{"name": "Ann"}"#, Ok((r#"{"name": "Ann"}"#, false))),
+        ("Content-Type: Application/Octet-Stream", envelope, Ok((envelope, false))),
+        (FETCH, r#"{"ttl": 60}"#, Err("Value is required")),
+        (FETCH, r#"{"Value": 1, "TTL": 60}"#, Err("use 'ttl'")),
+        (FETCH, r#"{"value": "abc", "ttl": 60,}"#, Err("line 1 column 28")),
+        (FETCH, r#"{"value": 5, "unit": "kg"}"#, Err("both 'value' and 'unit'")),
+        (FETCH, "[object Object]", Err("JSON.stringify")),
+        (CURL, r#"{"value": 1, "expiresIn": 60}"#, Err("use 'ttl'")),
+        ("Content-Encoding: gzip", envelope, Err("uncompressed")),
+        ("Content-Type: multipart/form-data; boundary=x", envelope, Err("--data-binary")),
+    ] {
+        http.request("DELETE", "/cache/k", "");
+        let put = http.request_with("PUT", "/cache/k", &[label], body).json();
+        let got = http.request("GET", "/cache/k", "").json();
+        match stored {
+            Ok((value, expires)) => {
+                assert_eq!((&got["value"], got["ttl"] != -1), (&json!(value), expires), "{body}");
+            }
+            Err(part) => {
+                assert!(
+                    put["detail"].as_str().is_some_and(|it| it.contains(part)),
+                    "{body}: {put}"
+                );
+                assert_eq!(got["status"], 404, "{body}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_misplaced_option_is_rejected_and_changes_nothing() {
+    let http = HttpNode::start(&[]);
+    http.request("PUT", "/cache/n", r#"{"value": 1}"#);
+    for (path, body, part) in [
+        ("/keys/delete?dryRun=true", r#"{"pattern": "*"}"#, "'dryRun' belongs in the JSON body"),
+        ("/keys/delete", r#"{"pattern": "*", "db": 3}"#, "'db' belongs in the query"),
+        ("/mset?ttl=60", r#"{"entries": {"n": 2}}"#, "'ttl' belongs in the JSON body"),
+        ("/cache/n?TTL=60", r#"{"value": 2}"#, "use 'ttl'"),
+        ("/cache/n?ex=60", r#"{"value": 2}"#, "use 'ttl'"),
+        ("/cache/n/incr?delta=5", "", "'delta' belongs in the JSON body"),
+        ("/cache/n/incr", r#"{"by": 5}"#, "use 'delta'"),
+        ("/cache/n/expire", r#"{"ttl": 0}"#, "must be above 0"),
+        ("/load", r#"{"name": "monday"}"#, "use 'file'"),
+        ("/load", r#"{"file": "../monday"}"#, "a plain name"),
+    ] {
+        let response = http.request("POST", path, body);
+        assert!(
+            response.status == 400 && response.body.contains(part),
+            "{path}: {}",
+            response.body
+        );
+        assert_eq!(http.request("GET", "/cache/n", "").json()["value"], 1, "{path}");
+    }
+}
+
+#[test]
+fn the_log_has_no_value_from_a_path_or_an_error() {
+    let mut http = HttpNode::start(&["--requirepass=current", "--log-level=debug"]);
+    for (path, password, status) in [
+        ("/redis/set/code/violet", "former", 401),
+        ("/redis/set/code/violet", "current", 200),
+        ("/redis/sett/code/violet", "current", 400),
+        ("/set/code/violet", "current", 404),
+    ] {
+        assert_eq!(
+            http.status("GET", path, &[&format!("Authorization: Bearer {password}")]),
+            status
+        );
+    }
+    http.node.signal(Signal::TERM);
+    let log = http.node.wait_with_output().stdout;
+    assert!(log.contains("HTTP request denied") && !log.contains("violet"), "{log}");
+}
+
+#[test]
 fn key_pages_respect_the_limit() {
     let http = HttpNode::start(&[]);
     let mut redis = http.node.connect();
@@ -224,6 +312,13 @@ fn a_node_without_flags_saves_and_loads() {
     .expect("a file");
     assert_eq!(http.request("GET", "/load?file=cache.json", "").json()["message"], "1 keys loaded");
     assert_eq!(http.request("GET", "/cache/old", "").json()["value"], json!({ "n": 1 }));
+    let odd = r#"{"new": {"value": 1, "ttl": 60}, "odd": {"ttl": 60}}"#;
+    let as_powershell_saves = format!("\u{feff}{odd}").encode_utf16().collect::<Vec<_>>();
+    let bytes: Vec<u8> = as_powershell_saves.into_iter().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&path, bytes).expect("a file");
+    let refused = http.request("POST", "/load", r#"{"file": "cache.json"}"#);
+    assert!(refused.body.contains("line 1 column 41") && refused.status == 422, "{}", refused.body);
+    assert_eq!(http.request("GET", "/cache/new", "").status, 404);
     std::fs::write(&path, "hello").expect("a file");
     assert_eq!(http.request("GET", "/load?file=cache.json", "").status, 422);
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
