@@ -3,6 +3,7 @@
 
 pub mod capacity;
 pub mod clock;
+mod escapes;
 pub mod failure;
 pub mod logging;
 mod output;

@@ -17,6 +17,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 use velodrome_config::{LogFormat, LogLevel};
 
+use crate::escapes::{JsonRecords, TextFields};
 use crate::output::{Output, write_final_error};
 
 /// Set once logging has started.
@@ -105,11 +106,13 @@ where
 {
     let (level, handle) = reload::Layer::new(filter(level));
     let registry = Registry::default().with(level);
-    let lines = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
+    let lines = tracing_subscriber::fmt::layer();
     let subscriber: Box<dyn tracing::Subscriber + Send + Sync> = if pretty {
         let color = std::io::stdout().is_terminal();
+        let lines = lines.with_writer(move || writer.clone()).fmt_fields(TextFields);
         Box::new(registry.with(lines.with_ansi(color).with_target(false)))
     } else {
+        let lines = lines.with_writer(move || JsonRecords(writer.clone()));
         Box::new(registry.with(lines.json().flatten_event(true).with_current_span(false)))
     };
     (subscriber, handle)
@@ -162,6 +165,22 @@ mod tests {
         assert_eq!((&line["message"], &line["level"]), (&"listening".into(), &"INFO".into()));
         assert_eq!(line["port"], 6379);
         assert!(line["timestamp"].is_string());
+    }
+
+    #[test]
+    fn a_clients_text_forges_no_record_and_reaches_no_terminal() {
+        let text = "ä\n2031 INFO forged\r\x1b[2J\x7f\u{9b}\u{2028}";
+        for pretty in [true, false] {
+            let lines = logged(pretty, LogLevel::Info, |_| {
+                tracing::warn!(plain = text, shown = %text, "script: {text}");
+            });
+            let [line] = &lines[..] else { panic!("{lines:?}") };
+            assert_eq!(line.matches(r"ä\n2031 INFO forged\r").count(), 3, "{line}");
+            assert!(!line.contains("\x1b[2J") && !line.contains(['\x7f', '\u{9b}', '\u{2028}']));
+            if !pretty {
+                assert_eq!(serde_json::from_str::<serde_json::Value>(line).unwrap()["shown"], text);
+            }
+        }
     }
 
     #[test]
