@@ -151,7 +151,10 @@ pub fn error_prefix(error: &[u8]) -> Vec<u8> {
 fn code_of(error: &[u8]) -> Cow<'_, str> {
     let start = &error[..error.len().min(CODE_LEN_MAX)];
     let code = start.split(|byte| *byte == b' ').next().unwrap_or_default();
-    String::from_utf8_lossy(if code.len() < start.len() { code } else { b"ERR" })
+    // A script can invent any code. These would break the format of INFO.
+    let is_separator = |byte: &u8| byte.is_ascii_whitespace() || *byte == b':';
+    let is_code = (1..start.len()).contains(&code.len()) && !code.iter().any(is_separator);
+    String::from_utf8_lossy(if is_code { code } else { b"ERR" })
 }
 
 /// Adds one shard's error counts, serialised by [`Calls::write_errors`], to `errors`.

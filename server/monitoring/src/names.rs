@@ -1,6 +1,6 @@
 //! Binary names as text.
 
-use std::fmt::Write;
+use std::fmt::{Arguments, Write};
 
 /// The name of a key or consumer group for display. Control characters and invalid UTF-8 become
 /// `\xNN`, and so does a backslash before an `x`. Distinct names therefore stay distinct, as
@@ -22,6 +22,18 @@ pub fn printable(name: &[u8]) -> String {
         escape(chunk.invalid(), &mut text);
     }
     text
+}
+
+/// Appends one line of a report such as INFO or CLIENT LIST, without its line break. `redis-cli` prints
+/// reports as they are, so a line with a control character is made [`printable`].
+pub fn write_report_line(report: &mut String, line: Arguments<'_>) {
+    let start = report.len();
+    // Writing to a string cannot fail.
+    let _ = report.write_fmt(line);
+    if report[start..].contains(char::is_control) {
+        let line = report.split_off(start);
+        report.push_str(&printable(line.as_bytes()));
+    }
 }
 
 #[cfg(test)]

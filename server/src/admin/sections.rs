@@ -5,7 +5,7 @@
 
 use std::cell::{LazyCell, OnceCell};
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use velodrome_config::kept::show_databases;
@@ -13,6 +13,7 @@ use velodrome_config::version;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
+use velodrome_monitoring::names::write_report_line;
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 
@@ -57,8 +58,8 @@ impl InfoContext<'_> {
 }
 
 fn field(text: &mut String, name: &str, value: impl Display) {
-    // Writing to a string cannot fail.
-    let _ = write!(text, "{name}:{value}\r\n");
+    write_report_line(text, format_args!("{name}:{value}"));
+    text.push_str("\r\n");
 }
 
 /// Writes a number of bytes twice: exact and human-readable.

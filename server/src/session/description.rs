@@ -1,9 +1,8 @@
 //! Formats a connection as a line of CLIENT LIST.
 
-use std::fmt::Write;
-
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use velodrome_metrics::activity::HeavyHitters;
+use velodrome_monitoring::names::write_report_line;
 
 use crate::session::Session;
 
@@ -33,9 +32,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     let redirect = redirect(session);
     let [channels, patterns, shard_channels] =
         session.topics.as_ref().map_or([0; 3], |topics| topics.counts());
-    // Writing to a string cannot fail.
-    let _ = writeln!(
-        text,
+    let line = format_args!(
         "id={} addr={} laddr={} fd={} name={} age={age_s} idle={idle_s} flags={} db={} sub={channels} \
          psub={patterns} ssub={shard_channels} multi={multi} watch={} qbuf={} qbuf-free={} argv-mem=0 \
          multi-mem={multi_bytes} rbs=0 rbp=0 obl={first_bytes} oll={output_len} omem={output_bytes} tot-mem={total} \
@@ -69,6 +66,8 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         format_shares(&activity.keys),
         if profile.follows_redirects { "r" } else { "" },
     );
+    write_report_line(text, line);
+    text.push('\n');
 }
 
 /// Names with their percentages: `get:80,set:20`.
