@@ -6,11 +6,13 @@
 //! | `selector` | permissions for commands, keys, channels and databases |
 //! | `permission` | the check of a command, and its errors |
 //! | `users` | all users of the node |
+//! | `acl_file` | the format of the ACL file |
 //! | `audit` | denials and audit events |
 //! | `keys` | roles and API keys |
 //! | `rate` | request rate limits |
 //! | `sessions` | browser sessions |
 
+pub mod acl_file;
 pub mod audit;
 mod keys;
 pub mod permission;

@@ -64,6 +64,18 @@ pub(crate) enum Denied<'a> {
     Database(i64),
 }
 
+impl Denied<'_> {
+    /// How many of a selector's checks the request has passed.
+    pub(crate) fn checks_passed(&self) -> u8 {
+        match self {
+            Self::Database(_) => 0,
+            Self::Command => 1,
+            Self::Key(_) => 2,
+            Self::Channel(_) => 3,
+        }
+    }
+}
+
 pub(crate) const SYNTAX: &str = "Syntax error";
 pub(crate) const UNKNOWN: &str = "Unknown command or category name in ACL";
 const ALL: &str = "*";
@@ -84,7 +96,7 @@ impl Selector {
     pub(crate) fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         let lower = rule.to_ascii_lowercase();
         if let Some(numbers) = lower.strip_prefix("db=") {
-            return self.add_databases(numbers).ok_or(SYNTAX);
+            return self.set_databases(numbers);
         }
         match &*lower {
             "allcommands" | "+@all" => self.commands = EVERY_COMMAND.clone(),
@@ -152,14 +164,17 @@ impl Selector {
         Ok(())
     }
 
-    /// Applies a `db=0,1` ACL rule. `None` if a number is invalid.
-    fn add_databases(&mut self, numbers: &str) -> Option<()> {
-        let numbers: Result<Vec<u16>, _> = numbers.split(',').map(str::parse).collect();
-        let databases = self.databases.get_or_insert_default();
-        databases.extend(numbers.ok()?);
+    /// Applies a `db=0,1` ACL rule, which replaces the databases.
+    fn set_databases(&mut self, numbers: &str) -> Result<(), &'static str> {
+        let parse = |number: &str| {
+            let number: i128 = number.parse().map_err(|_| SYNTAX)?;
+            u16::try_from(number).map_err(|_| "The provided database ID is out of range")
+        };
+        let mut databases = numbers.split(',').map(parse).collect::<Result<Vec<_>, _>>()?;
         databases.sort_unstable();
         databases.dedup();
-        Some(())
+        self.databases = Some(databases);
+        Ok(())
     }
 
     /// The rules that define it.
@@ -240,6 +255,12 @@ impl Selector {
         if spec.flags.contains(flags::NO_AUTH) {
             return Ok(());
         }
+        if let Some(known) = &self.databases {
+            let is_allowed = |db: &i64| known.iter().any(|known| i64::from(*known) == *db);
+            if let Some(db) = databases_of(spec, args, db).into_iter().find(|db| !is_allowed(db)) {
+                return Err(Denied::Database(db));
+            }
+        }
         if !self.commands.allows(spec) {
             return Err(Denied::Command);
         }
@@ -253,12 +274,6 @@ impl Selector {
             && let Some(denied) = channels.iter().find(|it| !self.allows_channel(it, are_patterns))
         {
             return Err(Denied::Channel(denied));
-        }
-        if let Some(known) = &self.databases {
-            let is_allowed = |db: &i64| known.iter().any(|known| i64::from(*known) == *db);
-            if let Some(db) = databases_of(spec, args, db).into_iter().find(|db| !is_allowed(db)) {
-                return Err(Denied::Database(db));
-            }
         }
         Ok(())
     }
@@ -370,6 +385,8 @@ impl Commands {
 fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
     let current = i64::from(current);
     match spec.decode(args) {
+        // It fails with a better error.
+        Ok(Command::Select { db }) if !(0..DATABASES_MAX.into()).contains(&db) => Vec::new(),
         Ok(Command::Select { db }) => vec![db],
         Ok(Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) => vec![current, db],
         Ok(Command::SwapDb { dbs }) => dbs.to_vec(),

@@ -18,6 +18,7 @@ pub use crate::selector::{Selector, every_command, is_word};
 const USER_BYTES_MAX: usize = 16 << 10;
 /// The name of the user that every connection begins with.
 pub const DEFAULT: &str = "default";
+const UNMATCHED: &str = "Unmatched parenthesis in acl selector";
 
 /// The SHA-256 hash of a password.
 pub type Hash = [u8; 32];
@@ -71,24 +72,29 @@ impl User {
     /// # Errors
     /// Names the invalid rule, with Redis's error text. The user is then partially modified and
     /// must be discarded.
-    pub fn apply_rules<'a>(
+    pub fn apply_rules<'a>(&mut self, rules: impl Iterator<Item = &'a str>) -> Result<(), String> {
+        self.try_rules(rules).map_err(|invalid| invalid.to_string())?;
+        self.check_size()
+    }
+
+    /// Applies rules in order, without checking the size of the result.
+    pub(crate) fn try_rules<'a>(
         &mut self,
-        mut rules: impl Iterator<Item = &'a str>,
-    ) -> Result<(), String> {
-        while let Some(first) = rules.next() {
+        rules: impl Iterator<Item = &'a str>,
+    ) -> Result<(), InvalidRule> {
+        let mut rules = rules.enumerate();
+        while let Some((at, first)) = rules.next() {
             let mut rule = first.to_owned();
             while rule.starts_with('(') && !rule.ends_with(')') {
-                let unmatched =
-                    || format!("Unmatched parenthesis in acl selector starting at '{first}'.");
-                rule.extend([" ", rules.next().ok_or_else(unmatched)?]);
+                let unmatched = || InvalidRule { at, rule: first.to_owned(), reason: UNMATCHED };
+                rule.extend([" ", rules.next().ok_or_else(unmatched)?.1]);
             }
-            self.apply_rule(&rule).map_err(|reason| {
-                let suggested = suggestion(&rule).filter(|_| reason == UNKNOWN);
-                let hint = suggested
-                    .map_or(String::new(), |suggested| format!(". Did you mean {suggested}?"));
-                format!("Error in ACL SETUSER modifier '{rule}': {reason}{hint}")
-            })?;
+            self.apply_rule(&rule).map_err(|reason| InvalidRule { at, rule, reason })?;
         }
+        Ok(())
+    }
+
+    pub(crate) fn check_size(&self) -> Result<(), String> {
         if self.name.len() + self.rules().len() > USER_BYTES_MAX {
             return Err(format!("The rules of one user must not exceed {USER_BYTES_MAX} bytes"));
         }
@@ -231,19 +237,15 @@ impl User {
         self.check_selectors(|selector| selector.check(spec, args, db))
     }
 
-    /// Succeeds if one selector passes. The denial is that of a selector which allows the command, if
-    /// there is one.
+    /// Succeeds if one selector passes. The denial is that of the selector which came closest.
     pub(crate) fn check_selectors<'a>(
         &self,
         check: impl Fn(&Selector) -> Result<(), Denied<'a>>,
     ) -> Result<(), Denied<'a>> {
-        let mut denied = Denied::Command;
-        for selector in self.all_selectors() {
-            match check(selector) {
-                Ok(()) => return Ok(()),
-                Err(Denied::Command) => {}
-                Err(other) => denied = other,
-            }
+        let Err(mut denied) = check(&self.root) else { return Ok(()) };
+        for selector in &self.selectors {
+            let Err(other) = check(selector) else { return Ok(()) };
+            denied = std::cmp::max_by_key(denied, other, Denied::checks_passed);
         }
         Err(denied)
     }
@@ -262,6 +264,42 @@ impl User {
 impl std::fmt::Display for User {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "user {} {}", self.name, self.rules())
+    }
+}
+
+/// A rule that cannot be applied.
+pub(crate) struct InvalidRule {
+    /// The index of its first word.
+    pub(crate) at: usize,
+    rule: String,
+    reason: &'static str,
+}
+
+impl InvalidRule {
+    pub(crate) fn names_unknown_command(&self) -> bool {
+        self.reason == UNKNOWN
+    }
+
+    /// The error with the rule's position in place of its text.
+    pub(crate) fn redacted(&self) -> String {
+        let (number, reason, hint) = (self.at + 1, self.reason, self.hint());
+        format!("rule {number} of this user (not shown, as it may be a password): {reason}{hint}")
+    }
+
+    fn hint(&self) -> String {
+        let suggested = suggestion(&self.rule).filter(|_| self.names_unknown_command());
+        suggested.map_or(String::new(), |suggested| format!(". Did you mean {suggested}?"))
+    }
+}
+
+/// Redis's error text.
+impl std::fmt::Display for InvalidRule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { rule, reason, .. } = self;
+        match *reason {
+            UNMATCHED => write!(f, "{reason} starting at '{rule}'."),
+            _ => write!(f, "Error in ACL SETUSER modifier '{rule}': {reason}{}", self.hint()),
+        }
     }
 }
 
@@ -333,7 +371,9 @@ mod tests {
             ("+@all -@dangerous nocommands", "off resetchannels -@all"),
             ("on >pw ~* &* +@all reset", "off resetchannels -@all"),
             ("alldbs +llen -DEBUG", "off resetchannels -@all +llen -debug"),
-            ("db=3,1 db=1 -xgroup|create", "off resetchannels db=1,3 -@all -xgroup|create"),
+            ("db=3,1,3 -xgroup|create", "off resetchannels db=1,3 -@all -xgroup|create"),
+            ("db=0,3 db=3", "off resetchannels db=3 -@all"),
+            ("(db=1 db=2)", "off resetchannels -@all (resetchannels db=2 -@all)"),
             ("db=1 resetdbs -@search", "off resetchannels resetdbs -@all -@search"),
             ("db=1 alldbs", "off resetchannels -@all"),
         ] {
@@ -354,6 +394,7 @@ mod tests {
             ("-@dangerus", "Unknown command or category name in ACL. Did you mean -@dangerous?"),
             ("db=", "Syntax error"),
             ("db=1,x", "Syntax error"),
+            ("db=-1", "The provided database ID is out of range"),
             ("+@nope", "Unknown command or category name in ACL"),
             ("-config|nope", "Unknown command or category name in ACL"),
             ("+select|0", "Allowing a command only with certain first arguments is not supported"),
@@ -452,6 +493,7 @@ mod tests {
             ("GET k", ""),
             ("SELECT 2", ""),
             ("SELECT 1", "database 1"),
+            ("SELECT 9999", ""),
             ("MOVE k 1", "database 1"),
             ("COPY a b DB 2", ""),
             ("COPY a b DB 3", "database 3"),

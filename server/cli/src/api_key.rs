@@ -113,7 +113,7 @@ fn append(path: &Path, name: &str, rules: &[&str]) -> Result<(), String> {
     let (mut file, mut text) = (file.map_err(failed)?, String::new());
     file.read_to_string(&mut text).map_err(failed)?;
     let mut users = Users::default();
-    users.edit(&Edit::Load, &text)?;
+    users.edit(&Edit::Load, &text).map_err(|error| format!("{}: {error}", path.display()))?;
     if users.get(name).is_some() {
         return Err(user_exists_error(name));
     }

@@ -33,7 +33,7 @@ pub(super) fn acl(
             Ok(secret) => out.bulk_str(&secret),
             Err(error) => out.error(&format!("ERR {error}")),
         },
-        AclCommand::DryRun { name, request } => dry_run(users, name, *request, out),
+        AclCommand::DryRun { name, request } => dry_run(users, name, *request, session.db(), out),
         AclCommand::Act { name } => shard.worker.act_as(session, name, out),
         _ => match Edit::of(command) {
             Some(edit) => match shard.env.node_state.users.edit(&edit) {
@@ -87,8 +87,8 @@ fn list_category(category: &[u8], out: &mut Encoder<'_>) {
     out.bulks(listed.iter().map(|spec| spec.full_name));
 }
 
-/// ACL DRYRUN: whether a user may run a request.
-fn dry_run(users: &Users, name: &[u8], request: Args<'_>, out: &mut Encoder<'_>) {
+/// ACL DRYRUN: whether a user may run a request in the caller's database.
+fn dry_run(users: &Users, name: &[u8], request: Args<'_>, db: u8, out: &mut Encoder<'_>) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let Some(user) = user(users, name) else {
         return out.error(&format!("ERR User '{}' not found", text(name)));
@@ -100,6 +100,6 @@ fn dry_run(users: &Users, name: &[u8], request: Args<'_>, out: &mut Encoder<'_>)
         Ok(spec) => spec,
         Err(error) => return out.error(&error.to_string()),
     };
-    let Err(denial) = user.authorize(spec, request, 0, Context::TopLevel) else { return out.ok() };
+    let Err(denial) = user.authorize(spec, request, db, Context::TopLevel) else { return out.ok() };
     out.bulk_str(&format!("This user has no permissions to {}", denial.action()));
 }

@@ -106,6 +106,9 @@ impl Shard {
         }
         let range = queued.args.push_received(args);
         queued.add(spec, range);
+        if let Some(Command::Select { db }) = command {
+            queued.selected_db = self.env.ctx.database(*db).or(queued.selected_db);
+        }
         classify(queued, command, slots);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;

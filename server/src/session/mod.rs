@@ -91,6 +91,8 @@ pub(crate) struct MultiQueue {
     pub(crate) has_error: bool,
     /// The connection's next commands do not wait for it, so it must not restart.
     pub(crate) keeps_position: bool,
+    /// The database of the last queued SELECT, in which the next command will run.
+    pub(crate) selected_db: Option<u8>,
     /// EXEC as the client has spelt it, for MONITOR.
     pub(crate) exec_name: [u8; 4],
 }

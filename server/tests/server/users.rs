@@ -13,6 +13,7 @@ use velodrome_launcher::{
 
 on_every_topology! {
     permissions_are_enforced,
+    a_transaction_is_checked_in_the_databases_that_it_selects,
     changes_reach_open_connections,
     denials_are_logged,
     memcached_clients_have_users,
@@ -72,6 +73,60 @@ fn permissions_are_enforced(topology: Topology) {
     );
     ann.expect(b"+OK\r\n");
     check(&mut ann, &[("RESET", "+RESET"), ("FLUSHALL", "+OK")]);
+}
+
+fn a_transaction_is_checked_in_the_databases_that_it_selects(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut admin = node.connect();
+    for rules in ["on >pw ~* +@all db=0,1", "db=1 (~* +@read +select db=2)"] {
+        assert_eq!(send_command(&mut admin, &format!("ACL SETUSER ann {rules}")), "+OK");
+    }
+    let mut ann = RawClient::connect(node.address());
+    check(
+        &mut ann,
+        &[
+            ("AUTH ann pw", "+OK"),
+            ("GET a", "-NOPERM this user has no permissions to access database 0"),
+            ("MULTI", "+OK"),
+            ("SELECT 1", "+QUEUED"),
+            ("SET a 1", "+QUEUED"),
+            ("SELECT 2", "+QUEUED"),
+            ("GET a", "+QUEUED"),
+            ("SET b 1", &no_command("set")),
+            ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
+            ("MULTI", "+OK"),
+            ("SELECT 1", "+QUEUED"),
+            // It fails, and so selects nothing.
+            ("SELECT 99", "+QUEUED"),
+            ("INCR a", "+QUEUED"),
+        ],
+    );
+    ann.send(b"EXEC\r\n");
+    ann.expect(b"*3\r\n+OK\r\n-ERR DB index is out of range\r\n:1\r\n");
+    check(&mut ann, &[("ACL DRYRUN ann SET a 1", "+OK")]);
+}
+
+#[test]
+fn reports_have_no_control_characters_of_a_client() {
+    let node = Node::start(Topology { shards: 2, driver: "epoll" }, &[]);
+    let (mut conn, name) = (node.connect(), "\x1b[2J\u{9b}");
+    let mut run = |args: &[&str]| redis::cmd(args[0]).arg(&args[1..]).query::<String>(&mut conn);
+    run(&["ACL", "SETUSER", name, "on", "nopass", "+@all"]).unwrap();
+    run(&["AUTH", name, "any"]).unwrap();
+    for code in [name, "A\tB", "A:count=9"] {
+        run(&["EVAL", "return {err = ARGV[1] .. ' text'}", "0", code]).unwrap_err();
+    }
+    for (request, part) in [
+        (["CLIENT", "LIST"], r"user=\x1b[2J\xc2\x9b "),
+        (["CLIENT", "INFO"], r"user=\x1b[2J\xc2\x9b "),
+        (
+            ["INFO", "errorstats"],
+            "errorstat_\\x1b[2J\\xc2\\x9b:count=1\r\nerrorstat_ERR:count=2\r\n",
+        ),
+    ] {
+        let report = run(&request).unwrap();
+        assert!(report.contains(part), "{report:?}");
+    }
 }
 
 fn changes_reach_open_connections(topology: Topology) {

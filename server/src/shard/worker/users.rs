@@ -46,7 +46,8 @@ impl Worker {
             return None;
         }
         let context = if session.queued().is_some() { Context::Multi } else { Context::TopLevel };
-        let denial = user.authorize(spec, args, session.db(), context).err()?;
+        let db = session.queued().and_then(|queued| queued.selected_db).unwrap_or(session.db());
+        let denial = user.authorize(spec, args, db, context).err()?;
         self.deny(env, session, &denial);
         Some(CommandError::Formatted(denial.error().into()))
     }
