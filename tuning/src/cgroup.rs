@@ -60,6 +60,8 @@ impl Cgroup {
         for group in ancestor_dirs(mount, path) {
             self.bound_quota(tree.read(&format!("{group}/cpu.max")).and_then(|max| quota_v2(&max)));
             self.bound_memory(tree.number(&format!("{group}/memory.max")));
+            // Beyond this, the kernel throttles the process: for good, unless it can swap.
+            self.bound_memory(tree.number(&format!("{group}/memory.high")));
             if let Some(weight) = tree.number(&format!("{group}/cpu.weight")) {
                 self.cpu_request_milli = request_of_weight(weight);
             }
@@ -92,6 +94,10 @@ impl Cgroup {
             let period = tree.number(&format!("{group}/cpu.cfs_period_us"));
             self.bound_quota(quota.zip(period).and_then(|(quota, period)| milli(quota, period)));
             self.bound_memory(tree.number(&format!("{group}/memory.limit_in_bytes")));
+            // It includes the ancestors that a container cannot see, such as an ECS task's group.
+            let inherited =
+                tree.field(&format!("{group}/memory.stat"), "hierarchical_memory_limit");
+            self.bound_memory(inherited.and_then(|bytes| bytes.parse().ok()));
             self.set_shares(tree.number(&format!("{group}/cpu.shares")));
             let effective = tree.read(&format!("{group}/cpuset.effective_cpus"));
             self.set_cpus(effective.or_else(|| tree.read(&format!("{group}/cpuset.cpus"))));

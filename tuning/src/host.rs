@@ -44,7 +44,7 @@ impl Host {
     pub fn read(root: &Path, affinity: Option<CpuSet>) -> Host {
         let tree = Tree::new(root);
         let from_status =
-            || CpuSet::parse(&field(&tree, "proc/self/status", "Cpus_allowed_list:")?).ok();
+            || CpuSet::parse(&tree.field("proc/self/status", "Cpus_allowed_list:")?).ok();
         Host {
             topology: Topology::read(&tree),
             affinity: affinity.or_else(from_status),
@@ -92,16 +92,22 @@ impl fmt::Display for Host {
     }
 }
 
-/// The host's RAM, from `MemTotal` in `/proc/meminfo` (in KiB there).
+/// The host's RAM. If a cpuset confines the process to some NUMA nodes, only theirs counts.
 fn memory_bytes(tree: &Tree) -> Option<u64> {
-    let total = field(tree, "proc/meminfo", "MemTotal:")?;
-    total.strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-}
-
-/// The text after `name` on its line of a file.
-fn field(tree: &Tree, path: &str, name: &str) -> Option<String> {
-    let text = tree.read(path)?;
-    text.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
+    let bytes = |path: &str, name: &str| {
+        tree.field(path, name)?.strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
+    };
+    let of_allowed_nodes = || {
+        let allowed = CpuSet::parse(&tree.field("proc/self/status", "Mems_allowed_list:")?).ok()?;
+        let all = CpuSet::parse(&tree.read("sys/devices/system/node/has_memory")?).ok()?;
+        let of_node = |node| {
+            let path = format!("sys/devices/system/node/node{node}/meminfo");
+            bytes(&path, &format!("Node {node} MemTotal:"))
+        };
+        let nodes = Some(all.intersection(&allowed)).filter(|it| !it.is_empty() && *it != all)?;
+        nodes.iter().map(of_node).sum::<Option<u64>>()
+    };
+    bytes("proc/meminfo", "MemTotal:").into_iter().chain(of_allowed_nodes()).min()
 }
 
 /// Percentage of a machine's memory, which other programs need too.

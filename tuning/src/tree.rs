@@ -30,6 +30,12 @@ impl Tree {
         self.read(path)?.parse().ok()
     }
 
+    /// The text after `name` on its line of a file.
+    pub(crate) fn field(&self, path: &str, name: &str) -> Option<String> {
+        let text = self.read(path)?;
+        text.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
+    }
+
     /// Writes to an existing file with one system call, as the kernel's files require.
     pub(crate) fn write(&self, path: &str, text: &str) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).truncate(true).open(self.root.join(path))?;

@@ -164,6 +164,31 @@ fn cgroup_v1_has_one_hierarchy_per_controller() {
 }
 
 #[test]
+fn default_memory_stays_below_every_kind_of_limit() {
+    let machine = || Fake::machine(4, 1, 1).memory_mib(16 * 1024);
+    let throttled = machine()
+        .file("proc/self/cgroup", "0::/slice/unit\n")
+        .file("sys/fs/cgroup/cgroup.controllers", "cpu memory\n")
+        .file("sys/fs/cgroup/slice/memory.high", "536870912\n")
+        .file("sys/fs/cgroup/slice/unit/memory.high", "max\n")
+        .file("sys/fs/cgroup/slice/unit/memory.max", "1073741824\n")
+        .read("");
+    let under_a_hidden_group = machine()
+        .file("proc/self/cgroup", "9:memory:/ecs/task/container\n")
+        .file("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n")
+        .file("sys/fs/cgroup/memory/memory.stat", "rss 4096\nhierarchical_memory_limit 536870912\n")
+        .read("");
+    let on_one_numa_node = machine()
+        .file("proc/self/status", "Mems_allowed_list:\t1\n")
+        .file("sys/devices/system/node/has_memory", "0-1\n")
+        .file("sys/devices/system/node/node1/meminfo", "Node 1 MemTotal:  655360 kB\n")
+        .read("");
+    for host in [throttled, under_a_hidden_group, on_one_numa_node] {
+        assert_eq!(memory_default(&host), 384 * MIB, "{host}");
+    }
+}
+
+#[test]
 fn settings_and_limits() {
     let host = Fake::empty()
         .file("proc/sys/kernel/osrelease", "6.1.0-18-amd64\n")
