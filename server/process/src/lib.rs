@@ -1,6 +1,7 @@
 //! Process-level services for a node: clocks, signals, the server log, resource limits and exit
 //! codes.
 
+mod arguments;
 pub mod capacity;
 pub mod clock;
 mod escapes;
