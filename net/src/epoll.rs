@@ -100,7 +100,7 @@ impl EpollDriver {
 
     pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
         sockets::set_nonblocking(&socket, true)?;
-        sockets::prepare(&socket)?;
+        sockets::prepare(&socket, hub.limits.keepalive_s)?;
         let conn = hub.insert(socket, Phase::Open)?;
         self.update_interest(hub, conn);
         Ok(conn)
@@ -271,8 +271,9 @@ impl EpollDriver {
 
     fn connected(&mut self, hub: &mut Hub, conn: ConnId) {
         let connection = hub.connections.get_mut(conn).expect("checked by the caller");
+        let socket = connection.socket.as_ref().expect("open until finished");
         // Ignore errors: a socket without these options still works.
-        let _ = sockets::prepare(connection.socket.as_ref().expect("open until finished"));
+        let _ = sockets::prepare(socket, hub.limits.keepalive_s);
         connection.phase = Phase::Open;
         hub.events.push_back(Event::Connected { conn });
         self.update_interest(hub, conn);

@@ -83,10 +83,6 @@ pub(crate) const OUTPUT_CORK_US_MAX: u64 = 200;
 pub(crate) const OUTPUT_CORK_BYTES_MAX: usize = 32 << 10;
 /// Pause before accepting again after descriptors ran out.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
-/// Idle time before the first TCP keepalive probe.
-pub(crate) const KEEPALIVE_IDLE_S: u64 = 300;
-/// Interval between keepalive probes.
-pub(crate) const KEEPALIVE_INTERVAL_S: u64 = 100;
 /// Unanswered probes after which a peer is considered dead.
 pub(crate) const KEEPALIVE_PROBES_MAX: u32 = 3;
 /// Number of times that a dropped driver waits for the kernel to release its buffers.
@@ -103,6 +99,8 @@ pub struct Limits {
     pub linger_ms: u64,
     /// TLS handshake timeout.
     pub handshake_ms: u64,
+    /// Idle time before the first TCP keepalive probe; 0 disables the probes.
+    pub keepalive_s: u16,
     /// Number of receive blocks per driver; a power of two, at most 32768.
     pub receive_blocks: u16,
     /// Length of one receive block.
@@ -116,6 +114,7 @@ impl Default for Limits {
             output_low_water_bytes: 64 << 10,
             linger_ms: 5_000,
             handshake_ms: 10_000,
+            keepalive_s: 300,
             receive_blocks: 32,
             receive_block_bytes: 128 << 10,
         }

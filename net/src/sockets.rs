@@ -7,18 +7,23 @@ use std::time::Duration;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
-use crate::limits::{KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX};
+use crate::limits::KEEPALIVE_PROBES_MAX;
 
-/// Enables `TCP_NODELAY` and keepalive. Unix sockets need neither.
-pub(crate) fn prepare(socket: impl AsFd) -> io::Result<()> {
+/// Enables `TCP_NODELAY` and, unless `keepalive_s` is 0, keepalive. A dead peer is noticed after
+/// twice that time. Unix sockets need neither.
+pub(crate) fn prepare(socket: impl AsFd, keepalive_s: u16) -> io::Result<()> {
     let socket = SockRef::from(&socket);
     if !matches!(socket.domain()?, Domain::IPV4 | Domain::IPV6) {
         return Ok(());
     }
     socket.set_tcp_nodelay(true)?;
+    if keepalive_s == 0 {
+        return Ok(());
+    }
+    let interval_s = (u32::from(keepalive_s) / KEEPALIVE_PROBES_MAX).max(1);
     let keepalive = TcpKeepalive::new()
-        .with_time(Duration::from_secs(KEEPALIVE_IDLE_S))
-        .with_interval(Duration::from_secs(KEEPALIVE_INTERVAL_S))
+        .with_time(Duration::from_secs(keepalive_s.into()))
+        .with_interval(Duration::from_secs(interval_s.into()))
         .with_retries(KEEPALIVE_PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)
 }
@@ -80,10 +85,14 @@ mod tests {
     #[test]
     fn tcp_sockets_get_their_options_and_unix_sockets_none() {
         let tcp = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        prepare(&tcp).unwrap();
-        assert!(tcp.tcp_nodelay().unwrap() && tcp.keepalive().unwrap());
-        assert_eq!(tcp.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
-        prepare(Socket::new(Domain::UNIX, Type::STREAM, None).unwrap()).unwrap();
+        prepare(&tcp, 0).unwrap();
+        assert!(tcp.tcp_nodelay().unwrap() && !tcp.keepalive().unwrap());
+        for seconds in [1, 300, 32_767] {
+            prepare(&tcp, seconds).unwrap();
+            assert!(tcp.keepalive().unwrap());
+            assert_eq!(tcp.tcp_keepalive_time().unwrap(), Duration::from_secs(seconds.into()));
+        }
+        prepare(Socket::new(Domain::UNIX, Type::STREAM, None).unwrap(), 300).unwrap();
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl UringDriver {
 
     pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
         sockets::set_nonblocking(&socket, true)?;
-        sockets::prepare(&socket)?;
+        sockets::prepare(&socket, hub.limits.keepalive_s)?;
         let conn = hub.insert(socket, Phase::Open)?;
         self.arm_receive(hub, conn);
         Ok(conn)
@@ -527,7 +527,7 @@ impl UringDriver {
             return hub.connect_failed(conn, error);
         }
         // Ignore errors: a socket without these options still works.
-        let _ = sockets::prepare(socket);
+        let _ = sockets::prepare(socket, hub.limits.keepalive_s);
         connection.phase = Phase::Open;
         hub.events.push_back(Event::Connected { conn });
         self.arm_receive(hub, conn);

@@ -135,7 +135,8 @@ fn has_only_tls(node_config: &Config) -> bool {
 /// The address at which a node with this configuration is reachable from its own host.
 pub(crate) fn local_address(node_config: &Config, port: u16) -> String {
     let is_local = |ip: &&IpAddr| ip.is_loopback() || ip.is_unspecified();
-    let ip = match node_config.bind.iter().find(is_local).or(node_config.bind.first()) {
+    let addresses = node_config.addresses_of(port);
+    let ip = match addresses.iter().find(is_local).or(addresses.first()) {
         Some(IpAddr::V6(ip)) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         Some(ip) if !ip.is_unspecified() => *ip,
         _ => Ipv4Addr::LOCALHOST.into(),

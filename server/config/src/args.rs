@@ -29,6 +29,8 @@ pub(crate) struct Arguments {
     pub ignored: Vec<String>,
     /// `--port 0` or `-p 0` was given, which disables TCP in Redis and memcached.
     pub has_port_zero: bool,
+    /// memcached's `-l` was given.
+    pub has_memcached_address: bool,
     /// The peers were given as `--cache-nodes`.
     pub has_cache_nodes: bool,
     /// There is only `-v`, which is verbose in memcached but prints the version in Redis.
@@ -91,6 +93,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     let memcached = memcached.map_err(ConfigError::one)?;
     found.has_port_zero |=
         memcached.values.iter().any(|(name, text)| *name == "memcached-port" && text == "0");
+    found.has_memcached_address = memcached.values.iter().any(|(name, _)| *name == "bind");
     found.values.extend(memcached.values);
     found.ignored.extend(memcached.ignored);
     let args =

@@ -124,6 +124,8 @@ fn toml_text(value: &DeValue<'_>) -> Result<String, &'static str> {
         DeValue::Integer(number) if number.radix() == 10 => {
             Ok(number.as_str().replace('_', "").trim_start_matches('+').to_string())
         }
+        // Permissions are read as octal digits.
+        DeValue::Integer(number) if number.radix() == 8 => Ok(format!("0o{}", number.as_str())),
         DeValue::Integer(number) => {
             let number = u64::from_str_radix(&number.as_str().replace('_', ""), number.radix());
             number.map(|number| number.to_string()).map_err(|_| SCALAR)

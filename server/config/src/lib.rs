@@ -22,6 +22,7 @@ pub mod kept;
 mod load;
 mod memcached_flags;
 mod output_limits;
+mod ports;
 mod redis_conf;
 mod redis_files;
 pub mod redis_names;
@@ -54,6 +55,7 @@ pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
 pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
 pub use output_limits::{OutputLimit, OutputLimits};
+pub use ports::LoopbackPorts;
 pub use redis_files::RedisFiles;
 pub use rewrite::rewrite_file;
 pub use save::{SaveRule, SaveRules};
@@ -61,7 +63,7 @@ pub use secrets::ClusterSecrets;
 pub use settings::DATABASES_MAX;
 pub use size::MemoryLimit;
 pub use thresholds::Thresholds;
-pub use tls::TlsFiles;
+pub use tls::{CertificateUser, TlsFiles, TlsProtocols};
 
 /// Memory reserved for the process itself and for the kernel's socket buffers.
 pub const RESERVE_BYTES: u64 = 32 << 20;
@@ -91,8 +93,10 @@ pub struct Config {
     /// How long an idle shard busy-polls the NIC before it sleeps; 0 disables busy polling.
     pub busy_poll_us: u32,
 
-    /// Addresses to listen on; never empty.
+    /// Addresses to listen on; never empty. See `addresses_of`.
     pub bind: Vec<IpAddr>,
+    /// The ports to which `bind` does not apply.
+    pub loopback_ports: LoopbackPorts,
     /// RESP port; 0 disables it.
     pub resp_port: u16,
     /// memcached port; 0 disables it.
@@ -111,6 +115,10 @@ pub struct Config {
     pub tls: TlsFiles,
     /// Path of the Unix socket for RESP.
     pub unix_socket: Option<PathBuf>,
+    /// Its permission bits.
+    pub unix_socket_mode: u32,
+    /// Seconds of silence after which a TCP connection is probed; 0 means never.
+    pub tcp_keepalive_s: u16,
     /// Whether non-loopback addresses may be bound without a password.
     pub insecure: bool,
 
@@ -120,6 +128,8 @@ pub struct Config {
     pub http_rate_max: u32,
     /// Maximum size of an HTTP request body, in bytes.
     pub http_body_max: u64,
+    /// `None` means `auto`; see `http_port_serves_only_probes`.
+    pub http_probes_only: Option<bool>,
 
     /// Password of the default user.
     pub requirepass: Option<String>,
@@ -268,6 +278,7 @@ impl Default for Config {
             driver: DriverChoice::Auto,
             busy_poll_us: 0,
             bind: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
+            loopback_ports: LoopbackPorts::default(),
             resp_port: 6379,
             memcached_port: 11211,
             http_port: 8080,
@@ -277,10 +288,13 @@ impl Default for Config {
             tls_cluster: false,
             tls: TlsFiles::default(),
             unix_socket: None,
+            unix_socket_mode: settings::SOCKET_MODE_DEFAULT,
+            tcp_keepalive_s: 300,
             insecure: false,
             cors_origins: Vec::new(),
             http_rate_max: 0,
             http_body_max: 10 << 20,
+            http_probes_only: None,
             requirepass: None,
             acl_file: None,
             maxclients: 10_000,
@@ -487,6 +501,33 @@ impl Config {
     /// start-up.
     pub fn truncates_corrupt_aof(&self) -> bool {
         self.recover == RecoveryMode::Truncate
+    }
+
+    /// The addresses on which one of the node's ports listens.
+    pub fn addresses_of(&self, port: u16) -> Vec<IpAddr> {
+        let LoopbackPorts { resp, memcached, http } = self.loopback_ports;
+        let is_derived = self.cluster_client_port.is_none() && port == self.cluster_port();
+        let is_confined = resp && (port == self.resp_port || is_derived)
+            || memcached && port == self.memcached_port
+            || http && port == self.http_port;
+        if is_confined { ports::loopback_of(&self.bind) } else { self.bind.clone() }
+    }
+
+    /// Whether any port for clients uses TLS.
+    pub fn has_tls_port(&self) -> bool {
+        [self.tls_port, self.memcached_tls_port, self.http_tls_port] != [0; 3]
+    }
+
+    /// Whether there are TLS ports, and their clients must present a certificate (mutual TLS).
+    pub fn requires_client_certificates(&self) -> bool {
+        self.has_tls_port() && self.tls.client_certificates() == ClientCertificates::Yes
+    }
+
+    /// Whether the plaintext HTTP port serves only probes and metrics. By default it does where
+    /// it would be a way around client certificates.
+    pub fn http_port_serves_only_probes(&self) -> bool {
+        let is_bypass = self.resp_port == 0 || self.loopback_ports.http;
+        self.http_probes_only.unwrap_or(is_bypass && self.requires_client_certificates())
     }
 
     /// The port advertised to standalone clients: the TLS port if the plaintext port is disabled.

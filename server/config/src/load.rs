@@ -14,7 +14,7 @@ use super::error::{ConfigError, Origin, nearest};
 use super::redis_conf::{self, INCLUDES_MAX, Translation};
 use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
-use super::{Config, file, memcached_flags, rules, sections, settings};
+use super::{Config, file, memcached_flags, ports, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
 pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
@@ -38,9 +38,6 @@ const NON_SETTING_VARS: [&str; 10] = [
     "VELODROME_SKIPS",
     "VELODROME_KILLS",
 ];
-
-/// The ports that are enabled by default.
-const DEFAULT_PORTS: [&str; 3] = ["resp-port", "memcached-port", "http-port"];
 
 /// The settings that list the nodes of a cluster.
 const NODE_LISTS: [&str; 2] = ["peers", "join"];
@@ -70,6 +67,13 @@ impl Format {
     }
 }
 
+/// A server whose configuration file a node can start from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Server {
+    Redis,
+    Memcached,
+}
+
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -94,8 +98,10 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The path of the configuration file; empty if there is none.
     pub file: String,
+    /// The server for which that file was written, if not this one.
+    pub(crate) replaces: Option<Server>,
     /// By the name of the setting.
-    origins: BTreeMap<&'static str, Origin>,
+    pub(crate) origins: BTreeMap<&'static str, Origin>,
     /// The `NODE_LISTS` as they were written, because parsing reduces a remote URL to its host.
     node_lists: BTreeMap<&'static str, String>,
     /// Only while the sources are applied: any problem fails the load.
@@ -139,7 +145,7 @@ impl Config {
     pub fn from_environment() -> Config {
         let mut loaded = Loaded::new(Action::Start);
         loaded.apply_file_and_environment(&environment(), None, &read_to_limit);
-        loaded.close_default_ports(false);
+        ports::restrict_unnamed(&mut loaded, &Arguments::default());
         loaded.config
     }
 
@@ -161,7 +167,7 @@ impl Config {
         loaded.apply_file_and_environment(&env, arguments.file.clone(), read_file);
         loaded.warn_unknown_variables(&env);
         loaded.apply_flags(&arguments);
-        loaded.close_default_ports(arguments.has_port_zero);
+        ports::restrict_unnamed(&mut loaded, &arguments);
         loaded.report_ignored("the command line", arguments.ignored.clone());
         if arguments.is_only_verbose {
             loaded
@@ -217,6 +223,7 @@ impl Loaded {
             notices: Vec::new(),
             warnings: Vec::new(),
             file: String::new(),
+            replaces: None,
             origins: settings::all().map(|(_, setting)| (setting.name, Origin::Default)).collect(),
             node_lists: BTreeMap::new(),
             problems: Vec::new(),
@@ -265,48 +272,13 @@ impl Loaded {
     }
 
     /// Parses `text` into `setting` and records its origin. An invalid value goes to `problems`.
-    fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
+    pub(crate) fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
         if NODE_LISTS.contains(&setting.name) {
             self.node_lists.insert(setting.name, text.into());
         }
         match (setting.set)(&mut self.config, text) {
             Ok(()) => _ = self.origins.insert(setting.name, origin),
             Err(reason) => self.problems.push(origin.error_message(&reason)),
-        }
-    }
-
-    /// Disables the ports that are still at their defaults if TCP was disabled with `port 0`, as in
-    /// Redis and memcached. Such operators rely on socket permissions or TLS and do not expect
-    /// other listeners. Our own `--resp-port 0` disables only that port, and `--port 0` only HTTP,
-    /// unless a Unix socket or a TLS port is configured.
-    fn close_default_ports(&mut self, has_port_zero: bool) {
-        let Config { resp_port, tls_port, memcached_tls_port, .. } = self.config;
-        let has_protected_resp = self.config.unix_socket.is_some() || tls_port != 0;
-        let has_socket_or_tls = has_protected_resp || memcached_tls_port != 0;
-        let flag = || Some(Origin::Flag("port".into()));
-        let closed_by = match &self.origins["resp-port"] {
-            file @ Origin::File { key, .. } if key == "port" && resp_port == 0 => {
-                Some(file.clone())
-            }
-            Origin::Default if has_port_zero && has_socket_or_tls => flag(),
-            Origin::Flag(_) if has_port_zero && resp_port == 0 => flag(),
-            _ => None,
-        };
-        for name in DEFAULT_PORTS {
-            match &closed_by {
-                _ if self.origins[name] != Origin::Default => {}
-                Some(origin) => {
-                    self.apply(settings::named(name), "0", origin.clone());
-                    self.notices.push(format!(
-                        "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
-                    ));
-                }
-                // A plaintext port bypasses the protection of the Unix socket or of TLS.
-                None if resp_port == 0 && has_protected_resp => self.warnings.push(format!(
-                    "resp-port is 0, but {name} is open: disable it with --{name} 0"
-                )),
-                None => {}
-            }
         }
     }
 
@@ -396,6 +368,7 @@ impl Loaded {
     }
 
     fn apply_memcached_conf(&mut self, path: &str, flags: Vec<String>) {
+        self.replaces = Some(Server::Memcached);
         let extracted = match memcached_flags::extract(flags, |_| false) {
             Ok(extracted) => extracted,
             Err(reason) => return self.problems.push(format!("{path}: {reason}")),
@@ -417,6 +390,7 @@ impl Loaded {
     /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
     /// eviction, and snapshots.
     fn apply_redis_conf(&mut self, path: &str, text: &str, read_file: ReadFile<'_>) {
+        self.replaces = Some(Server::Redis);
         self.config.eviction = velodrome_engine::Policy::NoEviction;
         self.config.stop_writes_on_bgsave_error = true;
         let (mut unused, mut lists) = (Vec::new(), BTreeMap::new());
@@ -599,7 +573,9 @@ mod tests {
                 "unix-socket" | "data-dir" => "/tmp/x",
                 "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => "/tmp/x",
                 "tls-auth-clients" => "optional",
-                "tls-cluster" => "yes",
+                "tls-auth-clients-user" => "CN",
+                "tls-protocols" => "TLSv1.3",
+                "tls-cluster" | "http-probes-only" => "yes",
                 "insecure" | "port-per-core" | "appendonly" => "yes",
                 "stop-writes-on-bgsave-error" => "yes",
                 "appendfsync" => "always",
@@ -631,8 +607,8 @@ mod tests {
                 "bf-error-rate" => "0.1",
                 _ => "7",
             };
-            let needs =
-                (setting.name == "sentinel-tls-port").then_some(("VELODROME_TLS_PORT", "8"));
+            let needs = ["sentinel-tls-port", "tls-auth-clients-user"].contains(&setting.name);
+            let needs = needs.then_some(("VELODROME_TLS_PORT", "8"));
             let paths: Vec<_> = paths.into_iter().chain(needs).collect();
             let flag = format!("--{}", setting.name);
             let by_env = load(&[], &[&[(&*setting.env_name(), text)], &paths[..]].concat(), None)
@@ -785,6 +761,48 @@ mod tests {
         check_rejected(&[], &[], Some("port 0\n"), &["every port is 0"]);
         let warnings = load(&["--resp-port=0", "--unix-socket=s"], &[], None).unwrap().warnings;
         assert!(warnings[1].contains("http-port is open"), "{warnings:?}");
+    }
+
+    #[test]
+    fn ports_that_were_not_named_do_not_bypass_protection() {
+        let env = [
+            ("VELODROME_BIND", "0.0.0.0"),
+            ("VELODROME_INSECURE", "yes"),
+            ("VELODROME_TLS_CERT_FILE", "c"),
+            ("VELODROME_TLS_KEY_FILE", "k"),
+        ];
+        let (redis, memcached) = (Some("timeout 0\n"), Some("-m 64\n"));
+        for (flags, file, expected) in [
+            ("", None, "network network network"),
+            ("", Some("timeout = 0"), "network network network"),
+            ("", redis, "network loopback loopback"),
+            ("--http-port 8080", redis, "network loopback network"),
+            ("", Some("memcached-port 11211\n"), "network network loopback"),
+            ("", memcached, "loopback network loopback"),
+            ("--resp-port 6379", memcached, "network network loopback"),
+            ("-l 10.0.0.1", None, "loopback network loopback"),
+            ("MUTUAL", None, "network network network"),
+            ("MUTUAL", redis, "network closed loopback-probes"),
+            ("MUTUAL", memcached, "closed network loopback-probes"),
+            ("MUTUAL --resp-port 0", None, "closed closed loopback-probes"),
+            ("MUTUAL --resp-port 0 --http-port 80", None, "closed closed network-probes"),
+            ("MUTUAL --resp-port 0 --memcached-port 1", None, "closed network loopback-probes"),
+            ("MUTUAL --resp-port 0 --http-probes-only no", None, "closed closed loopback"),
+            ("MUTUAL --resp-port 0 --tls-auth-clients no", None, "closed network network"),
+        ] {
+            let flags = flags.replace("MUTUAL", "--tls-port 6380 --tls-ca-cert-file ca");
+            let words: Vec<&str> = flags.split_whitespace().collect();
+            let config = load(&words, &env, file).unwrap().config;
+            let reach = |port| match port {
+                0 => "closed",
+                _ if config.addresses_of(port).iter().all(|ip| ip.is_loopback()) => "loopback",
+                _ => "network",
+            };
+            let found = [config.resp_port, config.memcached_port, config.http_port].map(reach);
+            let probes = if config.http_port_serves_only_probes() { "-probes" } else { "" };
+            assert_eq!(found.join(" ") + probes, expected, "{flags} {file:?}");
+            assert_eq!(reach(config.cluster_port()), found[0], "{flags} {file:?}");
+        }
     }
 
     #[test]

@@ -291,7 +291,7 @@ mod tests {
             lfu-log-factor masterauth masteruser maxmemory-eviction-tenacity repl-backlog-size \
             repl-timeout syslog-enabled syslog-ident socket-mark-id shutdown-timeout latency-tracking \
             cluster-node-timeout cluster-config-file cluster-announce-ip tls-ciphers tls-replication \
-            tls-session-caching tls-protocols client-query-buffer-limit server_cpulist crash-log-enabled \
+            tls-session-caching client-query-buffer-limit server_cpulist crash-log-enabled \
             enable-debug-command propagation-error-behavior ignore-warnings locale-collate";
         for name in names.split_whitespace() {
             assert_eq!(translate(name, &["1".into()]), Translation::Ignored, "{name}");

@@ -1,7 +1,7 @@
 //! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
 
 use super::settings::{self, max_memory_without_minimum};
-use super::{Config, LogLevel, address, kept, rules, size};
+use super::{Config, LogLevel, address, kept, ports, rules, size};
 
 /// What a CONFIG parameter maps to.
 #[derive(Clone, Copy)]
@@ -82,10 +82,12 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("tls-key-file", Mutable("tls-key-file")),
     ("tls-ca-cert-file", Mutable("tls-ca-cert-file")),
     ("tls-auth-clients", Mutable("tls-auth-clients")),
-    ("unixsocketperm", Fixed("600")),
+    ("tls-auth-clients-user", Mutable("tls-auth-clients-user")),
+    ("tls-protocols", Mutable("tls-protocols")),
+    ("unixsocketperm", Immutable("unix-socket-mode")),
+    ("tcp-keepalive", Immutable("tcp-keepalive")),
     ("cluster-enabled", Fixed("no")),
     ("daemonize", Fixed("no")),
-    ("tcp-keepalive", Fixed("300")),
     ("tcp-backlog", Fixed("511")),
     ("supervised", Fixed("no")),
     ("logfile", Fixed("")),
@@ -240,6 +242,12 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     if let Some(reason) = rules::missing_certificate(&next) {
         return Err(failed("tls-cert-file", &reason));
+    }
+    if let Some(reason) = rules::certificate_user_without_certificates(&next) {
+        return Err(failed("tls-auth-clients-user", &reason));
+    }
+    if let Some(reason) = ports::bypass_until_restart(config, &next) {
+        return Err(failed("tls-auth-clients", reason));
     }
     if let Some(reason) = rules::invalid_compression_level(&next) {
         return Err(failed("compression-level", &reason));

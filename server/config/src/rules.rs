@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use velodrome_engine::Codec;
 
-use super::{ClientCertificates, CompressionChoice, Config, kept};
+use super::{CertificateUser, ClientCertificates, CompressionChoice, Config, kept};
 
 /// How long a node may take to acknowledge a health check. The check interval must be longer.
 pub const HEALTH_REPLY_MS_MAX: u64 = 100;
@@ -128,8 +128,7 @@ pub fn sentinel_without_redis_port(config: &Config) -> Option<String> {
 /// certificates.
 pub fn missing_certificate(config: &Config) -> Option<String> {
     let files = &config.tls;
-    let ports = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
-    let is_on = config.tls_cluster || ports.iter().any(|port| *port != 0);
+    let is_on = config.tls_cluster || config.has_tls_port();
     let has_none = files.certificate.is_none() && files.key.is_none();
     if (files.certificate.is_none() || files.key.is_none()) && (is_on || !has_none) {
         return Some(
@@ -140,6 +139,16 @@ pub fn missing_certificate(config: &Config) -> Option<String> {
         config.tls_cluster || files.client_certificates() != ClientCertificates::No;
     (verifies_peers && files.ca_certificates.is_none()).then(|| {
         "tls-auth-clients and tls-cluster require CA certificates: set tls-ca-cert-file".into()
+    })
+}
+
+/// Clients can be logged in by their certificates only if they are asked for them.
+pub(crate) fn certificate_user_without_certificates(config: &Config) -> Option<String> {
+    let asks = config.has_tls_port() && config.tls.client_certificates() != ClientCertificates::No;
+    (config.tls.auth_clients_user != CertificateUser::Off && !asks).then(|| {
+        "tls-auth-clients-user: no client is asked for a certificate: set tls-port and \
+         tls-ca-cert-file, and tls-auth-clients to yes or optional"
+            .into()
     })
 }
 
@@ -186,6 +195,7 @@ pub fn violations(config: &Config) -> Vec<String> {
         no_listener(config),
         sentinel_without_redis_port(config),
         missing_certificate(config),
+        certificate_user_without_certificates(config),
         invalid_compression_level(config),
         kept::invalid_databases(config),
         missing_colocated_database(config),

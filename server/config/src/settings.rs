@@ -1,8 +1,8 @@
 //! The table of all settings, in the sections of `--help`.
 //!
 //! Flags, environment variables, file keys, `--help` and `--check-config` all come from this table.
-//! Each field of `Config` has exactly one row (each threshold, for `alerts`), and no two rows share a
-//! name.
+//! Each field of `Config` that can be set has exactly one row (each threshold, for `alerts`), and no
+//! two rows share a name.
 
 use velodrome_engine::{Codec, Policy};
 use velodrome_tuning::limits::SHARDS_MAX;
@@ -23,9 +23,14 @@ use super::secrets::ClusterSecrets;
 use super::setting::{Alias, Kind, Setting, field, plain};
 use super::size::{self, MemoryLimit, parse_ms, show_seconds};
 use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
+use super::tls::{CertificateUser, TlsProtocols};
 
 /// The kernel's upper limit on the busy-poll timeout.
 const BUSY_POLL_US_MAX: u32 = 10_000;
+/// The kernel's upper limit on the idle time before a keepalive probe.
+const KEEPALIVE_S_MAX: u16 = 32_767;
+/// Only the node's own user can connect to its Unix socket.
+pub(crate) const SOCKET_MODE_DEFAULT: u32 = 0o600;
 
 /// The headings of `--help` in order, each with its settings.
 pub(crate) const HELP_SECTIONS: [(&str, &[Setting]); 10] = [
@@ -57,7 +62,7 @@ pub(crate) fn named(name: &str) -> &'static Setting {
     find(name).expect("the setting exists").0
 }
 
-const NETWORK: [Setting; 6] = [
+const NETWORK: [Setting; 8] = [
     Setting::new(
         "bind",
         "ADDR",
@@ -90,10 +95,24 @@ const NETWORK: [Setting; 6] = [
     Setting::new(
         "unix-socket",
         "PATH",
-        "Also accept Redis clients on this Unix socket, created with mode 0600",
+        "Also accept Redis clients on this Unix socket",
         field!(unix_socket, path, show_path),
     )
     .aliases(&[plain("unixsocket")]),
+    Setting::new(
+        "unix-socket-mode",
+        "OCTAL",
+        "Permissions of the Unix socket, such as 770 to admit its group",
+        field!(unix_socket_mode, socket_mode, |mode| format!("{mode:o}")),
+    )
+    .aliases(&[plain("unixsocketperm")]),
+    Setting::new(
+        "tcp-keepalive",
+        "SECONDS",
+        "Send TCP keepalive probes on Redis and memcached connections that have been silent for \
+         this long; 0 disables them",
+        field!(tcp_keepalive_s, |text| parse_integer(text, 0, KEEPALIVE_S_MAX)),
+    ),
     Setting::new(
         "insecure",
         "",
@@ -104,7 +123,7 @@ const NETWORK: [Setting; 6] = [
     .kind(Kind::Switch),
 ];
 
-const TLS: [Setting; 8] = [
+const TLS: [Setting; 10] = [
     Setting::new(
         "tls-port",
         "PORT",
@@ -151,6 +170,20 @@ const TLS: [Setting; 8] = [
         field!(tls.auth_clients, |text| auto_or(text, ClientCertificates::parse), show_auto),
     ),
     Setting::new(
+        "tls-auth-clients-user",
+        "FIELD",
+        "Log a client in as the ACL user that its certificate names: CN for the common name, URI \
+         for a subject alternative name, or off",
+        field!(tls.auth_clients_user, CertificateUser::parse, |it| CertificateUser::name(it)
+            .into()),
+    ),
+    Setting::new(
+        "tls-protocols",
+        "LIST",
+        "TLS versions to accept: TLSv1.2, TLSv1.3 or both",
+        field!(tls.protocols, TlsProtocols::parse, |it| TlsProtocols::name(it).into()),
+    ),
+    Setting::new(
         "tls-cluster",
         "CHOICE",
         "Use mutual TLS between cluster nodes: yes or no. Every node needs a certificate signed \
@@ -159,7 +192,7 @@ const TLS: [Setting; 8] = [
     ),
 ];
 
-const HTTP: [Setting; 3] = [
+const HTTP: [Setting; 4] = [
     Setting::new(
         "cors-origins",
         "ORIGIN",
@@ -179,6 +212,15 @@ const HTTP: [Setting; 3] = [
         "SIZE",
         "Maximum size of an HTTP request body, up to 64mb",
         field!(http_body_max, |text| size_between(text, 1, HTTP_BODY_MAX), size::show),
+    ),
+    Setting::new(
+        "http-probes-only",
+        "CHOICE",
+        "Serve only health checks and metrics on --http-port: yes, no, or auto, which means yes \
+         where that port would bypass client certificates",
+        field!(http_probes_only, |text| auto_or(text, parse_bool), |it: Option<bool>| {
+            show_auto(it.map(show_bool))
+        }),
     ),
 ];
 
@@ -853,6 +895,15 @@ fn cluster_mode(text: &str) -> Result<ClusterMode, String> {
     match text.trim().eq_ignore_ascii_case("emulated") {
         true => Ok(ClusterMode::Forward),
         false => ClusterMode::parse(text),
+    }
+}
+
+/// Parses permission bits. As in Redis, 0 means the default.
+fn socket_mode(text: &str) -> Result<u32, String> {
+    match u32::from_str_radix(text.trim().trim_start_matches("0o"), 8) {
+        Ok(0) => Ok(SOCKET_MODE_DEFAULT),
+        Ok(mode @ ..=0o777) => Ok(mode),
+        _ => Err(format!("'{text}' is invalid: expected octal permissions, such as 770")),
     }
 }
 

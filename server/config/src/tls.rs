@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::ClientCertificates;
 
-/// Certificate paths and the client authentication mode.
+/// Certificate paths, and the rules for TLS handshakes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// This node's certificate, followed by any intermediate certificates.
@@ -15,6 +15,10 @@ pub struct TlsFiles {
     pub ca_certificates: Option<PathBuf>,
     /// Whether clients must present a certificate; see `client_certificates`.
     pub auth_clients: Option<ClientCertificates>,
+    /// The part of a client's certificate that names its ACL user.
+    pub auth_clients_user: CertificateUser,
+    /// The protocol versions that are accepted.
+    pub protocols: TlsProtocols,
 }
 
 impl TlsFiles {
@@ -25,5 +29,90 @@ impl TlsFiles {
             Some(_) => ClientCertificates::Yes,
             None => ClientCertificates::No,
         })
+    }
+}
+
+/// The part of a client's certificate that names its ACL user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CertificateUser {
+    /// A certificate logs no client in.
+    #[default]
+    Off,
+    /// The subject's common name.
+    CommonName,
+    /// A URI among the subject's alternative names.
+    Uri,
+}
+
+impl CertificateUser {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let mut all = [Self::Off, Self::CommonName, Self::Uri].into_iter();
+        all.find(|it| it.name().eq_ignore_ascii_case(text.trim()))
+            .ok_or_else(|| format!("'{text}' is invalid: expected one of off, CN, URI"))
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::CommonName => "CN",
+            Self::Uri => "URI",
+        }
+    }
+}
+
+/// The TLS versions that are accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsProtocols {
+    /// TLS 1.2 and 1.3.
+    #[default]
+    Both,
+    /// Only TLS 1.2.
+    Tls12,
+    /// Only TLS 1.3.
+    Tls13,
+}
+
+impl TlsProtocols {
+    /// Parses a list such as `TLSv1.2 TLSv1.3`. It may name older versions, which are never offered.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let lower = text.to_ascii_lowercase();
+        let names: Vec<_> = lower.split([' ', ',']).filter(|it| !it.is_empty()).collect();
+        let are_known =
+            names.iter().all(|it| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(it));
+        match (names.contains(&"tlsv1.2"), names.contains(&"tlsv1.3")) {
+            _ if names.is_empty() => Ok(Self::Both),
+            (true, true) if are_known => Ok(Self::Both),
+            (true, false) if are_known => Ok(Self::Tls12),
+            (false, true) if are_known => Ok(Self::Tls13),
+            _ => Err(format!("'{text}' is invalid: expected TLSv1.2, TLSv1.3 or both")),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Both => "TLSv1.2 TLSv1.3",
+            Self::Tls12 => "TLSv1.2",
+            Self::Tls13 => "TLSv1.3",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_protocols_needs_one_that_is_offered() {
+        use TlsProtocols::{Both, Tls12, Tls13};
+        for (text, expected) in [
+            ("", Some(Both)),
+            ("TLSv1.3,tlsv1.2", Some(Both)),
+            ("TLSv1 TLSv1.1 TLSv1.2", Some(Tls12)),
+            ("TLSv1.3", Some(Tls13)),
+            ("TLSv1.1", None),
+            ("TLSv1.2 TLS1.3", None),
+        ] {
+            assert_eq!(TlsProtocols::parse(text).ok(), expected, "{text}");
+        }
     }
 }

@@ -1,7 +1,9 @@
 //! The addresses on which clients reach the node.
 
+use std::fs::{self, Permissions};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use velodrome_config::{Config, rules};
@@ -85,6 +87,8 @@ pub(crate) fn bind(
     if let Some(path) = &config.unix_socket {
         let socket = bind_unix(path, LISTEN_BACKLOG, "--unix-socket");
         let socket = socket.map_err(|error| error.to_string())?;
+        fs::set_permissions(path, Permissions::from_mode(config.unix_socket_mode))
+            .map_err(|error| format!("--unix-socket-mode: {}: {error}", path.display()))?;
         let kind = ListenerKind { service: redis, is_encrypted: false };
         listeners.push(Listener { name: path.display().to_string(), socket, kind });
     }
@@ -147,8 +151,8 @@ fn listen_within(
 ) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::new();
     for &(port, flag, service, is_encrypted) in ports.iter().filter(|(port, ..)| *port != 0) {
-        for address in &config.bind {
-            let address = SocketAddr::new(*address, port);
+        for address in config.addresses_of(port) {
+            let address = SocketAddr::new(address, port);
             let socket = bind_with_retry(address, flag, retry_ms)?;
             let kind = ListenerKind { service, is_encrypted };
             listeners.push(Listener { name: address.to_string(), socket, kind });
@@ -199,7 +203,7 @@ pub(crate) fn describe(config: &Config) -> String {
         ("https://", config.http_tls_port, "/"),
     ];
     let tcp = ports.iter().filter(|(_, port, _)| *port != 0).flat_map(|(scheme, port, end)| {
-        let addresses = config.bind.iter().map(|address| SocketAddr::new(*address, *port));
+        let addresses = config.addresses_of(*port).into_iter().map(|ip| SocketAddr::new(ip, *port));
         addresses.map(move |address| format!("{scheme}{address}{end}"))
     });
     let unix = config.unix_socket.iter().map(|path| path.display().to_string());
