@@ -190,7 +190,7 @@ mod tests {
         };
         let mut cluster = Cluster::alone(info(1));
         cluster.apply(Change::Join(info(2)));
-        for (node, eviction, limit) in [(1, "lfu", "50%"), (2, "lru", "30%")] {
+        for (node, eviction, limit) in [(1, "lfu", "50%"), (2, "auto", "30%")] {
             let mut config = Config::default();
             let pairs = [("maxmemory-policy", eviction), ("keep-memory-max", limit)];
             redis_names::set(&mut config, &pairs).unwrap();

@@ -185,6 +185,8 @@ pub struct Config {
     pub max_items: Option<u64>,
     /// The eviction policy.
     pub eviction: velodrome_engine::Policy,
+    /// Whether that policy was named, unlike `auto`.
+    pub is_eviction_named: bool,
     /// The databases whose keys are never evicted.
     pub keep_databases: DatabaseSet,
     /// The databases in which keys without a hash tag share a slot.
@@ -321,6 +323,7 @@ impl Default for Config {
             max_memory: MemoryLimit::Auto,
             max_items: None,
             eviction: velodrome_engine::Policy::Lru,
+            is_eviction_named: false,
             keep_databases: DatabaseSet::NONE,
             colocate_databases: DatabaseSet::NONE,
             keep_memory: kept::LIMIT_DEFAULT,
@@ -379,6 +382,11 @@ impl Config {
     /// `50%` are relative to `machine_bytes`.
     pub fn memory_bytes_max(&self, machine_bytes: u64, default_bytes: u64) -> u64 {
         self.max_memory.bytes(machine_bytes).unwrap_or(default_bytes)
+    }
+
+    /// Whether the policy is `auto`: LRU that spares what job queues are made of.
+    pub fn spares_queues(&self) -> bool {
+        !self.is_eviction_named && self.eviction == velodrome_engine::Policy::Lru
     }
 
     /// The compression settings for the engines.

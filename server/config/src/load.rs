@@ -645,7 +645,8 @@ mod tests {
         \"peers\": [\"http://a:3001\", \"http://b:3002\"], \"virtual_nodes\": 200,
         \"health_check_interval\": 2500}";
         let from_file = load(&[], &[], Some(file)).unwrap();
-        assert_eq!((from_file.config, from_file.file.as_str()), (config.clone(), "node.conf"));
+        let expected = Config { is_eviction_named: true, ..config.clone() };
+        assert_eq!((from_file.config, from_file.file.as_str()), (expected, "node.conf"));
         assert_eq!((config.http_port, config.max_items), (8081, Some(1000)));
         assert_eq!(config.max_memory, MemoryLimit::Bytes(512 << 20));
         assert_eq!((config.default_ttl_ms, config.virtual_nodes), (60_000, 200));

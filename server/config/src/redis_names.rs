@@ -183,7 +183,7 @@ pub(crate) fn mutable_setting(parameter: &str) -> Option<&'static str> {
 /// A setting's name and value in a redis.conf. Unlike CONFIG GET, it rounds nothing.
 pub(crate) fn directive(config: &Config, setting: &'static str) -> (&'static str, String) {
     let value = match setting {
-        "eviction" => config.eviction.redis_name().into(),
+        "eviction" if !config.spares_queues() => config.eviction.redis_name().into(),
         "log-level" if config.log_level != LogLevel::Error => redis_level(config.log_level).into(),
         _ => (settings::named(setting).show)(config),
     };
@@ -206,7 +206,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             return Err(failed(name, "duplicate parameter"));
         }
         let result = match (known, parameter) {
-            // No minimum here: test suites set a tiny limit to provoke OOM errors.
+            // The node decides on a minimum: test suites set a tiny limit to provoke OOM errors.
             ("maxmemory", _) => {
                 max_memory_without_minimum(value).map(|limit| next.max_memory = limit)
             }

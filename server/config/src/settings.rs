@@ -404,10 +404,18 @@ const MEMORY: [Setting; 11] = [
     Setting::new(
         "eviction",
         "POLICY",
-        "Eviction policy once --max-memory or --max-items is reached: lru, lfu, fifo, random, \
-         ttl, s3fifo, noeviction, or a Redis maxmemory-policy such as volatile-lru. Put data \
-         that must not be lost, such as job queues, into --keep-databases",
-        field!(eviction, choice::policy, |it| Policy::name(it).into()),
+        "Eviction policy once --max-memory or --max-items is reached: auto, lru, lfu, fifo, random, \
+         ttl, s3fifo, noeviction, or a Redis maxmemory-policy such as volatile-lru. auto is lru that \
+         spares job queues, up to half of the memory",
+        (
+            |config, text| {
+                let is_named = !text.trim().eq_ignore_ascii_case("auto");
+                config.eviction = if is_named { choice::policy(text)? } else { Policy::Lru };
+                config.is_eviction_named = is_named;
+                Ok(())
+            },
+            |config| if config.spares_queues() { "auto" } else { config.eviction.name() }.into(),
+        ),
     )
     .aliases(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
     Setting::new(
@@ -436,7 +444,8 @@ const MEMORY: [Setting; 11] = [
     Setting::new(
         "default-ttl",
         "SECONDS",
-        "TTL of keys that are written without one; 0 means no expiry",
+        "TTL of keys that are written without one, except collections and counters in \
+         --keep-databases; 0 means no expiry",
         field!(default_ttl_ms, |text| parse_ms(text, 1000), show_seconds),
     )
     .env(&[plain("DEFAULT_TTL")]),
