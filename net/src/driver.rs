@@ -121,6 +121,12 @@ impl Driver {
         Ok(conn)
     }
 
+    /// The peer's certificate in DER, if it has presented one. It is verified once the connection
+    /// has received any bytes.
+    pub fn peer_certificate(&self, conn: ConnId) -> Option<&[u8]> {
+        self.hub.connections.get(conn)?.output.tls.as_ref()?.peer_certificate()
+    }
+
     /// Starts an outbound connection; `Connected` or `ConnectFailed` follows. Output may be
     /// appended at once and is sent after connecting. Fails if the connection or file descriptor
     /// limit is reached.

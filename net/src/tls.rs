@@ -52,6 +52,10 @@ impl Tls {
         self.session.is_handshaking()
     }
 
+    pub(crate) fn peer_certificate(&self) -> Option<&[u8]> {
+        Some(self.session.peer_certificates()?.first()?)
+    }
+
     /// Whether the peer's stream has ended.
     pub(crate) fn is_eof(&self) -> bool {
         self.eof

@@ -8,12 +8,14 @@
 //! | `users` | all users of the node |
 //! | `acl_file` | the format of the ACL file |
 //! | `audit` | denials and audit events |
+//! | `certificate` | the user that a client certificate names |
 //! | `keys` | roles and API keys |
 //! | `rate` | request rate limits |
 //! | `sessions` | browser sessions |
 
 pub mod acl_file;
 pub mod audit;
+mod certificate;
 mod keys;
 pub mod permission;
 mod rate;
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use self::audit::DenialLog;
 use self::users::Users;
 
+pub use certificate::initial_user;
 pub use keys::{Role, SECRET_DIGITS, is_key, new_key, new_secret};
 pub use rate::RateLimit;
 pub use sessions::Sessions;

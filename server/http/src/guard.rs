@@ -26,7 +26,7 @@ use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 
 use crate::AppState;
 use crate::gateway::{CALLER, Caller};
-use crate::listener::Peer;
+use crate::listener::{CertificateNames, Peer};
 use crate::problem::Problem;
 
 const COOKIE: &str = "velodrome-session";
@@ -36,6 +36,10 @@ const REQUEST_ID: &str = "x-request-id";
 const REQUEST_ID_LEN_MAX: usize = 64;
 /// Failed password attempts allowed per address and minute.
 const FAILED_ATTEMPTS_PER_MINUTE: u32 = 20;
+/// What the plaintext port serves with `--http-probes-only`.
+const PROBE_ROUTES: [&str; 5] = ["/health", "/ready", "/serving", "/metrics", "/metrics/json"];
+const ONLY_PROBES: &str = "This port serves only probes and metrics (--http-probes-only): use HTTPS \
+    on the --http-tls-port";
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Per-address rate limits.
@@ -84,7 +88,7 @@ fn request_id(headers: &HeaderMap) -> String {
 /// counts and logs the request.
 pub(crate) async fn wrap_request(
     app: AppState,
-    Extension(Peer { address: peer, .. }): Extension<Peer>,
+    Extension(Peer { address: peer, is_encrypted }): Extension<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -92,7 +96,11 @@ pub(crate) async fn wrap_request(
     let id = request_id(request.headers());
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
+    let is_served = is_encrypted
+        || !app.config.http_port_serves_only_probes()
+        || PROBE_ROUTES.contains(&request.uri().path());
     let mut response = match app.rate_limits.check(peer) {
+        Ok(()) if !is_served => Problem::forbidden(ONLY_PROBES).into_response(),
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
@@ -131,6 +139,7 @@ pub(crate) async fn wrap_request(
 pub(crate) async fn require_user(
     app: AppState,
     Extension(Peer { address, .. }): Extension<Peer>,
+    Extension(CertificateNames(names)): Extension<CertificateNames>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
@@ -140,7 +149,7 @@ pub(crate) async fn require_user(
         wait_for_cluster(&app).await?;
     }
     // A node that waits for its cluster goes by the users that it knew last, and may miss some.
-    let user = authenticate(&app, request.headers(), address).map_err(|problem| {
+    let user = authenticate(&app, request.headers(), address, &names).map_err(|problem| {
         if awaits_cluster(&app) { Problem::unavailable(WAITING) } else { problem }
     })?;
     let db = database(request.uri().query().unwrap_or_default(), app.config.databases)?;
@@ -197,8 +206,14 @@ pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
     user.may_run("info")
 }
 
-/// Authenticates a request by session cookie, by API key or password, or as the anonymous user.
-fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
+/// Authenticates a request by session cookie, by API key or password, by the `names` in its client
+/// certificate, or as the anonymous user.
+fn authenticate(
+    app: &AppState,
+    headers: &HeaderMap,
+    peer: IpAddr,
+    names: &[String],
+) -> Result<Arc<User>, Problem> {
     if is_cross_site(headers, &app.config.cors_origins) {
         let text = "Cross-site request rejected: allow its origin with --cors-origins";
         return Err(Problem::forbidden(text));
@@ -218,15 +233,18 @@ fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc
             Err(Problem::new(StatusCode::UNAUTHORIZED, text))
         }
     };
-    let Some(anonymous) = users.anonymous_user().filter(|_| known.is_err()) else { return known };
+    let Some(user) = access::initial_user(&users, names).filter(|_| known.is_err()) else {
+        return known;
+    };
     let host = header_text(headers, header::HOST).unwrap_or_default();
-    if !is_local_name(host, &app.config.cors_origins) {
+    // A browser verifies the node's name before it presents a certificate.
+    if names.is_empty() && !is_local_name(host, &app.config.cors_origins) {
         return Err(Problem::forbidden(
             "This host name is rejected without a password, to prevent DNS rebinding: use \
              localhost or the IP address, or set --requirepass",
         ));
     }
-    Ok(anonymous.clone())
+    Ok(user.clone())
 }
 
 /// Returns the user for an API key or password. Passwords, unlike API keys, can be guessed, so after

@@ -43,6 +43,10 @@ pub(crate) struct Peer {
     pub(crate) is_encrypted: bool,
 }
 
+/// The user names in the certificate of a request's client, if there are any.
+#[derive(Clone, Debug)]
+pub(crate) struct CertificateNames(pub(crate) Arc<[String]>);
+
 /// Serves these sockets, each paired with whether it uses TLS, until the node stops. Then drains
 /// in-flight requests.
 pub(crate) async fn serve(
@@ -98,15 +102,24 @@ impl Server {
     /// Serves the requests on one connection.
     async fn serve(self, stream: TcpStream, address: SocketAddr, _permit: OwnedSemaphorePermit) {
         let stream = match self.encrypt(stream).await {
-            Ok(stream) => TokioIo::new(stream),
+            Ok(stream) => stream,
             Err(error) => {
                 return tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port");
             }
         };
         let Self { app, router, is_encrypted } = self;
+        let certificate = match &stream {
+            Either::Left(_) => None,
+            Either::Right(stream) => stream.get_ref().1.peer_certificates().and_then(<[_]>::first),
+        };
+        let names = match app.backend.certificates().user_names(certificate.map(|it| &**it)) {
+            Ok(names) => CertificateNames(names.into()),
+            Err(error) => return tracing::warn!(%address, "{error}"),
+        };
         let peer = Peer { address: address.ip().to_canonical(), is_encrypted };
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
+            request.extensions_mut().insert(names.clone());
             router.clone().oneshot(request)
         });
         let mut http = http1::Builder::new();
@@ -114,7 +127,7 @@ impl Server {
             .header_read_timeout(HEADER_TIMEOUT)
             .max_headers(HEADERS_MAX)
             .max_buf_size(HEAD_BYTES_MAX);
-        let mut connection = std::pin::pin!(http.serve_connection(stream, service));
+        let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
         let result = tokio::select! {
             result = &mut connection => result,
             () = stopped(app.stop.clone()) => {

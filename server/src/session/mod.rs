@@ -187,6 +187,8 @@ pub(crate) struct Profile {
     /// The name by which it has asked for the master, unless that is `--sentinel-master`.
     pub(crate) master_name: Option<String>,
     pub(crate) is_encrypted: bool,
+    /// The user names in its TLS certificate; `None` until its first bytes arrive.
+    pub(crate) certificate_names: Option<Vec<String>>,
     pub(crate) no_evict: bool,
     /// CLIENT CAPA REDIRECT. It is only reported: a node forwards requests instead.
     pub(crate) follows_redirects: bool,

@@ -21,6 +21,8 @@ pub(crate) trait Wire {
     /// Takes over an accepted socket, encrypted if there is a `session`.
     fn adopt(&mut self, socket: OwnedFd, session: Option<rustls::Connection>)
     -> io::Result<ConnId>;
+    /// The verified certificate of a TLS client that has sent bytes.
+    fn peer_certificate(&self, conn: ConnId) -> Option<&[u8]>;
     /// Stops accepting connections.
     fn stop_listening(&mut self);
     /// How many connections there are.
@@ -104,6 +106,10 @@ impl Wire for Driver {
             None => Driver::adopt(self, socket),
             Some(session) => Driver::adopt_encrypted(self, socket, session),
         }
+    }
+
+    fn peer_certificate(&self, conn: ConnId) -> Option<&[u8]> {
+        Driver::peer_certificate(self, conn)
     }
 
     fn stop_listening(&mut self) {

@@ -28,6 +28,7 @@ use crate::shard::client_memory::input_bytes_max;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
 use crate::shard::worker::slow_clients::enforce_output_limit;
+use crate::shard::worker::users::log_in_by_certificate;
 
 /// One connection's input for a turn.
 #[derive(Debug)]
@@ -72,6 +73,9 @@ impl Shard {
         let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
         self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
+        if session.profile().is_encrypted && session.profile().certificate_names.is_none() {
+            log_in_by_certificate(&self.env, session, wire);
+        }
         session.profile_mut().activity.total.input_bytes += chunk.len() as u64;
         if !session.replies().is_empty() {
             self.env.coalescing.skip_turn();

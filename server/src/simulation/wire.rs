@@ -159,6 +159,10 @@ impl Wire for SimulatedWire {
         unreachable!("simulated clients have no sockets")
     }
 
+    fn peer_certificate(&self, _: ConnId) -> Option<&[u8]> {
+        None
+    }
+
     fn stop_listening(&mut self) {}
 
     fn connections(&self) -> usize {

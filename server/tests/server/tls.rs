@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use redis::{ClientTlsConfig, Connection, TlsCertificates};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
+};
 use tempfile::TempDir;
 use velodrome_launcher::{
     LocalCluster, Node, TIMEOUT, Topology, binary, eventually, free_port, on_every_topology,
@@ -55,11 +58,15 @@ impl TestCa {
         ca
     }
 
-    /// Writes `NAME.pem` and `NAME.key`, and returns the certificate.
+    /// Writes `NAME.pem` and `NAME.key`, and returns the certificate. Its common name is `NAME`, and
+    /// it has the URI `spiffe://test/NAME`.
     fn sign(&self, name: &str) -> CertificateDer<'static> {
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(names).unwrap();
+        let mut params = CertificateParams::new(names).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let uri = format!("spiffe://test/{name}").try_into().unwrap();
+        params.subject_alt_names.push(SanType::URI(uri));
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
         std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).unwrap();
@@ -121,20 +128,37 @@ impl TestCa {
     }
 
     /// A raw TLS connection.
-    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     fn stream(&self, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
+        self.try_stream(port, rustls::DEFAULT_VERSIONS, None).unwrap()
+    }
+
+    /// The same with these versions, and with the certificate `client_cert`, if given.
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
+    fn try_stream(
+        &self,
+        port: u16,
+        versions: &[&'static SupportedProtocolVersion],
+        client_cert: Option<&str>,
+    ) -> std::io::Result<StreamOwned<ClientConnection, TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider);
-        let config = config.with_safe_default_protocol_versions().unwrap();
-        let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
+        let config = config.with_protocol_versions(versions).unwrap().with_root_certificates(roots);
+        let config = Arc::new(match client_cert {
+            None => config.with_no_client_auth(),
+            Some(name) => {
+                let own = CertificateDer::from_pem_file(self.path(&format!("{name}.pem"))).unwrap();
+                let key = PrivateKeyDer::from_pem_file(self.path(&format!("{name}.key"))).unwrap();
+                config.with_client_auth_cert(vec![own], key).unwrap()
+            }
+        });
         let name = ServerName::try_from("localhost").unwrap();
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut stream = StreamOwned::new(ClientConnection::new(config, name).unwrap(), stream);
-        stream.conn.complete_io(&mut stream.sock).unwrap();
-        stream
+        stream.conn.complete_io(&mut stream.sock)?;
+        Ok(stream)
     }
 
     /// The certificate that the node presents to a new client.
@@ -143,7 +167,17 @@ impl TestCa {
     }
 }
 
-on_every_topology! { redis_clients_are_served, }
+/// Sends a request, and returns the first line of the reply.
+fn first_line(mut stream: impl Read + Write, request: &str) -> String {
+    stream.write_all(request.as_bytes()).unwrap();
+    BufReader::new(stream).lines().next().unwrap().unwrap()
+}
+
+fn http_get(path: &str) -> String {
+    format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")
+}
+
+on_every_topology! { redis_clients_are_served, a_certificate_logs_its_user_in_on_every_port, }
 
 fn redis_clients_are_served(topology: Topology) {
     let ca = TestCa::new();
@@ -293,6 +327,83 @@ fn client_certificates_can_be_required() {
     assert_eq!(send_command(&mut node.connect(), "CONFIG SET tls-auth-clients optional"), "+OK");
     assert!(is_accepted(&ca, None));
     assert!(!is_accepted(&untrusted_ca, Some("client")));
+}
+
+fn a_certificate_logs_its_user_in_on_every_port(topology: Topology) {
+    let ca = TestCa::new();
+    let (memcached, https) = (free_port(), free_port());
+    let flags = [
+        format!("--tls-ca-cert-file={}", ca.path("ca.pem").display()),
+        format!("--memcached-tls-port={memcached}"),
+        format!("--http-tls-port={https}"),
+        "--tls-auth-clients-user=CN".to_owned(),
+    ];
+    let (node, port) = ca.start(topology, &flags.each_ref().map(String::as_str));
+    let mut admin = node.connect();
+    let mut run = |command: &str| assert_eq!(send_command(&mut admin, command), "+OK");
+    ["viewer", "former", "stranger"].into_iter().for_each(|name| drop(ca.sign(name)));
+    run("ACL SETUSER viewer on ~* +@read");
+    run("ACL SETUSER former off ~* +@all");
+    let check = |name: &str, expected: [&str; 3]| {
+        let requests = [
+            (port, "SET k v\r\n"),
+            (memcached, "set k 0 0 1\r\nv\r\n"),
+            (https, &http_get("/redis/set/k/v")),
+        ];
+        for ((port, request), start) in requests.into_iter().zip(expected) {
+            let stream = ca.try_stream(port, rustls::DEFAULT_VERSIONS, Some(name)).unwrap();
+            let reply = first_line(stream, request);
+            assert!(reply.starts_with(start), "{name}: {request}: {reply}");
+        }
+    };
+    let allowed = ["+OK", "STORED", "HTTP/1.1 200"];
+    let unknown = ["-NOAUTH", "CLIENT_ERROR", "HTTP/1.1 401"];
+    check("viewer", ["-NOPERM", "CLIENT_ERROR", "HTTP/1.1 400"]);
+    check("former", unknown);
+    check("stranger", allowed);
+    let mut viewer = ca.try_stream(port, &[&TLS12], Some("viewer")).unwrap();
+    assert_eq!(first_line(&mut viewer, "RESET\r\n"), "+RESET");
+    assert!(first_line(&mut viewer, "SET k v\r\n").starts_with("-NOPERM"));
+    run("CONFIG SET requirepass secret");
+    check("stranger", unknown);
+    run("ACL SETUSER spiffe://test/stranger on ~* +@all");
+    run("CONFIG SET tls-auth-clients-user URI");
+    check("stranger", allowed);
+    check("viewer", unknown);
+}
+
+#[test]
+fn only_the_configured_versions_are_accepted() {
+    let (ca, https) = (TestCa::new(), free_port());
+    let flags = ["--tls-protocols=TLSv1.3", &format!("--http-tls-port={https}")];
+    let (node, port) = ca.start(Topology::DEFAULT, &flags);
+    let accepted = |port| [&TLS12, &TLS13].map(|it| ca.try_stream(port, &[it], None).is_ok());
+    assert_eq!([port, https].map(accepted), [[false, true]; 2]);
+    assert_eq!(send_command(&mut node.connect(), "CONFIG SET tls-protocols TLSv1.2"), "+OK");
+    assert_eq!([port, https].map(accepted), [[true, false]; 2]);
+}
+
+#[test]
+fn the_plaintext_http_port_can_serve_only_probes_and_metrics() {
+    let (ca, http, https) = (TestCa::new(), free_port(), free_port());
+    let flags = [
+        "--http-probes-only=yes",
+        &format!("--http-port={http}"),
+        &format!("--http-tls-port={https}"),
+    ];
+    let _node = ca.start(Topology::DEFAULT, &flags);
+    for (path, status) in [
+        ("/health", "200"),
+        ("/metrics", "200"),
+        ("/keys", "403"),
+        ("/redis/dbsize", "403"),
+        ("/ui/", "403"),
+        ("/metrics/../keys", "403"),
+    ] {
+        let reply = first_line(TcpStream::connect(("127.0.0.1", http)).unwrap(), &http_get(path));
+        assert!(reply.contains(status), "{path}: {reply}");
+    }
+    assert_eq!(first_line(ca.stream(https), &http_get("/keys")), "HTTP/1.1 200 OK");
 }
 
 #[test]

@@ -5,17 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, Ticketer, cipher_suite, kx_group};
+use rustls::crypto::ring::{Ticketer, cipher_suite, kx_group};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use velodrome_config::{ClientCertificates, TlsFiles};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use velodrome_config::{ClientCertificates, TlsFiles, TlsProtocols};
 
-use super::Identity;
 use super::certificate::Certificate;
 use super::peers::{AnyNameVerifier, PeerConfig, Trusted};
-use super::rejections::{LoggingVerifier, explain};
+use super::rejections::{LoggingVerifier, SUPPORTED_KEYS, explain};
+use super::{Identity, p521};
 
 /// Detects file changes by ctime and inode; `None` for a missing file. Uses ctime because copying
 /// tools can preserve mtime.
@@ -35,7 +36,7 @@ impl FileStamps {
 /// `None` if no certificate is configured.
 pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else { return Ok(None) };
-    let chain = certificates("tls-cert-file", certificate)?;
+    let chain = chain("tls-cert-file", certificate)?;
     let expires_s = expires_s(&chain[0], certificate)?;
     let key = private_key("tls-key-file", key)?;
     let authorities = files.ca_certificates.as_deref();
@@ -53,7 +54,12 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     });
     let peers = peers.transpose().map_err(|error| failed(&error))?;
     let builder = ServerConfig::builder_with_provider(provider.clone());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| failed(&error))?;
+    let versions: &[&SupportedProtocolVersion] = match files.protocols {
+        TlsProtocols::Both => &[&TLS13, &TLS12],
+        TlsProtocols::Tls12 => &[&TLS12],
+        TlsProtocols::Tls13 => &[&TLS13],
+    };
+    let builder = builder.with_protocol_versions(versions).map_err(|error| failed(&error))?;
     let builder = match (authorities, files.client_certificates()) {
         (_, ClientCertificates::No) => builder.with_no_client_auth(),
         (None, _) => return Err("tls-auth-clients: set tls-ca-cert-file too".to_owned()),
@@ -108,7 +114,7 @@ pub fn client_config(
     let Some((certificate, key)) = client_cert else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
-    let (chain, key) = (certificates("--cert", certificate)?, private_key("--key", key)?);
+    let (chain, key) = (chain("--cert", certificate)?, private_key("--key", key)?);
     let config = builder.with_client_auth_cert(chain, key);
     config.map(Arc::new).map_err(|error| format!("--cert: {}", explain(&error)))
 }
@@ -119,7 +125,7 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Err("TLS needs --cacert FILE".to_owned());
     };
-    let chain = certificates("tls-cert-file", certificate)?;
+    let chain = chain("tls-cert-file", certificate)?;
     let key = private_key("tls-key-file", key)?;
     let provider = Arc::new(provider());
     let verifier = AnyNameVerifier {
@@ -136,7 +142,6 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
 
 /// The cipher suites in order of preference. A TLS 1.2 connection with AES ends after 16 million
 /// replies, because that version cannot rekey; ChaCha20 has no such limit.
-#[expect(deprecated, reason = "ring has no post-quantum algorithms, but builds without CMake")]
 fn provider() -> CryptoProvider {
     let cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -152,17 +157,45 @@ fn provider() -> CryptoProvider {
     // rustls would prefer SECP384R1, for which clients send no initial key share: each handshake
     // would take an extra round trip and several times the CPU time.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
-    CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() }
+    CryptoProvider { cipher_suites, kx_groups, ..p521::PROVIDER.clone() }
 }
 
 /// Loads the trusted CA certificates.
 fn authorities(setting: &str, path: &Path) -> Result<Arc<RootCertStore>, String> {
-    let mut authorities = RootCertStore::empty();
-    for certificate in certificates(setting, path)? {
+    let (mut authorities, certificates) = (RootCertStore::empty(), certificates(setting, path)?);
+    let unusable: Vec<String> = certificates.iter().filter_map(unsupported_key).collect();
+    // A bundle may have authorities that no peer uses.
+    if unusable.len() == certificates.len() {
+        return Err(format!("{setting}: {}: {}", path.display(), unusable[0]));
+    }
+    unusable.iter().for_each(|cause| tracing::warn!("{setting}: {}: {cause}", path.display()));
+    for certificate in certificates {
         let added = authorities.add(certificate);
         added.map_err(|error| format!("{setting}: {}: {error}", path.display()))?;
     }
     Ok(Arc::new(authorities))
+}
+
+/// Loads a certificate that this side presents, followed by its intermediates.
+fn chain(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let chain = certificates(setting, path)?;
+    match unsupported_key(&chain[0]) {
+        Some(cause) => Err(format!("{setting}: {}: {cause}", path.display())),
+        None => Ok(chain),
+    }
+}
+
+/// Why a certificate's key can neither sign nor verify here, if that is so.
+fn unsupported_key(certificate: &CertificateDer<'_>) -> Option<String> {
+    let certificate = Certificate::parse(certificate).ok()?;
+    let mut algorithms = p521::PROVIDER.signature_verification_algorithms.all.iter();
+    if algorithms.any(|it| *it.public_key_alg_id() == *certificate.key_algorithm) {
+        return None;
+    }
+    let (subject, name) = (&certificate.subject, certificate.unsupported_key_name());
+    Some(format!(
+        "the key of {subject:?} uses {name}, which is not supported: use {SUPPORTED_KEYS}"
+    ))
 }
 
 fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

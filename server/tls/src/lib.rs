@@ -6,6 +6,7 @@
 
 mod certificate;
 mod files;
+mod p521;
 pub mod peers;
 mod rejections;
 
@@ -82,6 +83,19 @@ impl Certificates {
     pub fn accept(&self) -> Result<rustls::Connection, String> {
         let session = ServerConnection::new(self.identity()?.clients);
         session.map(Into::into).map_err(|error| error.to_string())
+    }
+
+    /// The user names in a client's verified certificate, by `--tls-auth-clients-user`.
+    ///
+    /// # Errors
+    /// If the certificate cannot be read. The client must then not be served as another user.
+    pub fn user_names(&self, certificate: Option<&[u8]>) -> Result<Vec<String>, String> {
+        let Some(certificate) = certificate else { return Ok(Vec::new()) };
+        let field = self.lock().files.auth_clients_user;
+        let names = certificate::user_names(certificate, field);
+        names.map_err(|error| {
+            format!("cannot read the user name in a client's certificate: {error}")
+        })
     }
 
     /// The configuration for new connections between nodes.

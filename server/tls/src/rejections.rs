@@ -16,8 +16,20 @@ const VERSION_1: &str = "the certificate has no extensions (X.509 version 1), bu
     version 3 is required: sign it again with `openssl x509 -req -extfile FILE`, where FILE has a \
     line such as subjectAltName=DNS:HOST";
 
+pub(super) const SUPPORTED_KEYS: &str =
+    "ECDSA on P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 4096 bits";
+
 /// The cause and cure for errors of the verifier, which has no stable type for some of them.
-const EXPLANATIONS: [(&str, &str); 3] = [
+const EXPLANATIONS: [(&str, &str); 5] = [
+    (
+        "UnsupportedSignatureAlgorithm",
+        "a signature uses an unsupported curve or hash function: use P-256, P-384, P-521, Ed25519 \
+         or RSA, with SHA-256 or SHA-384",
+    ),
+    (
+        "failed to parse private key",
+        "its private key is damaged or of an unsupported size: RSA needs 2048 to 4096 bits",
+    ),
     ("UnsupportedCertVersion", VERSION_1),
     (
         "CaUsedAsEndEntity",

@@ -20,7 +20,7 @@ mod scripts;
 mod sentinel;
 pub(crate) mod slow_clients;
 mod tracking;
-mod users;
+pub(crate) mod users;
 mod waits;
 
 use std::rc::Rc;

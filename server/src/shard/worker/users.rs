@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use velodrome_access::initial_user;
 use velodrome_access::permission::{Context, Denial};
-use velodrome_access::user::User;
+use velodrome_access::user::{DEFAULT, User};
 use velodrome_protocol::command::{CommandError, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -20,11 +21,35 @@ const NOAUTH: &str = "NOAUTH Authentication required.";
 /// The user of the HTTP thread's own connections.
 static HTTP_USER: LazyLock<Arc<User>> = LazyLock::new(|| User::unrestricted("http", None).into());
 
+/// Gives a TLS connection the user that its certificate names, before its first request.
+#[cold]
+pub(crate) fn log_in_by_certificate(env: &Env, session: &mut Session, wire: &mut impl Wire) {
+    match env.node_state.certificates.user_names(wire.peer_certificate(session.conn())) {
+        Ok(names) => {
+            if !names.is_empty() {
+                session.log_in(initial_user(&env.node_state.users.get(), &names).cloned());
+            }
+            session.profile_mut().certificate_names = Some(names);
+        }
+        Err(error) => {
+            tracing::warn!(address = session.profile().peer, "{error}");
+            session.log_in(None);
+            session.close();
+            wire.abort(session.conn());
+        }
+    }
+}
+
 impl Worker {
     /// The initial user of a new connection, if it needs no password.
     pub(crate) fn first_user(&self, profile: &Profile) -> Option<Arc<User>> {
-        let anonymous_user = || self.access.users.anonymous_user().cloned();
-        if profile.is_http { Some(HTTP_USER.clone()) } else { anonymous_user() }
+        let names = profile.certificate_names.as_deref().unwrap_or_default();
+        let user = if profile.is_http {
+            Some(&*HTTP_USER)
+        } else {
+            initial_user(&self.access.users, names)
+        };
+        user.cloned()
     }
 
     /// Why a client may not send a request, if that is so. A denial is on record then.
@@ -122,15 +147,22 @@ impl Worker {
         wire: &mut impl Wire,
     ) {
         let Some(before) = session.user() else {
-            return session.log_in(self.access.users.anonymous_user().cloned());
+            return session.log_in(self.first_user(session.profile()));
         };
         if Arc::ptr_eq(before, &HTTP_USER) {
             return;
         }
+        // Before it joined, the node may not have known the user that a certificate names.
+        let is_anonymous = &*before.name == DEFAULT && before.is_nopass;
+        let has_names =
+            session.profile().certificate_names.as_ref().is_some_and(|it| !it.is_empty());
+        if is_anonymous && has_names && (have_joined || env.routes.awaits_cluster()) {
+            return session.log_in(self.first_user(session.profile()));
+        }
         // No AUTH has succeeded yet, so the connection stays open for the one that is waiting.
         if env.routes.awaits_cluster() {
-            let users = &self.access.users;
-            return session.log_in(users.revalidate(before).or(users.anonymous_user()).cloned());
+            let user = self.access.users.revalidate(before).cloned();
+            return session.log_in(user.or_else(|| self.first_user(session.profile())));
         }
         let user = self.access.users.get(&before.name);
         let user = user.filter(|user| !have_joined || user.has_passwords_of(before)).cloned();
