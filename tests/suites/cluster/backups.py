@@ -353,6 +353,45 @@ def runs_unattended_and_alerts(velodrome: str) -> None:
         equal(tool.names("series"), names, "a failure deletes nothing")
 
 
+def check_last_good_backup_stays(tool: Tool, node: Node, series: str, members: Callable[[], list[str]]) -> None:
+    """Through a run that fails and is repeated, a flush, and the return of the keys."""
+    backup, restore = ("cluster", "backup", series, "--keep=1"), ("cluster", "restore", "--merge")
+    client, scratch = node.client(), node.client(db=5)
+    open_accounts(node)
+    # Larger than the keys, so that the size of a file does not show their loss.
+    client.script_load("--" + random.Random(0).randbytes(50_000).hex())
+    tool.run(*backup, node=node)
+    (good,) = members()
+    for _ in range(2):
+        with Relay(node, lambda: scratch.set("key", 1) and scratch.flushdb()) as relay:
+            tool.run(*backup, node=relay, code=1, says="complete but fuzzy")
+        equal((members()[0], len(members())), (good, 2))
+    assert b"(point in time)" in tool.run(*restore, series, node=node, says=f"{members()[1]} is newer")
+
+    client.flushall()
+    for _ in range(2):
+        tool.run(*backup, node=node, says=f"Kept {series}/{good}")
+    tool.run(*restore, series, node=node, code=1, says=f"the last one with keys is {series}/{good}")
+    tool.run("data", "verify", series, says="has no keys")
+    client.set("visits", 1)
+    tool.run(*backup, node=node, says=f"Kept {series}/{good}")
+    tool.run(*restore, series, node=node, says=f"{good} has over 10 times")
+    tool.run(*restore, f"{series}/{good}", node=node)
+    equal(client.dbsize(), ACCOUNTS + 1)
+    tool.run(*backup, node=node, says=f"Deleted {series}/{good}")
+    equal(len(members()), 1)
+
+
+def series_keeps_its_last_good_backup(velodrome: str) -> None:
+    with tool_in_scratch(velodrome) as tool, Node(NodeConfig(velodrome=velodrome)) as node:
+        check_last_good_backup_stays(tool, node, "series", lambda: tool.names("series"))
+        # A later run overtakes a slow one.
+        backup = "cluster", "backup", "series", "--keep=1"
+        with Relay(node, lambda: tool.run(*backup, node=node)) as relay:
+            tool.run(*backup, node=relay)
+        tool.run("data", "verify", "series", says="keys 1,201,")
+
+
 def schedule_outlives_its_node(velodrome: str) -> None:
     with tool_in_scratch(velodrome) as tool, Cluster(velodrome, shards=1) as cluster:
         tool.run("cluster", "backup", "series/2999-01-01T00-00-00Z", node=cluster[2])

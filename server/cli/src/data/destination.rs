@@ -3,8 +3,11 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+/// Why the slower of two commands with the same destination fails.
+pub(super) const TAKEN: &str = "another command has written this file at the same time";
 
 /// A file that counts only once it is complete. Dropping it discards what can be discarded.
 pub(super) trait Destination: Write {
@@ -28,8 +31,19 @@ impl PartialFile {
         if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
             return Err(io::Error::other("another command is writing this file"));
         }
+        // The lock is also free once its holder has given the file its final name.
+        let inode = file.metadata()?.ino();
+        if !fs::metadata(partial_path(path)).is_ok_and(|it| it.ino() == inode) {
+            return Err(io::Error::other(TAKEN));
+        }
         file.set_len(0)?;
         Ok(Self { file, path: path.to_owned(), is_committed: false })
+    }
+
+    /// Whether a running command is writing the file that will have this path.
+    pub(super) fn is_in_progress(path: &Path) -> bool {
+        let file = File::options().write(true).open(partial_path(path));
+        file.is_ok_and(|it| matches!(it.try_lock(), Err(fs::TryLockError::WouldBlock)))
     }
 }
 

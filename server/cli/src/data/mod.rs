@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 use clap::{Parser, Subcommand};
 use velodrome_process::failure::IN_USE;
 
-use self::backup::aws::S3Options;
 use self::backup::contents::Contents;
+use self::backup::endpoint::S3Options;
 use self::backup::location::Location;
 use self::backup::recognise::{backup_at, require_no_backup};
 use crate::{Failure, json_done};

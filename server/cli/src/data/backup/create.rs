@@ -17,14 +17,15 @@ use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::resp::encode_command;
 
 use super::BACKUP_FILE;
-use super::aws::S3Options;
 use super::capacity::Capacity;
 use super::cluster::Cluster;
 use super::contents::{INDEX_FIELD, MEMORY_FIELD, SCRIPT_FIELD, SETTINGS_FIELD, USER_FIELD};
+use super::endpoint::S3Options;
 use super::location::{Folder, Location, require_local};
+use super::series::{Member, Retention, SHRINKAGE_MAX, State};
 use super::settings::Settings;
 use crate::connection::{Connection, NodeOptions, strings_of};
-use crate::data::destination::{Destination, standard_output};
+use crate::data::destination::{Destination, TAKEN, standard_output};
 use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
 use crate::data::failover::retrying;
 use crate::data::indexes::Index;
@@ -44,7 +45,8 @@ const STANDARD_OUTPUT: &str = "standard output";
 pub(crate) struct Backup {
     /// A directory, s3://BUCKET/PREFIX, or - for standard output
     location: PathBuf,
-    /// Write to a subdirectory named after the time, then delete all but the newest N backups
+    /// Write to a subdirectory named after the time, then delete all but the newest N good backups, and the
+    /// last one before a loss of data
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Run until stopped, and write to a subdirectory named after the time at this interval, such as 6h
@@ -184,26 +186,41 @@ impl Job<'_> {
         let series = folder.series().map_err(unusable(&folder))?;
         if has_backup {
             return Err(format!("{folder} already has a backup: specify a new location").into());
-        } else if !self.options.is_series() && series.newest().is_some() {
+        } else if !self.options.is_series() && series.current().is_some() {
             return Err(format!("{folder} has a series of backups: add to it with --keep N").into());
         } else if !self.options.is_series() {
             return self.write(Some(&folder));
         }
-        if let (Some(name), None) = (series.newest(), series.age_ms(Timestamp::now())) {
+        if let Some(Member { name, .. }) = series.in_future(Timestamp::now()) {
             eprintln!(
                 "{folder}/{name} is dated in the future, so new backups get later names still. Check \
                  this machine's clock, or move such backups away."
             );
         }
-        let member = folder.join(&series.next_name(Timestamp::now()));
+        let name = series.next_name(Timestamp::now());
+        let member = folder.join(&name);
         let mut completed = self.write(Some(&member)).inspect_err(|_| member.delete_if_empty())?;
-        if let Some(keep) = self.options.keep
-            && let Err(error) = delete_expired(&folder, keep as usize, &mut completed.summary)
+        if let Some(flaw) = &completed.flaw
+            && !self.mark_failed(&member, flaw)
         {
-            completed.flaw =
-                Some(unusable(format!("cannot delete old backups in {folder}"))(error));
+            return Ok(completed);
+        }
+        if let Some(keep) = self.options.keep
+            && let Err(error) =
+                delete_expired(&folder, &name, keep as usize, &mut completed.summary)
+        {
+            let failure = unusable(format!("cannot delete old backups in {folder}"))(error);
+            completed.flaw.get_or_insert(failure);
         }
         Ok(completed)
+    }
+
+    /// Keeps the backup of a failed run from displacing good ones in a series. Returns whether that has worked.
+    fn mark_failed(&self, member: &Folder, failure: &Failure) -> bool {
+        let marked = member.mark_failed(&failure.text);
+        marked
+            .inspect_err(|error| eprintln!("{member} cannot be marked as failed: {error}"))
+            .is_ok()
     }
 
     /// Writes a backup to a folder, or else to standard output, which cannot be begun again.
@@ -289,12 +306,26 @@ impl Job<'_> {
 
     /// Deletes a damaged backup, which a restore would otherwise choose as the newest.
     fn read_back(&self, folder: &Folder, name: &str, written: Digest) -> Result<(), Failure> {
-        let mut read = Transfer::new(io::sink(), &self.is_stopped);
-        let stored = folder.backup().and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
-        let copied = stored.and_then(|it| io::copy(&mut it.bytes()?, &mut read));
-        copied.map_err(unusable(format!("{name} was written, but cannot be verified")))?;
-        if read.digest == written {
+        let read = || -> io::Result<_> {
+            let mut read = Transfer::new(io::sink(), &self.is_stopped);
+            let stored = folder.backup()?.ok_or(io::ErrorKind::NotFound)?;
+            io::copy(&mut stored.bytes()?, &mut read)?;
+            Ok((stored, read.digest))
+        };
+        let unverified = |error| {
+            let failure = unusable(format!("{name} was written, but cannot be verified"))(error);
+            if self.options.is_series() {
+                self.mark_failed(folder, &failure);
+            }
+            failure
+        };
+        let (stored, digest) = read().map_err(unverified)?;
+        if digest == written {
             return Ok(());
+        }
+        // It may be the backup of another run, which looks damaged too if it has replaced this one during a read.
+        if stored.is_intact().map_err(unverified)? || read().map_err(unverified)?.1 != digest {
+            return Err(unusable(name)(io::Error::other(TAKEN)));
         }
         let outcome = match folder.delete() {
             Ok(()) => "has been deleted".into(),
@@ -321,10 +352,22 @@ impl Job<'_> {
     }
 }
 
-/// Deletes all but the newest `keep` backups of a series, and adds their names to the summary.
-fn delete_expired(folder: &Folder, keep: usize, summary: &mut String) -> io::Result<()> {
-    for name in folder.series()?.expired(keep) {
-        let member = folder.join(&name);
+/// Applies `--keep` to a series that has gained the member `own`, and adds what it does to the summary.
+fn delete_expired(folder: &Folder, own: &str, keep: usize, summary: &mut String) -> io::Result<()> {
+    let series = folder.series()?;
+    let Retention { expired, spared } = series.retention(own, keep, &|it| folder.key_bytes(it));
+    for member in spared.iter().map(|it| folder.join(&it.name)) {
+        *summary += &format!(
+            "Kept {member}, which has over {SHRINKAGE_MAX} times the data of any later backup. If the keys \
+             were removed on purpose, delete it.\n"
+        );
+    }
+    for Member { name, state, .. } in expired.into_iter().rev() {
+        let member = folder.join(name);
+        // A slower run may still be writing it, or may have finished since the listing.
+        if *state == State::Unfinished && (member.is_in_progress() || member.backup()?.is_some()) {
+            continue;
+        }
         member.delete()?;
         *summary += &format!("Deleted {member}.\n");
     }

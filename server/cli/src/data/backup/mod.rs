@@ -11,19 +11,20 @@
 //! | `restore.rs`, `users.rs`, `settings.rs` | loads a backup, and names what that changes |
 //! | `capacity.rs` | estimates whether a backup fits its target |
 //! | `contents.rs` | verifies a backup |
-//! | `location.rs`, `series.rs` | where backups are, and the names of those in a series |
-//! | `s3.rs`, `aws.rs`, `role.rs` | the S3 protocol, its settings, and the credentials of instances and pods |
+//! | `location.rs`, `series.rs` | where backups are, and which of a series are restored and deleted |
+//! | `s3.rs`, `endpoint.rs`, `credentials.rs`, `http.rs` | the S3 protocol, a bucket's URL, who signs the requests, and the HTTP client |
 //! | `recognise.rs` | lets a node and the other tools tell a backup from a data directory |
 
-pub(crate) mod aws;
 mod capacity;
 mod cluster;
 pub(super) mod contents;
 pub(crate) mod create;
+mod credentials;
+pub(crate) mod endpoint;
+mod http;
 pub(super) mod location;
 pub(crate) mod recognise;
 pub(crate) mod restore;
-mod role;
 mod s3;
 mod series;
 mod settings;

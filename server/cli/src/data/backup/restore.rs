@@ -6,9 +6,9 @@ use clap::Args;
 use velodrome_data::file::RdbRecord;
 use velodrome_monitoring::names::printable;
 
-use super::aws::S3Options;
 use super::capacity::{Capacity, Forecast};
 use super::contents::Contents;
+use super::endpoint::S3Options;
 use super::location::{Location, Stored};
 use super::settings::{SettingChanges, Settings};
 use super::users::UserChanges;
@@ -22,7 +22,7 @@ use crate::table::number;
 
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// A directory, s3://BUCKET/PREFIX, or - for standard input; of a series, the newest backup is restored
+    /// A directory, s3://BUCKET/PREFIX, or - for standard input; of a series, the newest good backup is restored
     location: PathBuf,
     /// Accept a target that has keys, and overwrite those that are in the backup
     #[arg(long)]
@@ -39,7 +39,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(&self, node: &NodeOptions) -> Result<String, Failure> {
-        let backup = Location::parse(&self.location)?.find(&self.s3)?;
+        let backup = Location::parse(&self.location)?.find_to_restore(&self.s3)?;
         let mut connection = node.open()?;
         let present: u64 = key_counts(&mut connection)?.iter().map(|(_, keys)| keys).sum();
         let mut obstacle = (present > 0 && !self.merge).then(|| {

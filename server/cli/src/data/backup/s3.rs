@@ -15,10 +15,11 @@ use ureq::Agent;
 use ureq::http::{Request, Response, StatusCode};
 use velodrome_monitoring::names::printable;
 
-use super::aws::{self, Profile, S3Options, element};
-use super::role::Role;
+use super::credentials::{Identity, Profile};
+use super::endpoint::S3Options;
+use super::http;
 use crate::Failure;
-use crate::data::destination::Destination;
+use crate::data::destination::{Destination, TAKEN};
 
 /// The size of the smallest parts of an upload, and of all parts of a download.
 const PART_BYTES: usize = 8 << 20;
@@ -28,7 +29,7 @@ const BLIND_PART_BYTES: usize = 84 << 20;
 /// A backup may be this many times as large as its keys are in memory, where they can be compressed.
 const EXPANSION_MAX: u64 = 10;
 const PARTS_MAX: usize = 10_000;
-const RESPONSE_BYTES_MAX: u64 = 2 * PART_BYTES as u64;
+const _: () = assert!(PART_BYTES < http::RESPONSE_BYTES_MAX as usize);
 /// Pages of a listing, of 1,000 objects each.
 const PAGES_MAX: usize = 10_000;
 const RETRIES_MAX: u32 = 4;
@@ -42,24 +43,16 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub(in crate::data) struct Bucket {
     bucket: rusty_s3::Bucket,
-    identity: Identity,
+    identity: RefCell<Identity>,
     agent: Agent,
-}
-
-enum Identity {
-    AccessKey(Credentials),
-    Role(RefCell<Role>),
 }
 
 impl Bucket {
     pub(super) fn new(name: &str, options: &S3Options) -> Result<Self, Failure> {
         let profile = Profile::read()?;
         let bucket = options.bucket(name, &profile)?;
-        let identity = match profile.access_key()? {
-            Some(credentials) => Identity::AccessKey(credentials),
-            None => Identity::Role(Role::assume(&profile, bucket.region())?.into()),
-        };
-        let agent = aws::agent(aws::proxy_for(bucket.base_url().as_str()), None)?;
+        let identity = Identity::find(&profile, bucket.region())?.into();
+        let agent = http::agent(http::proxy_for(bucket.base_url().as_str()), None)?;
         Ok(Self { bucket, identity, agent })
     }
 
@@ -122,10 +115,7 @@ impl Bucket {
     }
 
     fn credentials(&self) -> io::Result<Credentials> {
-        match &self.identity {
-            Identity::AccessKey(credentials) => Ok(credentials.clone()),
-            Identity::Role(role) => role.borrow_mut().credentials(),
-        }
+        self.identity.borrow_mut().credentials()
     }
 
     fn list_page(&self, prefix: &str, token: Option<String>) -> io::Result<ListObjectsV2Response> {
@@ -177,12 +167,7 @@ impl Bucket {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let response = match A::METHOD {
-            Method::Put | Method::Post => self.agent.run(request.body(body)?)?,
-            _ => self.agent.run(request.body(())?)?,
-        };
-        let (head, mut body) = response.into_parts();
-        Ok(Response::from_parts(head, body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?))
+        http::exchange(&self.agent, request.body(body)?)
     }
 }
 
@@ -192,7 +177,7 @@ impl fmt::Display for Bucket {
     }
 }
 
-/// A multipart upload. Its object appears when it is committed.
+/// A multipart upload. Its object appears when it is committed, unless another has taken its key.
 pub(super) struct Upload {
     bucket: Rc<Bucket>,
     key: String,
@@ -221,6 +206,20 @@ impl Upload {
         self.part.clear();
         Ok(())
     }
+
+    fn complete(&mut self, condition: Option<(&str, &str)>) -> io::Result<()> {
+        let (bucket, credentials) = (&self.bucket.bucket, &self.bucket.credentials()?);
+        let etags = self.etags.iter().map(String::as_str);
+        let action =
+            bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, etags);
+        let completed = self.bucket.send(&action, condition, action.clone().body().as_bytes());
+        self.is_committed = completed.is_ok();
+        match completed {
+            // If only the response was lost, the retry has failed, but the object exists. Reading it shows whose it is.
+            Err(_) if self.bucket.len_of(&self.key)?.is_some() => Ok(()),
+            completed => completed.map(drop),
+        }
+    }
 }
 
 impl Write for Upload {
@@ -242,19 +241,16 @@ impl Write for Upload {
 impl Destination for Upload {
     fn commit(mut self: Box<Self>) -> io::Result<()> {
         self.send_part()?;
-        let (bucket, credentials) = (&self.bucket.bucket, &self.bucket.credentials()?);
-        let etags = self.etags.iter().map(String::as_str);
-        let action =
-            bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, etags);
-        let completed = self.bucket.send(&action, None, action.clone().body().as_bytes());
-        // If only the response was lost, the retry has found no upload, but the object exists.
-        if let Err(error) = completed
-            && !matches!(self.bucket.len_of(&self.key), Ok(Some(_)))
-        {
-            return Err(error);
+        // For stores that ignore the condition.
+        if self.bucket.len_of(&self.key)?.is_some() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, TAKEN));
         }
-        self.is_committed = true;
-        Ok(())
+        let completed = self.complete(Some(("if-none-match", "*")));
+        // Some stores reject the condition itself.
+        completed.or_else(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => Err(error),
+            _ => self.complete(None),
+        })
     }
 }
 
@@ -321,7 +317,7 @@ fn has_succeeded(method: Method, response: &Response<Vec<u8>>) -> bool {
 fn is_transient(failed: &Response<Vec<u8>>) -> bool {
     let status = failed.status();
     status.is_success()
-        || status.is_server_error()
+        || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
         || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
         || element(&text_of(failed), "Code").is_some_and(|code| TRANSIENT_CODES.contains(&code))
 }
@@ -333,6 +329,11 @@ fn part_bytes(memory_bytes: Option<u64>) -> usize {
     (bytes as usize).clamp(PART_BYTES, PART_BYTES_MAX)
 }
 
+/// The text of the first XML element with this name.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim())
+}
+
 fn text_of(response: &Response<Vec<u8>>) -> String {
     String::from_utf8_lossy(response.body()).into_owned()
 }
@@ -340,6 +341,9 @@ fn text_of(response: &Response<Vec<u8>>) -> String {
 /// The error in a response. Its other elements can repeat the signed request, so they are not shown.
 fn rejection(response: &Response<Vec<u8>>) -> io::Error {
     let (text, status) = (text_of(response), response.status());
+    if matches!(element(&text, "Code"), Some("PreconditionFailed" | "ConditionalRequestConflict")) {
+        return io::Error::new(io::ErrorKind::AlreadyExists, TAKEN);
+    }
     let Some(code) = element(&text, "Code") else {
         return io::Error::other(format!("the server answered {status}: check --s3-endpoint"));
     };
