@@ -14,6 +14,8 @@ DEPLOY = CHART.parents[1]
 VERSION = tomllib.loads((DEPLOY.parent / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 ON = {"enabled": True}
 PROMETHEUS = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"}
+S3_ACCESS = {"serviceAccount": {"annotations": ROLE}, "caBundle": {"existingConfigMap": "trust"}}
 # Values that turn on every part of the chart.
 ALL_VALUES = {
     "replicas": 5,
@@ -27,7 +29,7 @@ ALL_VALUES = {
     "networkPolicy": ON | {"metricsFrom": [PROMETHEUS]},
     "serviceMonitor": ON,
     "prometheusRule": ON,
-    "backup": ON | {"destination": "s3://bucket/cache", "existingSecret": "s3", "extraArgs": ["--fuzzy"]},
+    "backup": ON | {"destination": "s3://bucket/cache", "existingSecret": "s3", "extraArgs": ["--fuzzy"]} | S3_ACCESS,
     "jobs": {"resources": {"requests": {"cpu": "100m"}}, "podAnnotations": {"a": "job"}},
     "zones": ON,
     "commonLabels": {"team": "shop"},
@@ -60,6 +62,10 @@ def first(objects, kind):
 
 def node_of(objects):
     return first(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
+
+
+def backup_pods(objects):
+    return [it["spec"]["jobTemplate"]["spec"]["template"]["spec"] for it in objects if it["kind"] == "CronJob"]
 
 
 def test_lint():
@@ -95,6 +101,8 @@ def test_wrong_values_are_named():
         ({"users": {"default": {"permissions": "+@all"}}}, "users.default"),
         ({"backup": ON}, "backup.destination"),
         ({"backup": ON | {"destination": "/backup"}}, "existingClaim"),
+        (ALL_VALUES | {"backup": ALL_VALUES["backup"] | {"serviceAccount": {"name": "a", "annotations": ROLE}}}, "omit `name`"),
+        ({"restore": {"source": "s3://b"}, "backup": {"caBundle": {"existingConfigMap": "a", "existingSecret": "b"}}}, "not both"),
         ({"restore": {"source": "bucket/cache"}}, "restore.source"),
         ({"settings": {"max-memory": "6gb"}}, "6gb does not fit into a pod of 2Gi"),
         ({"settings": {"maxmemory": "2.5Gi"}}, "does not fit"),
@@ -189,6 +197,33 @@ def test_restore_reads_where_backups_go_and_never_starts_by_itself():
         (container,) = jobs["velodrome-restore"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
         assert container["args"] == ["cluster", "restore", *args, "--connect", "velodrome:6379"]
         assert container["envFrom"] == [{"secretRef": {"name": "s3"}}]
+
+
+def test_only_backup_and_restore_have_the_identity_for_the_store():
+    backup = ON | {"destination": "s3://b/c"}
+    for nodes, account, expected, created in [
+        ("", {}, "velodrome-backup", [{}]),
+        ("cache", {"annotations": ROLE}, "velodrome-backup", [ROLE]),
+        ("cache", {"name": "mine"}, "mine", []),
+        ("cache", {}, "cache", []),
+    ]:
+        objects = render({"serviceAccountName": nodes, "backup": backup | {"serviceAccount": account}})
+        accounts = [it["metadata"] for it in objects if it["kind"] == "ServiceAccount"]
+        assert [(it["name"], it["annotations"]) for it in accounts] == [(expected, it) for it in created], accounts
+        assert [pod["serviceAccountName"] for pod in backup_pods(objects)] == [expected] * 2
+        others = [it["spec"]["template"]["spec"] for it in objects if it["kind"] in ("StatefulSet", "Job")]
+        assert {pod.get("serviceAccountName", "") for pod in others} == {nodes}
+
+
+def test_ca_bundle_is_mounted_beside_other_volumes():
+    for value, kind in ("existingConfigMap", "configMap"), ("existingSecret", "secret"):
+        backup = ON | {"destination": "s3://b/c", "existingClaim": "backups", "caBundle": {value: "trust", "key": "all.pem"}}
+        for pod in backup_pods(render({"backup": backup, "tls": {"existingSecret": "certificate"}})):
+            (container,), volumes = pod["containers"], {it["name"]: it for it in pod["volumes"]}
+            mounts = {it["mountPath"]: volumes[it["name"]] for it in container["volumeMounts"]}
+            (path,) = [pathlib.Path(it["value"]) for it in container["env"] if it["name"] == "AWS_CA_BUNDLE"]
+            source = {kind: {"name": "trust", "items": [{"key": "all.pem", "path": path.name}]}}
+            assert mounts.pop(str(path.parent))["projected"]["sources"] == [source] and set(mounts) == {"/backup", "/tls"}
 
 
 def test_values_reach_their_objects():

@@ -47,7 +47,7 @@ tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. All ports except HTTP then require TLS.
   # In a running release, the peer port keeps its mode until all nodes are stopped.
   existingSecret: ""
-  # Whether clients must present a certificate.
+  # Whether clients must present a certificate. The HTTP port then serves only probes and metrics.
   requireClientCertificates: false
 
 service:
@@ -92,11 +92,22 @@ backup:
   existingSecret: ""
   # A PersistentVolumeClaim to mount at /backup.
   existingClaim: ""
+  # The identity of the backup and restore Jobs, which the nodes do not share. The chart creates the account NAME-backup,
+  # unless you name an existing one here, or set the top-level serviceAccountName and no annotations.
+  serviceAccount:
+    name: ""
+    # Such as eks.amazonaws.com/role-arn.
+    annotations: {}
+  # The CAs to trust for the object store instead of the public ones: a PEM file in a ConfigMap or a Secret.
+  caBundle:
+    existingConfigMap: ""
+    existingSecret: ""
+    key: ca.crt
   extraArgs: []
 
-# For `kubectl create job restore --from=cronjob/NAME-restore`, which has the Secret and the claim of `backup`.
+# For `kubectl create job restore --from=cronjob/NAME-restore`, which has the identity and the volumes of `backup`.
 restore:
-  # One backup, or a series for its newest. With backup.enabled, it defaults to backup.destination.
+  # One backup, or a series for its newest good one. With backup.enabled, it defaults to backup.destination.
   source: ""
   # Such as --dry-run, --merge or --keys-only.
   extraArgs: []
@@ -136,6 +147,7 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# An existing account for the nodes. Grant access to the backups with backup.serviceAccount instead.
 serviceAccountName: ""
 
 extraEnv: []

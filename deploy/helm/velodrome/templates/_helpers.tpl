@@ -40,9 +40,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 # Kubernetes would otherwise set variables such as VELODROME_PORT.
 enableServiceLinks: false
 automountServiceAccountToken: false
-{{- with .Values.serviceAccountName }}
-serviceAccountName: {{ . | quote }}
-{{- end }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ . | quote }}
 {{- end }}

@@ -8,8 +8,9 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 The pod template of a Job that runs sub-commands against the cluster. Takes a dictionary:
   root           the chart's context
   restartPolicy
-  containers     each with a name and args, and optionally envFrom and volumeMounts
+  containers     each with a name and args, and optionally env, envFrom and volumeMounts
   volumes        optional
+  account        optional: a service account other than the nodes'
   nodes          optional: velodrome.running, for a Job that runs before the nodes have these values
 */}}
 {{- define "velodrome.jobTemplate" -}}
@@ -30,6 +31,9 @@ metadata:
 spec:
   restartPolicy: {{ .restartPolicy }}
   {{- include "velodrome.pod" $root | nindent 2 }}
+  {{- with .account | default $values.serviceAccountName }}
+  serviceAccountName: {{ . | quote }}
+  {{- end }}
   volumes: {{ toJson $volumes }}
   containers:
     {{- range .containers }}
@@ -44,10 +48,28 @@ spec:
         - {name: VELODROME_TLS_CERT_FILE, value: /tls/tls.crt}
         - {name: VELODROME_TLS_KEY_FILE, value: /tls/tls.key}
         {{- end }}
+        {{- range .env }}
+        - {{ toJson . }}
+        {{- end }}
       envFrom: {{ .envFrom | default list | toJson }}
       resources: {{ toJson $values.jobs.resources }}
       volumeMounts: {{ concat (.volumeMounts | default list) $mounts | default list | toJson }}
     {{- end }}
+{{- end }}
+
+{{/* The existing service account of the Jobs with access to the backups. Empty if the chart creates theirs. */}}
+{{- define "velodrome.existingBackupAccount" -}}
+{{- $account := .Values.backup.serviceAccount | default dict }}
+{{- if and $account.name $account.annotations }}
+{{- fail "backup.serviceAccount: the chart annotates only the account that it creates, so omit `name` or `annotations`" }}
+{{- end }}
+{{- if not $account.annotations }}
+{{- $account.name | default .Values.serviceAccountName }}
+{{- end }}
+{{- end }}
+
+{{- define "velodrome.backupName" -}}
+{{ include "velodrome.name" . | trunc 45 | trimSuffix "-" }}-backup
 {{- end }}
 
 {{/*
@@ -63,13 +85,29 @@ The pod template of a Job with access to the backups. Takes a dictionary:
 {{- fail (print .value " must be s3://BUCKET/PREFIX, or /backup together with backup.existingClaim") }}
 {{- end }}
 {{- $container := dict "name" .command "args" (concat (list "cluster" .command .location) .args) }}
-{{- $pod := dict "root" .root "restartPolicy" "Never" "containers" (list $container) }}
+{{- $account := include "velodrome.existingBackupAccount" .root | default (include "velodrome.backupName" .root) }}
+{{- $volumes := list }}
+{{- $mounts := list }}
 {{- with $backup.existingSecret }}
 {{- $_ := set $container "envFrom" (list (dict "secretRef" (dict "name" .))) }}
 {{- end }}
 {{- with $backup.existingClaim }}
-{{- $_ := set $container "volumeMounts" (list (dict "name" "backup" "mountPath" "/backup")) }}
-{{- $_ := set $pod "volumes" (list (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .))) }}
+{{- $mounts = append $mounts (dict "name" "backup" "mountPath" "/backup") }}
+{{- $volumes = append $volumes (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .)) }}
 {{- end }}
+{{- $bundle := $backup.caBundle | default dict }}
+{{- if and $bundle.existingConfigMap $bundle.existingSecret }}
+{{- fail "backup.caBundle: set existingConfigMap or existingSecret, not both" }}
+{{- end }}
+{{- with or $bundle.existingConfigMap $bundle.existingSecret }}
+{{- /* Only this key, because a Secret may also have a private key. */}}
+{{- $items := list (dict "key" ($bundle.key | default "ca.crt") "path" "ca.crt") }}
+{{- $source := dict (empty $bundle.existingSecret | ternary "configMap" "secret") (dict "name" . "items" $items) }}
+{{- $mounts = append $mounts (dict "name" "s3-ca" "mountPath" "/s3-ca" "readOnly" true) }}
+{{- $volumes = append $volumes (dict "name" "s3-ca" "projected" (dict "sources" (list $source))) }}
+{{- $_ := set $container "env" (list (dict "name" "AWS_CA_BUNDLE" "value" "/s3-ca/ca.crt")) }}
+{{- end }}
+{{- $_ := set $container "volumeMounts" $mounts }}
+{{- $pod := dict "root" .root "restartPolicy" "Never" "containers" (list $container) "volumes" $volumes "account" $account }}
 {{- include "velodrome.jobTemplate" $pod }}
 {{- end }}

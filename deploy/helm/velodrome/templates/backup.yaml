@@ -4,7 +4,7 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ include "velodrome.name" . | trunc 45 | trimSuffix "-" }}-backup
+  name: {{ include "velodrome.backupName" . }}
   labels: {{- include "velodrome.labels" . | nindent 4 }}
 spec:
   schedule: {{ $backup.schedule | quote }}
@@ -12,6 +12,7 @@ spec:
   startingDeadlineSeconds: {{ toJson $backup.deadlineSeconds }}
   jobTemplate:
     spec:
+      # A run that fails deletes no good backup, however often it is repeated.
       backoffLimit: 2
       # A Job that hangs would prevent all later ones.
       activeDeadlineSeconds: {{ toJson $backup.deadlineSeconds }}
@@ -20,6 +21,16 @@ spec:
         {{- include "velodrome.backupTemplate" (dict "root" . "command" "backup" "location" $backup.destination "value" "backup.destination" "args" $args) | nindent 8 }}
 {{- end }}
 {{- if or $backup.enabled $restore.source }}
+{{- if not (include "velodrome.existingBackupAccount" .) }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "velodrome.backupName" . }}
+  labels: {{- include "velodrome.labels" . | nindent 4 }}
+  annotations: {{ dig "serviceAccount" "annotations" dict $backup | toJson }}
+automountServiceAccountToken: false
+{{- end }}
 ---
 # Only a template for `kubectl create job --from`, so that no upgrade or sync repeats a restore.
 apiVersion: batch/v1

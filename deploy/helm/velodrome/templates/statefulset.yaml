@@ -24,6 +24,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "velodrome.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       # On SIGTERM, a node fails over its slots before it exits. preStop counts towards this period.
       terminationGracePeriodSeconds: {{ add .Values.updates.stopWaitSeconds 65 }}
       affinity: {{ toJson .Values.affinity }}
