@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Group};
 use crate::node::NodeId;
 use crate::replication::{Configuration, Member, WAIT_MS_MAX};
 
@@ -129,6 +129,20 @@ impl ClusterVitals {
     pub fn can_spare(&self, cluster: &Cluster, group: &Configuration, member: Member) -> bool {
         let others = group.copies.iter().filter(|it| **it != member);
         others.filter(|it| self.is_in_sync(cluster, group, **it)).count() > group.copies.len() / 2
+    }
+
+    /// The number of groups whose live replicas are a majority only with the sick ones, so that
+    /// their writes fail.
+    #[must_use]
+    pub fn unwritable_groups(&self, cluster: &Cluster) -> usize {
+        let is_healthy = |it: &&Member| cluster.is_live(**it) && !self.is_sick(**it);
+        let is_unwritable = |group: &&Group| {
+            let copies = &group.configuration.copies;
+            let minority = copies.len() / 2;
+            cluster.live_replicas(group) > minority
+                && copies.iter().filter(is_healthy).count() <= minority
+        };
+        cluster.groups.iter().filter(is_unwritable).count()
     }
 
     /// The nodes that have reported a memory limit below this one, with their limits.

@@ -278,6 +278,10 @@ fn status(status: &Status) -> String {
     let silent = status.nodes.iter().filter(|node| node.sync.as_deref() == Some("unresponsive"));
     let waiting: usize = silent.map(|node| node.primaries).sum();
     text.push_str(&match status.groups_unserved {
+        0 if status.groups_unwritable > 0 => format!(
+            "Writes fail for {} of the keys, most of whose replicas are sick or down.\n",
+            percent(status.groups_unwritable)
+        ),
         0 if unwritable > 0 => format!(
             "Writes fail for {} of the keys, whose primary is sick. It is replaced once a \
              quorum is in sync without it.\n",
@@ -382,6 +386,9 @@ mod tests {
         );
         decoded.nodes[0].sync = Some("unresponsive".into());
         assert!(status(&decoded).contains("Requests wait for 100.0 % of the keys"));
+        decoded.groups_unwritable = 256;
+        assert!(status(&decoded).contains("Writes fail for 50.0 % of the keys"));
+        decoded.groups_unwritable = 0;
         decoded.nodes[0].state = "down".into();
         assert_eq!(restart_blocker(&decoded).unwrap(), "node n1 is down");
         let text = location(&serde_json::from_str(&replies::locate(&cluster, 0, b"a")).unwrap());

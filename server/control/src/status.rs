@@ -33,6 +33,9 @@ pub struct Status {
     pub groups_misplaced: usize,
     /// Groups that lack a live primary or a live majority of their replicas.
     pub groups_unserved: usize,
+    /// Groups whose writes fail because too many of their live replicas are sick.
+    #[serde(default)]
+    pub groups_unwritable: usize,
     /// Groups that are being synchronised to a new replica.
     pub groups_copying: usize,
     /// Groups whose primary is about to move.
@@ -261,6 +264,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         groups: cluster.groups.len(),
         groups_misplaced: progress.misplaced,
         groups_unserved,
+        groups_unwritable: raft.vitals.unwritable_groups(cluster),
         groups_copying: progress.learning,
         groups_moving: progress.moving,
         primaries: cluster.primaries.unwrap_or_default(),

@@ -134,9 +134,8 @@ struct ReplicaCounts {
 }
 
 impl ReplicaCounts {
-    fn of(cluster: &Cluster) -> Self {
-        let ClusterHealth { replicas_wanted, replicas_min, share_with_min, .. } =
-            ClusterHealth::of(cluster);
+    fn of(health: &ClusterHealth) -> Self {
+        let ClusterHealth { replicas_wanted, replicas_min, share_with_min, .. } = *health;
         Self {
             replication_factor: replicas_wanted,
             fewest: replicas_min,
@@ -177,9 +176,10 @@ async fn overview(app: AppState) -> Json<Overview> {
             false => health.peers.get(id).and_then(|report| report.persistence.clone()),
         },
     });
+    let cluster_health = app.cluster_health(&cluster);
     Json(Overview {
-        replica_counts: ReplicaCounts::of(&cluster),
-        unserved_slots: cluster.unserved_groups() * SLOTS_PER_GROUP,
+        replica_counts: ReplicaCounts::of(&cluster_health),
+        unserved_slots: cluster_health.unserved_slots,
         nodes: nodes.collect(),
         failovers: health.failovers.recent().cloned().collect(),
     })
@@ -542,9 +542,9 @@ async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
         slots_per_group: SLOTS_PER_GROUP,
         moving: status.groups_moving,
         copying: status.groups_copying,
-        unserved: status.groups_unserved,
+        unserved: (status.groups_unserved + status.groups_unwritable).min(status.groups),
         misplaced: status.groups_misplaced,
-        replica_counts: ReplicaCounts::of(&cluster),
+        replica_counts: ReplicaCounts::of(&app.cluster_health(&cluster)),
         nodes: status.nodes.into_iter().map(|node| NodeState::of(&app, node, &cluster)).collect(),
         ring: ring(&cluster, &index),
         owners: owners.collect(),

@@ -75,6 +75,7 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use velodrome_access::Sessions;
 use velodrome_config::Config;
+use velodrome_monitoring::observation::ClusterHealth;
 use velodrome_monitoring::prometheus::HttpCounters;
 use velodrome_process::clock::Clock;
 use velodrome_ring::cluster::Cluster;
@@ -133,6 +134,10 @@ impl Shared {
 
     fn cluster(&self) -> Arc<Cluster> {
         self.backend.cluster(&self.config)
+    }
+
+    fn cluster_health(&self, cluster: &Cluster) -> ClusterHealth {
+        ClusterHealth::of(cluster, &self.backend.health().observation.vitals)
     }
 
     fn needs_password(&self) -> bool {

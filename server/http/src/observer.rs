@@ -23,7 +23,6 @@ use velodrome_monitoring::health::Health;
 use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
 use velodrome_monitoring::names::printable;
-use velodrome_monitoring::observation::ClusterHealth;
 use velodrome_monitoring::prometheus::{self, Scrape};
 use velodrome_monitoring::sample::{MetricsReading, Sample};
 use velodrome_monitoring::totals::Totals;
@@ -277,7 +276,7 @@ async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
         certificate_expires_s: app.backend.certificates().expires_s(),
         config: &app.backend.config(),
         reading: &app.backend.reading(app.clock.now_ms()),
-        cluster: &ClusterHealth::of(&app.cluster()),
+        cluster: &app.cluster_health(&app.cluster()),
         health: &app.backend.health(),
         process: &Process::read(),
         hot_keys: &hot_keys,

@@ -1,13 +1,14 @@
 //! What a node knows about itself and its cluster at one moment, apart from its shards' metrics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_config::cluster_wide::OverriddenFlag;
-use velodrome_ring::cluster::{Cluster, SLOTS_PER_GROUP};
+use velodrome_ring::cluster::{Cluster, Group, SLOTS_PER_GROUP};
 use velodrome_ring::planner::Progress;
-use velodrome_ring::vitals::{Lag, SyncState};
+use velodrome_ring::vitals::{ClusterVitals, Lag, SyncState};
 
 use crate::backup::BackupStatus;
 
@@ -21,6 +22,8 @@ pub struct Observation {
     pub wall_ms: u64,
     /// The state of the nodes and replicas.
     pub cluster: ClusterHealth,
+    /// What the nodes have reported about themselves.
+    pub vitals: Arc<ClusterVitals>,
     /// Whether each node is in sync, by name.
     pub replicas: BTreeMap<String, (SyncState, Lag)>,
     /// The node has loaded its data, and has not joined its cluster.
@@ -56,11 +59,11 @@ pub struct ClusterHealth {
     pub down: Vec<String>,
     /// The number of groups that have not reached their target placement.
     pub misplaced: usize,
-    /// The number of slots that lack a live primary or a live majority of their replicas.
+    /// The number of slots that lack a live primary, or a majority of replicas that are live and not sick.
     pub unserved_slots: usize,
     /// The replication factor.
     pub replicas_wanted: usize,
-    /// The lowest number of live replicas of any key, including the primary.
+    /// The lowest number of replicas of any key that are live and not sick, including the primary.
     pub replicas_min: usize,
     /// The fraction of the slots that have that number, from 0 to 1.
     pub share_with_min: f64,
@@ -68,18 +71,23 @@ pub struct ClusterHealth {
 
 impl ClusterHealth {
     /// Summarises the cluster as a node sees it.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn of(cluster: &Cluster, vitals: &ClusterVitals) -> Self {
         let down = cluster.nodes.values().filter(|node| node.is_down);
         let mut down: Vec<String> = down.map(|node| node.info.name.clone()).collect();
         down.sort();
-        let replicas = cluster.groups.iter().map(|group| cluster.members_with_data(group).count());
+        let healthy = |group: &Group| {
+            cluster.members_with_data(group).filter(|it| !vitals.is_sick(*it)).count()
+        };
+        let replicas = cluster.groups.iter().map(healthy);
+        // A group that waits for a primary may be in both counts.
+        let unserved = cluster.unserved_groups() + vitals.unwritable_groups(cluster);
         let replicas_min = replicas.clone().min().unwrap_or(0);
         let groups_with_min = replicas.filter(|count| *count == replicas_min).count();
         Self {
             nodes: cluster.nodes.len(),
             down,
             misplaced: Progress::of(cluster).misplaced,
-            unserved_slots: cluster.unserved_groups() * SLOTS_PER_GROUP,
+            unserved_slots: unserved.min(cluster.groups.len()) * SLOTS_PER_GROUP,
             replicas_wanted: cluster.layout.copies,
             replicas_min,
             share_with_min: groups_with_min as f64 / cluster.groups.len().max(1) as f64,
@@ -149,5 +157,35 @@ impl Observation {
         let lost: u64 = self.paths.iter().map(|path| path.lost).sum();
         let answered: u64 = self.paths.iter().map(|path| path.answered).sum();
         (lost, lost as f64 / (lost + answered).max(1) as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use velodrome_ring::cluster::NodeInfo;
+    use velodrome_ring::replication::Member;
+    use velodrome_ring::vitals::{Sickness, Vitals};
+    use velodrome_ring::{NodeId, SLOT_COUNT};
+
+    use super::*;
+
+    #[test]
+    fn a_sick_replica_counts_as_missing() {
+        let member = |node| Member { node: NodeId(node), incarnation: 1 };
+        let mut cluster =
+            Cluster::alone(NodeInfo { member: member(0), cores: 1, ..NodeInfo::default() });
+        for node in [1, 2] {
+            let mut state = cluster.nodes[&NodeId(0)].clone();
+            state.info.member = member(node);
+            cluster.nodes.insert(NodeId(node), state);
+            cluster.groups.iter_mut().for_each(|it| it.configuration.copies.push(member(node)));
+        }
+        let full = Vitals { sickness: Some(Sickness::DiskUnwritable), ..Vitals::default() };
+        let vitals = [(member(2), full)].into_iter().collect();
+        for (is_down, expected) in [(false, (2, 0)), (true, (1, SLOT_COUNT))] {
+            cluster.nodes.get_mut(&NodeId(1)).unwrap().is_down = is_down;
+            let health = ClusterHealth::of(&cluster, &vitals);
+            assert_eq!((health.replicas_min, health.unserved_slots), expected);
+        }
     }
 }

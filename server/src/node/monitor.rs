@@ -125,8 +125,9 @@ impl MonitorThread {
         let election = control.election.as_deref().filter(|_| is_member && !lacks_leader);
         Observation {
             wall_ms: wall_ms(),
-            cluster: ClusterHealth::of(election.unwrap_or(cluster)),
+            cluster: ClusterHealth::of(election.unwrap_or(cluster), &vitals),
             replicas: replicas.collect(),
+            vitals,
             awaits_cluster: config.is_clustered() && !is_member && !node_state.is_loading(),
             lacks_leader: is_member && lacks_leader,
             unclean_failovers: control.unclean_failovers,

@@ -106,7 +106,9 @@ pub(super) fn not_joined(second: &Second<'_>, _: &Trends) -> Option<String> {
 
 pub(super) fn under_replicated(second: &Second<'_>, _: &Trends) -> Option<String> {
     let cluster = &second.observation.cluster;
-    (cluster.down.is_empty() && cluster.replicas_min < cluster.replicas_wanted).then(|| {
+    // Nodes that are down or sick have alerts of their own.
+    let are_healthy = cluster.down.is_empty() && !second.observation.vitals.has_sick();
+    (are_healthy && cluster.replicas_min < cluster.replicas_wanted).then(|| {
         let cause = match cluster.nodes < cluster.replicas_wanted {
             true => "the cluster has too few nodes",
             false => "a node is resynchronising",

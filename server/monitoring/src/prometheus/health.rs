@@ -37,13 +37,15 @@ pub(super) fn add(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
 
 fn add_cluster(all: &mut Families, Scrape { cluster, health, .. }: &Scrape<'_>) {
     let Observation { awaits_cluster, lacks_leader, versions, .. } = &health.observation;
-    let help = "Slots that lack a live primary or a live majority of their replicas";
+    let help =
+        "Slots that lack a live primary, or a majority of replicas that are live and not sick";
     all.gauge("velodrome_slots_unserved", help).set(if *awaits_cluster {
         SLOT_COUNT
     } else {
         cluster.unserved_slots
     } as u64);
-    let help = "Lowest number of live replicas of any key, including the primary";
+    let help =
+        "Lowest number of replicas of any key that are live and not sick, including the primary";
     all.gauge("velodrome_replicas_min", help).set(cluster.replicas_min as u64);
     all.gauge("velodrome_replicas_wanted", "The cluster's replication factor")
         .set(cluster.replicas_wanted as u64);
