@@ -21,7 +21,12 @@ pub(crate) fn is_raw(headers: &HeaderMap, body: &[u8]) -> Result<bool, Problem> 
     let kind = header_text(headers, header::CONTENT_TYPE).unwrap_or_default();
     match &*kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase() {
         "text/plain" | "text/json" => is_raw_text(&utf8_of(body)),
-        kind => Ok(RAW_TYPES.iter().any(|raw| kind.starts_with(raw))),
+        kind if RAW_TYPES.iter().any(|raw| kind.starts_with(raw)) => Ok(true),
+        _ if utf8_of(body).trim_ascii_start().starts_with(b"{") => Ok(false),
+        _ => Err(Problem::bad_request(
+            "The body must be a JSON object with a 'value'. To store it as it is, send Content-Type: \
+             application/octet-stream",
+        )),
     }
 }
 

@@ -138,6 +138,7 @@ fn a_body_is_read_as_meant_whatever_its_label() {
         (FETCH, r#"{"value": 5, "unit": "kg"}"#, Err("both 'value' and 'unit'")),
         (FETCH, "[object Object]", Err("JSON.stringify")),
         (CURL, r#"{"value": 1, "expiresIn": 60}"#, Err("use 'ttl'")),
+        (CURL, "value=1", Err("application/octet-stream")),
         ("Content-Encoding: gzip", envelope, Err("uncompressed")),
         ("Content-Type: multipart/form-data; boundary=x", envelope, Err("--data-binary")),
     ] {
