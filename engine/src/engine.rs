@@ -14,12 +14,14 @@ use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
 use crate::databases::DatabaseSet;
 use crate::error::StartError;
-use crate::eviction::{Accesses, AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
+use crate::eviction::{
+    Accesses, AgeWalk, Allowance, CompactionDelay, Policy, PolicyState, Pool, Victim,
+};
 use crate::expiry::{DeferredKeys, FieldHints, ReplayUsage, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
-use crate::limits::{ADDRESS_SPACE_BYTES_MAX, DATABASES_MAX, SPARE_SEGMENTS};
+use crate::limits::{ADDRESS_SPACE_BYTES_MAX, DATABASES_MAX, SLOT_COUNT, SPARE_SEGMENTS};
 use crate::memory::{LargeValue, LargeValues, Segments};
 use crate::ops::Lookups;
 use crate::stats::{Stats, Work};
@@ -239,6 +241,13 @@ impl<E: Effects> Engine<E> {
     /// writes that were never replicated. Call it before the first write.
     pub fn bump_versions(&mut self, slots: Range<u16>, wall_ms: u64) {
         slots.for_each(|slot| self.versions.bump(slot, wall_ms));
+    }
+
+    /// Bumps the versions of all primary slots before keys move between slots, so that no key gets a
+    /// version that it had in its old slot. The clock stands in for the slots of other engines.
+    pub fn bump_versions_for_move(&mut self, wall_ms: u64) {
+        let slots = (0..SLOT_COUNT as u16).filter(|slot| !self.index.is_replica(*slot));
+        self.versions.bump_above_all(slots, wall_ms);
     }
 
     /// Whether this node is a replica for the slot.

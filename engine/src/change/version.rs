@@ -56,6 +56,15 @@ impl SlotVersions {
         self.advance(slot, Some(past_gap.max(Version::at_start(wall_ms))));
     }
 
+    /// Raises these slots above all versions so far, as `bump` does for each slot's own.
+    pub(crate) fn bump_above_all(&mut self, slots: impl Iterator<Item = u16>, wall_ms: u64) {
+        let highest = Version(self.start.0 + self.offsets.iter().max().unwrap_or(&0));
+        for slot in slots {
+            self.advance(slot, Some(highest));
+            self.bump(slot, wall_ms);
+        }
+    }
+
     /// Sets and returns the version of the slot's next change: `source_version`, or else the last
     /// one plus one.
     #[inline]

@@ -35,6 +35,9 @@ impl Shard {
                 .iter()
                 .for_each(|(slot, key)| consumers.watch.changed(db, *slot, key));
         }
+        if !next.closed().is_empty() {
+            self.store.engine_mut().bump_versions_for_move(self.env.ctx.now_ms);
+        }
         let queues = self.worker.sessions_mut().filter_map(|it| it.queued_mut().as_mut());
         // A coordinator computes the slots again.
         queues.for_each(|queued| queued.needs_coordinator = true);

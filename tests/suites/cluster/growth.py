@@ -104,9 +104,14 @@ def replacing_a_node_keeps_one_primary(velodrome: str) -> None:
 def keys_move_in_a_cluster(velodrome: str) -> None:
     with Cluster(velodrome, 4, flags=lambda _: ["--appendonly"]) as cluster:
         fill(cluster[0])
+        last_version = 0
         for databases in ("none", "0", "none", "0,1"):
             run(cluster[1], "colocate", databases)
             check_keys(cluster[2])
+            # A version must rise through every move, or a stale compare-and-set could succeed.
+            *versions, _ = pipeline(cluster[2], [("SET", "stock", 1, "WITHVERSION")] * 20 + [("DEL", "stock")])
+            assert int(versions[0]) > last_version, (databases, last_version, versions)
+            last_version = int(versions[-1])
         for node in cluster.nodes:
             equal(pipeline(cluster_port(node), [("LLEN", "long")]), [2000])
 
