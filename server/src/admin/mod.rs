@@ -331,8 +331,10 @@ pub(crate) fn run_on_every_shard(
     match command {
         Command::Info { .. } => out.bulk_str(&shard.info_report()),
         Command::Memcached(MemcachedCommand::Flush { at }) => {
-            shard.store.flush_at(&shard.env, *at);
-            out.ok();
+            match shard.store.flush_at(&shard.env, *at) {
+                Ok(()) => out.ok(),
+                Err(text) => out.error(text),
+            }
         }
         Command::Memcached(MemcachedCommand::Stats { group: b"reset" }) => {
             shard.store.consumers_mut().memcached = MemcachedStats::default();

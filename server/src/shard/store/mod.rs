@@ -67,6 +67,8 @@ pub(crate) struct Store {
     engine: Engine,
     /// When a delayed memcached `flush_all` is due.
     flush_at_ms: Option<u64>,
+    /// Before this time, a refused `flush_all` is not logged again.
+    next_flush_warning_ms: u64,
     /// The system clock was stepped, so the expiry times on disk are stale.
     needs_snapshot: bool,
     /// How many turns have been spent freeing memory for the waiting large value.
@@ -101,6 +103,7 @@ impl Store {
             handover: Handover::default(),
             engine,
             flush_at_ms: None,
+            next_flush_warning_ms: 0,
             needs_snapshot: false,
             reclaim_turns: 0,
             node_limits: NodeLimits::of(&env.node_state, &env.config),
