@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, MemoryLimit, redis_names};
 use velodrome_control::Operation;
+use velodrome_engine::Policy;
+use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_metrics::calls::Calls;
 use velodrome_process::{capacity, logging};
 use velodrome_protocol::command::Keys;
@@ -89,6 +91,9 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
         );
         return Err(failure("maxclients", reason));
     }
+    if config.max_memory != before.max_memory {
+        check_memory_limit(shard, config).map_err(|reason| failure("maxmemory", reason))?;
+    }
     if config.appendonly && !before.appendonly && node_state.aof.is_none() {
         let reason = "this node cannot enable the append-only log now: start it with --data-dir \
                       and --appendonly";
@@ -105,6 +110,22 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
         return Err(failure("requirepass", reason));
     }
     Ok(())
+}
+
+/// Refuses a limit that would evict all keys, such as a size without its unit. Test suites provoke OOM
+/// errors and evictions that way, so it is allowed where it costs no key, or none that Redis would keep.
+fn check_memory_limit(shard: &Shard, config: &Config) -> Result<(), String> {
+    let bytes = memory_bytes_max(shard, config);
+    let bytes_min = shard.env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN;
+    let is_like_redis = !config.is_clustered() && !config.spares_queues();
+    if bytes >= bytes_min || config.eviction == Policy::NoEviction || is_like_redis {
+        return Ok(());
+    }
+    Err(format!(
+        "a limit of {bytes} bytes would evict all keys: this node needs at least {}mb. A size needs \
+         its unit, as in 512mb",
+        bytes_min >> 20
+    ))
 }
 
 /// Applies a configuration completely or not at all.
@@ -195,8 +216,8 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
 
 #[cfg(test)]
 mod tests {
+    use super::MEMORY_BYTES_MIN;
     use crate::simulation::test_client::TestClient;
-    use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
     #[test]
     fn config_get_uses_redis_names() {
@@ -238,7 +259,12 @@ mod tests {
     fn limit_below_minimum_leaves_a_shard_its_minimum() {
         let mut conversation = TestClient::new();
         conversation.check(&[
-            ("CONFIG SET maxmemory 100", "+OK"),
+            (
+                "CONFIG SET maxmemory 100",
+                "-ERR CONFIG SET failed (possibly related to argument 'maxmemory') - a limit of 100 \
+                 bytes would evict all keys: this node needs at least 2mb. A size needs its unit, as in 512mb",
+            ),
+            ("CONFIG SET maxmemory 100 maxmemory-policy allkeys-lru", "+OK"),
             ("CONFIG GET maxmemory", "*2 $9 maxmemory $3 100"),
         ]);
         assert_eq!(conversation.shard.store.engine().limits().memory_bytes_max, MEMORY_BYTES_MIN);

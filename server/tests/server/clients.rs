@@ -792,7 +792,7 @@ fn the_tracking_table_follows_flushes_and_its_limit(topology: Topology) {
 }
 
 fn a_tiny_memory_limit_evicts_unless_clients_are_paused(topology: Topology) {
-    let node = Node::start(topology, &[]);
+    let node = Node::start(topology, &["--eviction=lru"]);
     let mut connection = node.connect();
     check(
         &mut connection,

@@ -114,7 +114,7 @@ def a_limit_lowered_just_after_growth_keeps_the_quorum(velodrome: str) -> None:
 def a_raised_limit_admits_writes_at_once(velodrome: str) -> None:
     with Cluster(velodrome, flags=lambda _: ["--max-memory=128mb", "--eviction=allkeys-lru"]) as cluster:
         primary, *followers = (node.client() for node in by_role(cluster))
-        for limit, reported_after_s in (("1", 3), ("128mb", 0)):
+        for limit, reported_after_s in (("4mb", 3), ("128mb", 0)):
             for client in followers:
                 client.config_set("maxmemory", limit)
             time.sleep(reported_after_s)
