@@ -29,6 +29,8 @@ pub struct Limits {
     /// The least that a kept item counts towards that limit, on average. It gives the kept databases
     /// the same share of an item limit as of the memory.
     pub kept_item_bytes_min: u64,
+    /// The node's memory in bytes, if eviction spares job data up to a share of it; otherwise 0.
+    pub sparing_node_bytes: u64,
 }
 
 /// Configuration for [`Engine::new`](crate::Engine::new).
@@ -86,6 +88,7 @@ impl Config {
             large_values_max: usize::MAX,
             kept_bytes_max: u64::MAX,
             kept_item_bytes_min: 0,
+            sparing_node_bytes: 0,
         };
         let segment_len = Self::segment_len_for(memory_bytes_max);
         Self {

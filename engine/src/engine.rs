@@ -54,6 +54,8 @@ pub struct Engine<E: Effects> {
     pub(crate) large: LargeValues,
     /// By store: the memory of flushed items that are not freed yet, if the flush emptied it.
     pub(crate) flushed_bytes: [u64; DATABASES_MAX],
+    /// By store: the memory of job data, apart from out-of-line values.
+    pub(crate) job_record_bytes: [u64; DATABASES_MAX],
     pub(crate) wheel: Wheel,
     pub(crate) field_hints: FieldHints,
     pub(crate) deferred_keys: DeferredKeys,
@@ -67,6 +69,7 @@ pub struct Engine<E: Effects> {
     pub(crate) loaded: LoadedExpiries,
     pub(crate) policy: PolicyState,
     pub(crate) kept_databases: DatabaseSet,
+    pub(crate) allowance: Allowance,
     pub(crate) accesses: Accesses,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
@@ -120,6 +123,7 @@ impl<E: Effects> Engine<E> {
             segments,
             large: LargeValues::default(),
             flushed_bytes: [0; DATABASES_MAX],
+            job_record_bytes: [0; DATABASES_MAX],
             wheel: Wheel::new(),
             field_hints: FieldHints::default(),
             deferred_keys: DeferredKeys::default(),
@@ -130,6 +134,7 @@ impl<E: Effects> Engine<E> {
             loaded: LoadedExpiries::default(),
             policy: PolicyState::new(config.policy),
             kept_databases: config.kept_databases,
+            allowance: Allowance::default(),
             accesses: Accesses::default(),
             pool: Pool::default(),
             victim: Victim::default(),
@@ -148,6 +153,7 @@ impl<E: Effects> Engine<E> {
         };
         engine.update_inline_len_limit();
         engine.find_kept_stores(engine.hasher.databases);
+        engine.restart_sparing();
         engine.set_dictionary_mode(config.dictionary_mode);
         Ok(engine)
     }
@@ -193,6 +199,7 @@ impl<E: Effects> Engine<E> {
             self.ceiling = (used_bytes + self.reserve_bytes()).min(ceiling);
         }
         self.lower_overdraft();
+        self.restart_sparing();
         Ok(())
     }
 
@@ -210,6 +217,7 @@ impl<E: Effects> Engine<E> {
             self.pool = Pool::default();
             self.segments.set_per_queue_free_lists(self.policy.walks_queues());
             self.age_walk = Some(AgeWalk::for_reset());
+            self.restart_sparing();
         }
     }
 

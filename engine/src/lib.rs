@@ -53,16 +53,16 @@ pub use config::{Config, Limits};
 pub use databases::{DatabaseMap, DatabaseSet};
 pub use engine::Engine;
 pub use error::{EngineError, StartError};
-pub use eviction::{Access, EvictionEstimate, Policy};
+pub use eviction::{Access, EvictionEstimate, JOB_DATA_SHARE, JobUsage, Policy};
 pub use expiry::FIELDS_EXPIRED;
 pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{
-    HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch, prefetch_whole,
-    trim_spare_mappings,
+    HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, is_job_tag, prefetch,
+    prefetch_whole, trim_spare_mappings,
 };
 pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
-pub use tag::{is_packed_tag, is_string_tag};
+pub use tag::{COUNTER_TAG, is_packed_tag, is_string_tag};
 pub use top_keys::{BigKey, HotKey, HotKeys};

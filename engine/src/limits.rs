@@ -73,7 +73,7 @@ pub const REMAINING_SEGMENTS_MIN: u64 = 4;
 pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// Segments that may be in use beyond the limit, because they are not fully charged: two unsealed
 /// ones per queue, the front one of each queue, and those waiting to be released.
-pub const SPARE_SEGMENTS: usize = 29;
+pub const SPARE_SEGMENTS: usize = 32;
 /// Near the limit, a write scans this many times its own length of old records to reclaim memory.
 pub const RECLAIM_PACE: usize = 6;
 /// Segments considered when choosing the next one to evacuate.

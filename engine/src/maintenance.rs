@@ -18,6 +18,7 @@ impl<E: Effects> Engine<E> {
     pub fn maintain(&mut self, now_ms: u64, steps_max: usize) -> Progress {
         self.policy.advance(now_ms);
         self.segments.now_ms = now_ms;
+        self.maintain_sparing(now_ms);
         self.check_big_keys(now_ms);
         self.maintain_reuse_tracker(now_ms);
         self.bound_idle_memory();
@@ -133,7 +134,7 @@ impl<E: Effects> Engine<E> {
         let Some(items_max) = self.limits.items_max else { return false };
         let before = self.index.items();
         for _ in 0..EVICTIONS_PER_STEP {
-            if self.index.items() <= items_max || !self.evict_one(now_ms) {
+            if self.index.items() <= items_max || !self.evict_any_one(now_ms) {
                 break;
             }
         }

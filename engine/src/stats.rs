@@ -36,6 +36,8 @@ pub struct Stats {
     pub expired_fields: u64,
     /// Items evicted because of the memory limit or the item limit.
     pub evicted: u64,
+    /// Of those, collections and counters without a TTL.
+    pub evicted_job_data: u64,
     /// Items in all databases.
     pub items: u64,
     /// Of those, the items in replica slots.

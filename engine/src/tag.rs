@@ -11,6 +11,12 @@ use velodrome_collections::Kind;
 const PACKED_MIN: u8 = 8;
 const PACKED_MAX: u8 = 31;
 
+/// The tag of a string that `INCR` has written while it had no TTL. The bits that memcached's commands
+/// add to the tags 0 to 2 never give this one.
+pub const COUNTER_TAG: u8 = 35;
+
+const _: () = assert!(is_string_tag(COUNTER_TAG));
+
 /// Whether an item with this tag is a string.
 #[inline(always)]
 #[must_use]

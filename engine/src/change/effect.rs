@@ -7,6 +7,7 @@
 use core::num::NonZeroU64;
 
 use crate::change::{LongValue, SpliceList, Version};
+use crate::eviction::JobUsage;
 use crate::key::Key;
 use crate::ops::{Item, ValueRef};
 
@@ -42,6 +43,21 @@ pub trait Effects {
 
     /// What the node's other engines count towards the limit of the kept databases.
     fn kept_bytes_elsewhere(&self) -> u64 {
+        0
+    }
+
+    /// Publishes the engine's job data to the node's other engines, with the lowest memory limit at
+    /// which it would evict nothing that is spared.
+    fn publish_job_usage(&mut self, _usage: JobUsage, _needed_bytes: u64) {}
+
+    /// What the node's other engines have published.
+    fn job_usage_elsewhere(&self) -> JobUsage {
+        JobUsage::default()
+    }
+
+    /// How far an engine with only spared items may exceed its limit while that rises to
+    /// `_needed_bytes`; 0 if the node cannot free so much.
+    fn overdraft_bytes_max(&self, _needed_bytes: u64) -> u64 {
         0
     }
 

@@ -198,6 +198,10 @@ impl<E: Effects> Engine<E> {
             }
         };
         let shape = item.shape(COMPRESSED).with_access(access);
+        if shape.has_extra() || before.is_some_and(|(_, before)| before.has_extra()) {
+            let old = before.map(|(at, _)| at);
+            self.count_job_write(hash, old, (shape, number), item.meta.is_job_data());
+        }
         let at = match before {
             Some((at, before)) if shape.has_same_len(before) => at,
             _ => self.relocate_record(hash, before.map(|(at, _)| at), shape.len()),
@@ -270,6 +274,9 @@ impl<E: Effects> Engine<E> {
         let version = self.versions.advance(hash.slot, source_version);
         let scheduled_expiry = self.schedule_expiry(hash, previous, expires_at_ms, now_ms);
         let (mut to, longer) = (at, shape.with_expiry(expires_at_ms));
+        if shape.has_extra() {
+            self.uncount_job_data(hash, at);
+        }
         if longer == shape {
             self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
         } else {
@@ -281,6 +288,9 @@ impl<E: Effects> Engine<E> {
             self.update_references(hash, at, to);
         }
         self.index.count_ttl(hash, previous.is_some(), scheduled_expiry.is_some());
+        if scheduled_expiry.is_none() {
+            self.count_job_data(hash, to);
+        }
         if !self.compression.queue.is_idle() {
             self.compression.queue.expiry_changed(Candidate { hash, version: before }, version);
         }
@@ -322,14 +332,17 @@ impl<E: Effects> Engine<E> {
         let (shape, version, scheduled_expiry) =
             (record.shape(), record.version(), record.scheduled_expiry());
         let longer = shape.with_tag(tag);
+        self.uncount_job_data(hash, at);
         if longer == shape {
-            return self.segments.record_mut(at).set_tag(tag);
+            self.segments.record_mut(at).set_tag(tag);
+            return self.count_job_data(hash, at);
         }
         let queue = self.queue_for_write(hash, Some(at), longer.len());
         let to = self.segments.allocate(queue, hash.store, longer.len());
         self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
         self.counters.written_bytes += longer.len() as u64;
         self.update_references(hash, at, to);
+        self.count_job_data(hash, to);
     }
 
     /// Updates everything that points to a record copied from `old` to `to`.
@@ -377,10 +390,21 @@ impl<E: Effects> Engine<E> {
         }
         let change = Change::Removed { key: record.key(), cause };
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
-        if !record.shape().is_plain() {
-            self.release_value(at);
+        if !record.shape().is_bare() {
+            self.release_removed(hash, at, cause);
         }
         version
+    }
+
+    /// The rest of `unlink` for an item that is more than a plain string.
+    #[inline(never)]
+    fn release_removed(&mut self, hash: KeyHash, at: Address, cause: Cause) {
+        let job_bytes = self.uncount_job_data(hash, at);
+        self.reduce_excess(job_bytes);
+        self.counters.evicted_job_data += u64::from(job_bytes > 0 && cause == Cause::Evicted);
+        if !self.segments.record(at).shape().is_plain() {
+            self.release_value(at);
+        }
     }
 
     /// Releases a compressed or large value that is being replaced or removed.

@@ -22,10 +22,7 @@ impl<E: Effects> Engine<E> {
         let evictable = match self.index.items() {
             // The items were flushed and are being freed.
             0 => stored,
-            _ => {
-                (stored.saturating_sub(self.kept_item_bytes()) as f64 * self.evictable_share())
-                    as u64
-            }
+            _ => self.evictable_part(stored.saturating_sub(self.kept_item_bytes())),
         };
         let available =
             self.limits.memory_bytes_max + self.effects.spare_bytes() + dead + evictable;
@@ -51,9 +48,13 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The share of the items outside kept databases that the policy may evict.
-    pub(crate) fn evictable_share(&self) -> f64 {
-        self.evictable_items() as f64 / self.unkept_items().max(1) as f64
+    /// Estimates how much of `bytes` outside kept databases the policy may evict, and would not spare.
+    pub(crate) fn evictable_part(&self, bytes: u64) -> u64 {
+        let (spared, spared_with_replicas) = self.spared_items();
+        let bytes =
+            bytes.saturating_sub(if spared_with_replicas > 0 { self.job_bytes() } else { 0 });
+        let share = (self.evictable_items() - spared) as f64 / self.cache_items().max(1) as f64;
+        (bytes as f64 * share) as u64
     }
 
     /// Number of items outside kept databases, including replica slots.

@@ -129,8 +129,10 @@ impl<E: Effects> Engine<E> {
         let to = self.append_survivor(at, queue, score, new.len());
         if let Some(to) = to {
             if is_shorter {
+                self.uncount_job_data(hash, at);
                 self.segments.copy_with_value(at, to, new, &compressed);
                 self.compression.totals.add(self.segments.record(to));
+                self.count_job_data(hash, to);
             } else {
                 self.segments.copy(at, to, shape.len());
             }
@@ -152,7 +154,9 @@ impl<E: Effects> Engine<E> {
         let raw = self.item(at).value.as_bytes().into_owned();
         let queue = self.queue_for_write(hash, Some(at), shape.len());
         let to = self.segments.allocate(queue, hash.store, shape.len());
+        self.uncount_job_data(hash, at);
         self.segments.copy_with_value(at, to, shape, &raw);
+        self.count_job_data(hash, to);
         self.compression.totals.remove(self.segments.record(at));
         self.update_references(hash, at, to);
     }

@@ -5,6 +5,7 @@ use core::cmp::Reverse;
 
 use crate::change::Effects;
 use crate::engine::Engine;
+use crate::eviction::items::sample_unspared;
 use crate::eviction::policy::{Order, s3fifo};
 use crate::eviction::victim::{CUTOFF_SHARE, SAMPLE_RUN};
 use crate::limits::CUTOFF_SAMPLES;
@@ -41,11 +42,15 @@ impl<E: Effects> Engine<E> {
     /// What would be evicted next, estimated from samples; `None` if there is nothing.
     pub fn eviction_estimate(&mut self, now_ms: u64) -> Option<EvictionEstimate> {
         let (mut found, mut rng) = (Vec::with_capacity(CUTOFF_SAMPLES), self.rng.clone());
+        let mut visit = |_, at| {
+            let can_evict = self.policy.can_evict(self.segments.record(at));
+            found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
+        };
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
-            self.index.sample(&mut rng, self.policy.kept_stores(), SAMPLE_RUN, |_, at| {
-                let can_evict = self.policy.can_evict(self.segments.record(at));
-                found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
-            });
+            self.index.sample(&mut rng, self.policy.kept_stores(), SAMPLE_RUN, &mut visit);
+        }
+        if self.is_mostly_spared() {
+            sample_unspared(&self.index, &mut rng, self.policy.kept_stores(), &mut visit);
         }
         self.rng = rng;
         self.counters.longest_step.record_max(Work { items: found.len(), ..Work::default() });

@@ -9,6 +9,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::change::{Cause, Effects};
+use crate::databases::DatabaseSet;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::index::{Directory, Index};
@@ -67,7 +68,7 @@ impl<E: Effects> Engine<E> {
             if self.index.items() < items_max {
                 break;
             }
-            if !self.evict_one(now_ms) {
+            if !self.evict_any_one(now_ms) {
                 return Err(EngineError::TooManyItems { items_max });
             }
         }
@@ -110,7 +111,10 @@ impl<E: Effects> Engine<E> {
     pub fn evict_bytes(&mut self, bytes: u64, now_ms: u64) -> u64 {
         let (before, mut evicted_bytes) = (self.stored_bytes(), 0);
         for _ in 0..EVICTIONS_FOR_REPLICA_MAX {
-            if evicted_bytes >= bytes || !self.evict_one(now_ms) {
+            let left = bytes.saturating_sub(evicted_bytes);
+            let has_excess = left > 0 && self.evict_excess(left, now_ms);
+            if left == 0 || !(has_excess && self.stored_bytes() < before || self.evict_one(now_ms))
+            {
                 break;
             }
             evicted_bytes = before.saturating_sub(self.stored_bytes());
@@ -177,6 +181,9 @@ impl<E: Effects> Engine<E> {
                 index.sample(rng, kept, EVICTION_SAMPLES / 2, &mut *visit);
             }
         });
+        if self.is_mostly_spared() {
+            self.sample_into_pool(|index, rng, visit| sample_unspared(index, rng, kept, visit));
+        }
         let mut found = self.take_candidate();
         for _ in 0..TTL_SAMPLE_TRIES_MAX {
             if found.is_some() || self.policy.can_evict_all() {
@@ -189,6 +196,13 @@ impl<E: Effects> Engine<E> {
             found = self.take_candidate();
         }
         found
+    }
+
+    /// Whether an ordinary sample would have too few items that are not spared.
+    pub(super) fn is_mostly_spared(&self) -> bool {
+        let kept = self.policy.kept_stores();
+        self.is_sparing()
+            && 2 * self.index.job_items(kept).0 > self.index.count(kept, Directory::len)
     }
 
     /// Adds the items visited by `sample` to the pool, if they may be evicted.
@@ -269,6 +283,18 @@ impl<E: Effects> Engine<E> {
             self.discard_flushed(at);
         }
         true
+    }
+}
+
+/// Samples the slots that have items which are not job data.
+pub(super) fn sample_unspared(
+    index: &Index,
+    rng: &mut SmallRng,
+    kept: DatabaseSet,
+    visit: &mut dyn FnMut(KeyHash, Address),
+) {
+    for _ in 0..EVICTION_SAMPLES / 2 {
+        index.sample_beside_jobs(rng, kept, EVICTION_SAMPLES, visit);
     }
 }
 

@@ -117,14 +117,4 @@ impl<E: Effects> Engine<E> {
         let freeable = all_bytes - self.kept_item_bytes() + self.segments.totals().dead_bytes();
         (self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freeable)
     }
-
-    /// The oldest segment of a queue, unless all its records are kept.
-    pub(super) fn evictable_head(&self, queue: Queue) -> Option<u32> {
-        self.segments.oldest_of(queue).filter(|number| !self.has_only_kept_records(*number))
-    }
-
-    pub(super) fn has_only_kept_records(&self, number: u32) -> bool {
-        let segment = self.segments.segment(number);
-        segment.queue == Queue::Kept && segment.serial > self.policy.unkept_serial
-    }
 }

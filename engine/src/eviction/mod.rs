@@ -16,6 +16,9 @@
 //! there are replica slots, every policy takes the code paths for protected items, which sample items
 //! instead of evacuating whole segments in order.
 //!
+//! A *spared* item is evicted only after all others, as long as its kind stays within an allowance
+//! (`spared.rs`).
+//!
 //! With a dictionary, values are compressed before any item is evicted (`compress.rs`).
 //!
 //! Items are evicted individually (`items.rs`) under an item limit, or if there are so few that the
@@ -31,6 +34,7 @@ mod items;
 mod kept;
 mod policy;
 mod queues;
+mod spared;
 mod victim;
 mod walk;
 
@@ -42,6 +46,8 @@ pub use estimate::EvictionEstimate;
 pub(crate) use items::Pool;
 pub use policy::Policy;
 pub(crate) use policy::PolicyState;
+pub(crate) use spared::Allowance;
+pub use spared::{JOB_DATA_SHARE, JobUsage};
 pub(crate) use victim::Victim;
 
 use crate::change::Effects;
@@ -168,8 +174,10 @@ impl<E: Effects> Engine<E> {
             return None;
         }
         let others = self.segments.totals().charged_bytes() + self.large.bytes() - busy_bytes;
-        let freed = others as f64 * self.evictable_share();
-        Some((self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freed as u64))
+        // A busy collection may be job data too, which must not be subtracted twice.
+        let twice = if self.spared_items().1 > 0 { busy_bytes.min(self.job_bytes()) } else { 0 };
+        let freed = self.evictable_part(others + twice);
+        Some((self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freed))
     }
 
     /// Rejects values of more than `bytes`, as if they exceeded the memory limit.
@@ -295,14 +303,21 @@ impl<E: Effects> Engine<E> {
     }
 
     /// By how many bytes a value of `value_len` bytes would not fit even if everything else were
-    /// evicted.
+    /// evicted. Spared items stay, unless the node has no room for both.
     pub fn shortfall_for(&self, value_len: usize) -> u64 {
         if value_len <= self.inline_len_max() || value_len > self.limits.value_len_max() {
             return 0;
         }
-        let budget =
-            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_item_bytes()));
-        ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(budget)
+        let limit = self.limits.memory_bytes_max;
+        let beside = |spared_bytes: u64| {
+            let budget =
+                self.value_budget(limit.saturating_sub(self.kept_item_bytes() + spared_bytes));
+            ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(budget)
+        };
+        match beside(self.spared_bytes()) {
+            bytes if bytes == 0 || self.effects.overdraft_bytes_max(limit + bytes) > 0 => bytes,
+            _ => beside(0),
+        }
     }
 
     /// Evicts in up to `steps_max` bounded steps until the memory limit could be lowered by
@@ -386,10 +401,15 @@ impl<E: Effects> Engine<E> {
         }
         self.counters.stalls += 1;
         while !self.fits(reservation) {
-            if !self.reclaim_any(now_ms) {
-                return Err(
-                    self.out_of_memory(reservation.record_len as u64 + reservation.mapped_len)
-                );
+            if self.reclaim_any(now_ms) {
+                continue;
+            }
+            let needed = reservation.record_len as u64 + reservation.mapped_len;
+            if self.overdraw_for_spared(needed) {
+                break;
+            }
+            if !self.evict_spared(now_ms) {
+                return Err(self.out_of_memory(needed));
             }
         }
         Ok(())
@@ -426,6 +446,7 @@ impl<E: Effects> Engine<E> {
             // Collections have no mapping, but they may be all that the samples find.
             if !self.evict_large(u64::MAX, |value| matches!(value, OutOfLine::Value(_)), now_ms)
                 && !self.evict_large(u64::MAX, |_| true, now_ms)
+                && !(self.is_sparing() && (self.evict_one(now_ms) || self.evict_spared(now_ms)))
             {
                 return Err(self.out_of_memory(mapped_len));
             }
@@ -596,6 +617,15 @@ impl<E: Effects> Engine<E> {
         if self.compact_index_step() || self.walk(STEP_BYTES_MAX, now_ms) {
             return true;
         }
+        self.review_sparing(now_ms);
+        match self.is_sparing() {
+            true => self.reclaim_beside_spared(now_ms),
+            false => self.reclaim_by_policy(now_ms),
+        }
+    }
+
+    /// Evicts an item, or chooses a segment to evacuate. Returns whether it did.
+    fn reclaim_by_policy(&mut self, now_ms: u64) -> bool {
         if !self.policy.can_evict_all() {
             return self.reclaim_with_protected(now_ms);
         }
@@ -619,7 +649,7 @@ impl<E: Effects> Engine<E> {
                 return true;
             }
         }
-        self.seal_last()
+        !self.is_sparing() && self.seal_last()
     }
 
     /// `reclaim_step` for when some items must not be evicted (`volatile-*`, `noeviction`, kept

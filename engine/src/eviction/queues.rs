@@ -3,6 +3,7 @@
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::eviction::policy::{Order, s3fifo};
+use crate::eviction::spared::Sparing;
 use crate::key::KeyHash;
 use crate::memory::{Address, Queue, State};
 use crate::stats::Work;
@@ -106,8 +107,15 @@ impl<E: Effects> Engine<E> {
         if self.ensure_space(preferred, len, 0) {
             return Some(preferred);
         }
+        if preferred == Queue::Spared {
+            // The copy takes no more memory than the original frees, so it may exceed the limit.
+            let has_space = self.segments.has_space(preferred, len);
+            return (has_space || self.segments.open_next(preferred)).then_some(preferred);
+        }
         let fits = self.accounted_bytes() + len as u64 <= self.allowed_bytes();
-        let may_take = |queue: &Queue| fits && ![preferred, *queue].contains(&Queue::Kept);
+        let may_take = |queue: &Queue| {
+            fits && *queue != Queue::Spared && ![preferred, *queue].contains(&Queue::Kept)
+        };
         let mut others = Queue::ALL.into_iter().rev().filter(may_take);
         others.find(|queue| self.segments.has_space(*queue, len))
     }
@@ -134,6 +142,18 @@ impl<E: Effects> Engine<E> {
         };
         let [key_count, window] = [items, total_weight].map(s3fifo::ghost_share);
         self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
+    }
+
+    /// The oldest segment of a queue, unless eviction passes over it.
+    pub(super) fn evictable_head(&self, queue: Queue) -> Option<u32> {
+        self.segments.oldest_of(queue).filter(|number| !self.is_passed_over(*number))
+    }
+
+    /// Whether a segment has only kept records, or spared ones.
+    pub(super) fn is_passed_over(&self, number: u32) -> bool {
+        let segment = self.segments.segment(number);
+        segment.queue == Queue::Kept && segment.serial > self.policy.unkept_serial
+            || segment.queue == Queue::Spared && self.policy.sparing != Sparing::Nothing
     }
 
     /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first

@@ -98,7 +98,7 @@ impl<E: Effects> Engine<E> {
     }
 
     fn choose_random(&mut self, mut candidates: Vec<u32>) -> bool {
-        candidates.retain(|number| !self.has_only_kept_records(*number));
+        candidates.retain(|number| !self.is_passed_over(*number));
         if candidates.is_empty() {
             return false;
         }
@@ -129,9 +129,10 @@ impl<E: Effects> Engine<E> {
         let mut work = Work::default();
         let mut estimate = self.estimate(number, DUE_SAMPLES_MAX, &mut work);
         self.counters.longest_step.record_max(work);
-        // Records that became kept here must move once, which frees nothing. A write must not wait
-        // for all of them.
-        if !self.policy.can_evict_all() && estimate.scores.is_empty() && self.rng.random() {
+        // Records that are spared or became kept here must move once, which frees nothing. A write
+        // must not wait for all of them.
+        let protects = !self.policy.can_evict_all() || self.is_sparing();
+        if protects && estimate.scores.is_empty() && self.rng.random() {
             return false;
         }
         self.policy.lru.set_horizon(segment.mean_access_tick());
@@ -162,6 +163,10 @@ impl<E: Effects> Engine<E> {
             shortlist.extend(random_index.map(|at| others[at]));
         }
         shortlist.push(most_dead);
+        let is_sparing = self.is_sparing();
+        if is_sparing {
+            shortlist.retain(|number| self.segments.segment(*number).queue != Queue::Spared);
+        }
         let estimates = shortlist.into_iter();
         let estimates: Vec<_> =
             estimates.map(|sample| self.estimate(sample, VICTIM_SAMPLES_MAX, &mut work)).collect();
@@ -171,7 +176,7 @@ impl<E: Effects> Engine<E> {
         let (can_evict_all, has_protected_queues) =
             (self.policy.can_evict_all(), self.policy.has_protected_queues);
         let worthwhile = |sample: &ReclaimEstimate| {
-            can_evict_all
+            can_evict_all && (!is_sparing || sample.scores.iter().any(|it| *it <= score_max))
                 || sample.reclaimable_bytes(cutoff) * SAMPLED_SHARE >= sample.used
                 || has_protected_queues && sample.reclaimable_bytes(u64::MAX) * 2 >= sample.used
         };
@@ -182,6 +187,14 @@ impl<E: Effects> Engine<E> {
         let Some(mut best) = best else { return false };
         let cutoff = best.cutoff_for(cutoff, SAMPLED_SHARE).min(score_max);
         self.evacuate(best.number, SurvivalRule::EvictUpTo(cutoff))
+    }
+
+    /// Whether a sample shows that evicting up to `cutoff` from a segment is worth the copying.
+    pub(super) fn frees_enough(&mut self, number: u32, cutoff: u64) -> bool {
+        let mut work = Work::default();
+        let estimate = self.estimate(number, DUE_SAMPLES_MAX, &mut work);
+        self.counters.longest_step.record_max(work);
+        estimate.reclaimable_bytes(cutoff) >= estimate.used / LRU_RECLAIM_SHARE
     }
 
     /// Compacts the segment with the most dead bytes, if it has at least `dead_min`.
@@ -220,9 +233,9 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Aborts the evacuation, because a survivor does not fit.
-    pub(super) fn abort_evacuation(&mut self) {
-        self.victim.is_stuck = true;
+    /// Ends the evacuation early. `is_stuck` if that is because a survivor does not fit.
+    pub(super) fn abort_evacuation(&mut self, is_stuck: bool) {
+        self.victim.is_stuck |= is_stuck;
         if let Some((number, _)) = self.victim.evacuating.take() {
             self.segments.stop_evacuation(number);
         }

@@ -7,6 +7,7 @@
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
 use crate::eviction::policy::Order;
+use crate::eviction::spared::Sparing;
 use crate::eviction::victim::SurvivalRule;
 use crate::key::KeyHash;
 use crate::limits::{PREFETCH_WALK_ITEMS_MIN, STEP_BYTES_MAX, STEP_ITEMS_MAX};
@@ -25,6 +26,8 @@ enum WalkOutcome {
     Discarded,
     /// It is protected and there is no space to copy it to, so the walk stops before it.
     Blocked,
+    /// It is in `Queue::Spared` and no excess is left, so it stays at the head of that queue.
+    Spared,
 }
 
 impl<E: Effects> Engine<E> {
@@ -70,8 +73,8 @@ impl<E: Effects> Engine<E> {
             let shape = self.segments.record(at).shape();
             scanned += shape.len();
             let outcome = self.evacuate_record::<SIMPLE>(at, shape, rule, &mut work, now_ms);
-            if outcome == WalkOutcome::Blocked {
-                self.abort_evacuation();
+            if matches!(outcome, WalkOutcome::Blocked | WalkOutcome::Spared) {
+                self.abort_evacuation(outcome == WalkOutcome::Blocked);
                 break;
             }
             if !shape.is_plain() && self.large.is_retiring() {
@@ -164,6 +167,7 @@ impl<E: Effects> Engine<E> {
                 _ if is_kept => Queue::Kept,
                 _ if queue.is_compressed() => compressed,
                 _ if !is_primary => Queue::Replicas,
+                Queue::Spared if rule == SurvivalRule::KeepAll && self.is_job_data(at) => queue,
                 _ if rule == SurvivalRule::ByUses || queue.is_reserved() => Queue::Survivors,
                 _ => queue,
             };
@@ -176,6 +180,11 @@ impl<E: Effects> Engine<E> {
             self.segments.set_front(number, offset);
             return WalkOutcome::Blocked;
         }
+        if shape.has_extra()
+            && let Some(outcome) = self.spare((hash, at), rule, work)
+        {
+            return outcome;
+        }
         if self.policy.growing_collection.is_some() && self.requeue_growing(at, hash, queue) {
             work.bytes += len;
             return WalkOutcome::Copied;
@@ -187,6 +196,35 @@ impl<E: Effects> Engine<E> {
         // Records in the front are never reused, so skip the free list.
         self.segments.mark_dead(at, number, len);
         WalkOutcome::Removed
+    }
+
+    #[cold]
+    fn is_job_data(&self, at: Address) -> bool {
+        self.segments.record(at).is_job_data()
+    }
+
+    /// Keeps the record at `at` in `Queue::Spared` instead of evicting it, if it is spared.
+    #[inline(never)]
+    fn spare(
+        &mut self,
+        (hash, at): (KeyHash, Address),
+        rule: SurvivalRule,
+        work: &mut Work,
+    ) -> Option<WalkOutcome> {
+        let record = self.segments.record(at);
+        if !self.policy.is_spared(record) {
+            return None;
+        }
+        let (shape, score) = (record.shape(), self.policy.score(record));
+        let has_ended = self.policy.sparing == Sparing::All && rule != SurvivalRule::KeepAll;
+        if has_ended && self.segments.queue_of(at) == Queue::Spared {
+            let (number, offset) = self.segments.locate(at);
+            self.segments.set_front(number, offset);
+            return Some(WalkOutcome::Spared);
+        }
+        work.bytes += shape.len();
+        let is_copied = self.copy_out((hash, at), Queue::Spared, shape.access(), score);
+        is_copied.then_some(WalkOutcome::Copied)
     }
 
     /// Copies a record that survives eviction or compaction to the tail of a queue, and points the

@@ -10,12 +10,13 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::index::bucket::Entry;
+use crate::index::job_items::JobItems;
 use crate::index::tree::{Footprint, Tree};
 use crate::limits::{FRAGMENT_BITS, SAMPLE_DRAWS_MAX, SLOT_COUNT};
 
 /// Slots per page, one word of the bitmap.
-const PAGE_SLOTS: usize = 64;
-const PAGES: usize = SLOT_COUNT / PAGE_SLOTS;
+pub(super) const PAGE_SLOTS: usize = 64;
+pub(super) const PAGES: usize = SLOT_COUNT / PAGE_SLOTS;
 
 #[derive(Debug)]
 struct Page {
@@ -231,6 +232,21 @@ impl Directory {
         }
         let page = self.pages[number].as_ref().expect("a page with items exists");
         let nth = nth_of(&page.lens, self.replica_slots[number], &mut at)
+            .expect("the page has as many items as were counted");
+        (number * PAGE_SLOTS + nth) as u16
+    }
+
+    /// The slot of item number `at` among those that are not job data, counting slot by slot.
+    pub(super) fn slot_beside_jobs(&self, jobs: Option<&JobItems>, mut at: u64) -> u16 {
+        let Some(jobs) = jobs else { return self.slot_of(at) };
+        let mut number = 0;
+        while let Some(rest) = at.checked_sub(self.page_lens[number] - jobs.in_page(number)) {
+            (at, number) = (rest, number + 1);
+        }
+        let page = self.pages[number].as_ref().expect("a page with items exists");
+        let lens =
+            core::array::from_fn(|it| page.lens[it] - jobs.in_slot(number * PAGE_SLOTS + it));
+        let nth = nth_of(&lens, self.replica_slots[number], &mut at)
             .expect("the page has as many items as were counted");
         (number * PAGE_SLOTS + nth) as u16
     }

@@ -14,6 +14,7 @@ mod arena;
 mod bucket;
 mod compaction;
 mod directory;
+mod job_items;
 mod table;
 mod tree;
 
@@ -25,6 +26,7 @@ pub(crate) use bucket::Entry;
 use compaction::Trimming;
 pub(crate) use directory::Directory;
 use directory::SlotSet;
+use job_items::JobItems;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use table::Table;
@@ -54,6 +56,8 @@ pub(crate) struct Index {
     /// Which slots are replica slots. Each directory duplicates this set.
     replica_slots: SlotSet,
     items: u64,
+    /// By store, up to the last one that has had job data.
+    job_items: Vec<Option<Box<JobItems>>>,
     pub(crate) footprint: Footprint,
     trimming: Trimming,
     retired: VecDeque<Retired>,
@@ -65,7 +69,15 @@ impl Index {
         let footprint = Footprint::reserve(bytes_max)?;
         let (trimming, retired) = (Trimming::default(), VecDeque::new());
         let (stores, replica_slots) = (Default::default(), [0; _]);
-        Ok(Self { stores, replica_slots, items: 0, footprint, trimming, retired })
+        Ok(Self {
+            stores,
+            replica_slots,
+            items: 0,
+            job_items: Vec::new(),
+            footprint,
+            trimming,
+            retired,
+        })
     }
 
     /// Whether this node is a replica for the slot.
@@ -77,6 +89,12 @@ impl Index {
     /// Marks slots as replica or primary slots. Returns whether there are any replica slots now.
     pub(crate) fn set_replica(&mut self, slots: Range<u16>, is_replica: bool) -> bool {
         for slot in slots {
+            let was_replica = self.is_replica(slot);
+            for jobs in self.job_items.iter_mut().flatten() {
+                if let count @ 1.. = jobs.take(slot, was_replica) {
+                    jobs.add(slot, is_replica, count);
+                }
+            }
             let (page, bit) = (usize::from(slot) / 64, 1 << (slot % 64));
             self.replica_slots[page] =
                 self.replica_slots[page] & !bit | if is_replica { bit } else { 0 };
@@ -233,10 +251,40 @@ impl Index {
         self.stores.iter().flatten().map(|directory| directory.ttl_items()).sum()
     }
 
+    /// Counts an item that has become job data, or is no longer.
+    #[inline]
+    pub(crate) fn count_job_item(&mut self, hash: KeyHash, is_job_data: bool) {
+        let (store, is_replica) = (usize::from(hash.store), self.is_replica(hash.slot));
+        if self.job_items.len() <= store {
+            self.job_items.resize_with(store + 1, || None);
+        }
+        let jobs = self.job_items[store].get_or_insert_with(JobItems::new);
+        jobs.add(hash.slot, is_replica, if is_job_data { 1 } else { -1 });
+    }
+
+    /// Whether any item has ever been job data.
+    #[inline]
+    pub(crate) fn has_had_job_items(&self) -> bool {
+        !self.job_items.is_empty()
+    }
+
+    /// The numbers of items that are job data, except in the `skipped` stores: in primary slots, and
+    /// in all.
+    pub(crate) fn job_items(&self, skipped: DatabaseSet) -> (u64, u64) {
+        let stores = (0..).zip(&self.job_items).filter(|(store, _)| !skipped.contains(*store));
+        let counted = stores.filter_map(|(_, jobs)| jobs.as_deref());
+        counted.fold((0, 0), |sum, it| (sum.0 + it.len(), sum.1 + it.len_with_replicas()))
+    }
+
+    fn jobs_of(&self, store: u8) -> Option<&JobItems> {
+        self.job_items.get(usize::from(store))?.as_deref()
+    }
+
     /// Detaches all tables of a store. Their records are drained later.
     pub(crate) fn retire_store(&mut self, store: u8, segment_serial: u64) {
         let Some(directory) = self.stores[store as usize].take() else { return };
         self.items -= directory.len_with_replicas();
+        self.job_items.get_mut(usize::from(store)).map(Option::take);
         let (directory, trees, table) = (Some(directory), Vec::new(), None);
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
@@ -247,6 +295,10 @@ impl Index {
         let len = directory.slot_len(slot);
         let Some(tree) = directory.take_slot(slot, &mut self.footprint) else { return };
         self.items -= len;
+        let is_replica = self.is_replica(slot);
+        if let Some(Some(jobs)) = self.job_items.get_mut(usize::from(store)) {
+            jobs.take(slot, is_replica);
+        }
         let (directory, trees, table) = (None, vec![tree], None);
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
@@ -281,7 +333,7 @@ impl Index {
         count: usize,
         mut visit: impl FnMut(KeyHash, Address),
     ) {
-        if let Some((store, directory, _)) = self.any_store(rng, skipped, Directory::len) {
+        if let Some((store, directory, _)) = self.any_store(rng, skipped, |_, it| it.len()) {
             directory.sample(rng, count, |slot, entry| {
                 visit(hash_of(store, slot, entry), entry.address())
             });
@@ -296,9 +348,26 @@ impl Index {
         count: usize,
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
-        let found = self.any_store(rng, skipped, Directory::ttl_items);
+        let found = self.any_store(rng, skipped, |_, it| it.ttl_items());
         let Some((store, directory, at)) = found else { return };
         let slot = directory.slot_of_ttl_item(at);
+        directory.sample_slot(rng, slot, count, |entry| {
+            visit(hash_of(store, slot, entry), entry.address())
+        });
+    }
+
+    /// Visits up to `count` items of a random slot that has items which are not job data.
+    pub(crate) fn sample_beside_jobs(
+        &self,
+        rng: &mut SmallRng,
+        skipped: DatabaseSet,
+        count: usize,
+        visit: &mut dyn FnMut(KeyHash, Address),
+    ) {
+        let others =
+            |store, it: &Directory| it.len() - self.jobs_of(store).map_or(0, JobItems::len);
+        let Some((store, directory, at)) = self.any_store(rng, skipped, others) else { return };
+        let slot = directory.slot_beside_jobs(self.jobs_of(store), at);
         directory.sample_slot(rng, slot, count, |entry| {
             visit(hash_of(store, slot, entry), entry.address())
         });
@@ -310,12 +379,12 @@ impl Index {
         &self,
         rng: &mut SmallRng,
         skipped: DatabaseSet,
-        count: impl Fn(&Directory) -> u64,
+        count: impl Fn(u8, &Directory) -> u64,
     ) -> Option<(u8, &Directory, u64)> {
-        let all = self.count(skipped, &count);
+        let all: u64 = self.directories(skipped).map(|(store, it)| count(store, it)).sum();
         let mut at = if all == 0 { return None } else { rng.random_range(0..all) };
         for (store, directory) in self.directories(skipped) {
-            match at.checked_sub(count(directory)) {
+            match at.checked_sub(count(store, directory)) {
                 Some(rest) => at = rest,
                 None => return Some((store, directory, at)),
             }

@@ -33,6 +33,9 @@ impl<E: Effects> Engine<E> {
         let (shape, bytes) = (self.segments.record(at).shape(), self.record_bytes_at(at) as u64);
         let flushed_bytes = &mut self.flushed_bytes[usize::from(shape.store())];
         *flushed_bytes = flushed_bytes.saturating_sub(bytes);
+        if self.segments.record(at).is_job_data() {
+            self.uncount_job_bytes(at);
+        }
         if !shape.is_plain() {
             self.release_value(at);
         }

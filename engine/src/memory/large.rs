@@ -362,16 +362,20 @@ struct Entry {
     value: Option<OutOfLine>,
     /// Address of the record.
     at: Address,
-    /// The record's store, and how much of `bytes_by_store` is this value's.
-    store: u8,
+    /// Where in `bytes_by_account` this value counts, and how much of that is its own.
+    account: u8,
     counted_bytes: u64,
     busy: BusyMark,
 }
 
-/// Counts `bytes` for a value of `store`, in place of what was `counted` for it.
+/// A value's account is its store, plus this if it is job data.
+const JOB_ACCOUNT: u8 = DATABASES_MAX as u8;
+const ACCOUNTS: usize = 2 * DATABASES_MAX;
+
+/// Counts `bytes` for a value of `account`, in place of what was `counted` for it.
 #[inline]
-fn recount(by_store: &mut [u64; DATABASES_MAX], (store, counted): (u8, &mut u64), bytes: u64) {
-    let sum = &mut by_store[usize::from(store) % DATABASES_MAX];
+fn recount(by_account: &mut [u64; ACCOUNTS], (account, counted): (u8, &mut u64), bytes: u64) {
+    let sum = &mut by_account[usize::from(account) % ACCOUNTS];
     *sum = *sum + bytes - core::mem::replace(counted, bytes);
 }
 
@@ -380,7 +384,7 @@ pub(crate) struct LargeValues {
     stored: Vec<Entry>,
     free: BTreeSet<u32>,
     /// Memory of the stored values.
-    bytes_by_store: [u64; DATABASES_MAX],
+    bytes_by_account: [u64; ACCOUNTS],
     busy: BusyBytes,
     pub(super) defragmentation: Option<Box<Pass>>,
     /// The part of `bytes` used by collections, stored or retired.
@@ -418,7 +422,23 @@ impl LargeValues {
 
     /// Memory of a store's values.
     pub(crate) fn bytes_of(&self, store: u8) -> u64 {
-        self.bytes_by_store[usize::from(store)]
+        self.bytes_by_account[usize::from(store)] + self.job_bytes(store)
+    }
+
+    /// The part of that which is job data.
+    #[inline]
+    pub(crate) fn job_bytes(&self, store: u8) -> u64 {
+        self.bytes_by_account[usize::from(store + JOB_ACCOUNT)]
+    }
+
+    /// Sets whether a value counts as job data, which a new one does not. Returns its memory.
+    pub(crate) fn set_job_data(&mut self, number: u32, is_job_data: bool) -> u64 {
+        let Entry { account, counted_bytes, .. } = &mut self.stored[number as usize];
+        let bytes = *counted_bytes;
+        recount(&mut self.bytes_by_account, (*account, counted_bytes), 0);
+        *account = *account % JOB_ACCOUNT + if is_job_data { JOB_ACCOUNT } else { 0 };
+        recount(&mut self.bytes_by_account, (*account, counted_bytes), bytes);
+        bytes
     }
 
     pub(crate) fn codec_bytes(&self) -> u64 {
@@ -496,12 +516,12 @@ impl LargeValues {
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
             let (at, busy) = (Address(0), BusyMark::NONE);
-            self.stored.push(Entry { value: None, at, store, counted_bytes: 0, busy });
+            self.stored.push(Entry { value: None, at, account: store, counted_bytes: 0, busy });
             (self.stored.len() - 1) as u32
         });
         let entry = &mut self.stored[number as usize];
-        (entry.value, entry.store) = (Some(value), store);
-        recount(&mut self.bytes_by_store, (store, &mut entry.counted_bytes), bytes);
+        (entry.value, entry.account) = (Some(value), store);
+        recount(&mut self.bytes_by_account, (store, &mut entry.counted_bytes), bytes);
         number
     }
 
@@ -512,7 +532,7 @@ impl LargeValues {
 
     /// Edits a collection, copy-on-write: other handles keep the old contents.
     pub(crate) fn edit(&mut self, number: u32, edits: &[u8], now_ms: u64) -> Option<&Collection> {
-        let Entry { value, busy, store, counted_bytes, .. } = &mut self.stored[number as usize];
+        let Entry { value, busy, account, counted_bytes, .. } = &mut self.stored[number as usize];
         let Some(OutOfLine::Collection(collection)) = value else { return None };
         let collection = Arc::make_mut(collection);
         let before = collection.memory();
@@ -523,7 +543,7 @@ impl LargeValues {
         self.churn_bytes += before.abs_diff(after);
         self.busy.remove(busy, before);
         *busy = self.busy.add(after, now_ms);
-        recount(&mut self.bytes_by_store, (*store, counted_bytes), after);
+        recount(&mut self.bytes_by_account, (*account, counted_bytes), after);
         Some(collection)
     }
 
@@ -533,7 +553,7 @@ impl LargeValues {
         number: u32,
         len: usize,
     ) -> Result<&mut [u8], EngineError> {
-        let Entry { value, store, counted_bytes, .. } = &mut self.stored[number as usize];
+        let Entry { value, account, counted_bytes, .. } = &mut self.stored[number as usize];
         let Some(OutOfLine::Value(value)) = value else { unreachable!("only strings are patched") };
         let before = value.mapped_len() as u64;
         if Arc::get_mut(value).is_none_or(|it| it.is_frozen()) {
@@ -549,7 +569,7 @@ impl LargeValues {
         // The copy has room, so a failure leaves everything as it was.
         value.grow(len)?;
         self.bytes = self.bytes - before + value.mapped_len() as u64;
-        recount(&mut self.bytes_by_store, (*store, counted_bytes), value.mapped_len() as u64);
+        recount(&mut self.bytes_by_account, (*account, counted_bytes), value.mapped_len() as u64);
         Ok(value.bytes_mut())
     }
 
@@ -594,6 +614,11 @@ impl LargeValues {
         Some((old, new, at))
     }
 
+    /// The address of a value's record; `None` if the value was removed.
+    pub(crate) fn record_address(&self, number: u32) -> Option<Address> {
+        self.stored.get(number as usize).filter(|it| it.value.is_some()).map(|it| it.at)
+    }
+
     /// Records the new address of a value's record.
     pub(crate) fn set_record_address(&mut self, number: u32, at: Address) {
         self.stored[number as usize].at = at;
@@ -604,7 +629,7 @@ impl LargeValues {
         let stored = &mut self.stored[number as usize];
         let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
-        recount(&mut self.bytes_by_store, (stored.store, &mut stored.counted_bytes), 0);
+        recount(&mut self.bytes_by_account, (stored.account, &mut stored.counted_bytes), 0);
         match &value {
             OutOfLine::Value(value) => _ = value.owners.fetch_sub(1, Ordering::Relaxed),
             OutOfLine::Collection(collection) => {
@@ -620,7 +645,7 @@ impl LargeValues {
     pub(crate) fn retire(&mut self, number: u32) {
         self.free.insert(number);
         let entry = &mut self.stored[number as usize];
-        recount(&mut self.bytes_by_store, (entry.store, &mut entry.counted_bytes), 0);
+        recount(&mut self.bytes_by_account, (entry.account, &mut entry.counted_bytes), 0);
         match entry.value.take() {
             None => {}
             Some(OutOfLine::Value(value)) if Arc::strong_count(&value) == 1 => {

@@ -8,7 +8,7 @@ use crate::memory::{Queue, Segment};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentUse {
     /// The segment's queue: `new`, `survivors`, `cooler`, `cold`, `copies` (replica slots), `kept`
-    /// or `compressed`.
+    /// (also what eviction has spared) or `compressed`.
     pub kind: &'static str,
     /// Its length.
     pub bytes: u64,
@@ -47,7 +47,7 @@ fn kind(queue: Queue) -> &'static str {
         Queue::Cooler => "cooler",
         Queue::Cold => "cold",
         Queue::Replicas | Queue::CompressedReplicas => "copies",
-        Queue::Kept => "kept",
+        Queue::Kept | Queue::Spared => "kept",
         Queue::Compressed => "compressed",
     }
 }

@@ -9,6 +9,7 @@ mod by_database;
 mod cursor;
 mod defragment;
 mod free_records;
+mod job_data;
 mod large;
 mod map;
 mod mapping;
@@ -20,6 +21,7 @@ mod spare;
 
 pub(crate) use cursor::RecordCursor;
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
+pub use job_data::is_job_tag;
 pub use large::{LargeRequest, LargeValue};
 pub(crate) use large::{LargeValues, OutOfLine, is_value_of, mapping_slack_max, pages};
 pub use map::SegmentUse;

@@ -126,7 +126,7 @@ impl Shape {
     }
 
     #[inline]
-    fn has_extra(self) -> bool {
+    pub(crate) fn has_extra(self) -> bool {
         self.0 & EXTRA != 0
     }
 
@@ -145,6 +145,12 @@ impl Shape {
     #[inline]
     pub(crate) fn is_plain(self) -> bool {
         self.0 & (LARGE | COMPRESSED) == 0
+    }
+
+    /// Whether it is plain, and has neither a tag nor client flags.
+    #[inline]
+    pub(crate) fn is_bare(self) -> bool {
+        self.0 & (LARGE | COMPRESSED | EXTRA) == 0
     }
 
     #[inline]
@@ -377,6 +383,11 @@ impl<'a> Record<'a> {
         let extra =
             self.bytes[shape.extra_offset()..].first_chunk().expect("the record is in bounds");
         u64::from_le_bytes(*extra)
+    }
+
+    #[inline]
+    pub(crate) fn tag(self) -> u8 {
+        (self.extra() >> 24) as u8
     }
 
     #[inline]

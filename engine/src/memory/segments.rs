@@ -78,13 +78,15 @@ pub(crate) enum Queue {
     Replicas,
     /// Items of kept databases, for the same reason.
     Kept,
+    /// Items that were spared when the policy would have evicted them, in that order.
+    Spared,
     /// Items that were compressed with a dictionary, or that it does not shorten.
     Compressed,
     /// The same for replica slots.
     CompressedReplicas,
 }
 
-const QUEUES: usize = 8;
+const QUEUES: usize = 9;
 
 impl Queue {
     pub(crate) const ALL: [Self; QUEUES] = [
@@ -94,6 +96,7 @@ impl Queue {
         Self::Cold,
         Self::Replicas,
         Self::Kept,
+        Self::Spared,
         Self::Compressed,
         Self::CompressedReplicas,
     ];
@@ -110,7 +113,7 @@ impl Queue {
 
     /// Whether its items were protected from eviction when they joined it.
     pub(crate) fn is_protected(self) -> bool {
-        matches!(self, Self::Replicas | Self::Kept | Self::CompressedReplicas)
+        matches!(self, Self::Replicas | Self::Kept | Self::Spared | Self::CompressedReplicas)
     }
 
     #[inline]

@@ -1,11 +1,12 @@
 //! Partial updates of a string: increment, append, overwrite a range. The item keeps its TTL and
-//! client flags. The caller chooses the new type tag; a number has none.
+//! client flags. The caller chooses the new type tag, except for a counter.
 
 use crate::change::{Effects, NewItem, Patch, Source};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::memory::Meta;
+use crate::tag::COUNTER_TAG;
 
 /// Length of the longest 64-bit integer, with its sign.
 const INTEGER_LEN_MAX: usize = 20;
@@ -38,7 +39,10 @@ impl<E: Effects> Engine<E> {
         let mut digits = [0; INTEGER_LEN_MAX];
         let digits = format_integer(sum, &mut digits);
         let meta = found.map_or(Meta::default(), |at| self.segments.record(at).meta());
-        let (value, meta) = (Source::Inline(digits), Meta { tag: 0, ..meta });
+        // A counter that was copied from elsewhere has lost its tag, and regains it here.
+        let is_counter = meta.tag == COUNTER_TAG || meta.expires_at_ms.is_none();
+        let meta = Meta { tag: if is_counter { COUNTER_TAG } else { 0 }, ..meta };
+        let value = Source::Inline(digits);
         self.store(NewItem { key, found, value, meta }, None, now_ms)?;
         Ok(sum)
     }

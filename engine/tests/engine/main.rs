@@ -24,6 +24,7 @@ mod ranking;
 mod replicas;
 mod reuse;
 mod scan;
+mod spared;
 mod splices;
 mod support;
 mod transactions;

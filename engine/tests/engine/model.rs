@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use velodrome_engine::{
     Cause, Change, Codec, Compression, CompressionJob, Compressor, Condition, Config, Cursor,
     DatabaseSet, DictionaryMode, Engine, EngineError, ExpiryUpdate, Limits, Policy, Stored,
-    Version, Write,
+    Version, Write, is_job_tag,
 };
 use velodrome_sample::sample;
 
@@ -480,13 +480,21 @@ impl Run {
         self.jobs.clear();
         self.engine.remove_all_expired(self.now_ms);
         while self.engine.maintain(self.now_ms, 100).more {}
+        let mut job_bytes = 0;
         for db in 0..self.dbs {
             let (mut cursor, mut sum) = (Some(Cursor::default()), 0);
+            let is_kept = self.engine.kept_databases().contains(db);
             while let Some(from) = cursor {
-                cursor = self.engine.scan(db, from, 100, self.now_ms, &mut |_, _, it| sum += it);
+                cursor = self.engine.scan(db, from, 100, self.now_ms, &mut |_, item, bytes| {
+                    sum += bytes;
+                    if is_job_tag(item.tag) && item.expires_at_ms.is_none() && !is_kept {
+                        job_bytes += bytes;
+                    }
+                });
             }
             assert_eq!(self.engine.database_bytes(db), sum, "the bytes of database {db}");
         }
+        assert_eq!(self.engine.job_bytes(), job_bytes);
         self.engine.flush(None);
         assert!((0..self.dbs).all(|db| self.engine.database_bytes(db) == 0), "at once");
         while self.engine.maintain(self.now_ms + 2_000_000_000, 100).more {}
@@ -627,6 +635,20 @@ fn kept_databases_under_every_policy() {
         run.keeps = true;
         let run = run.run(40_000);
         assert_eq!(run.model.evicted == 0, policy == Policy::NoEviction);
+    }
+}
+
+#[test]
+fn spared_counters_under_every_policy() {
+    for (policy, round) in sample(Policy::ALL.into_iter().zip(0..)) {
+        println!("{}", policy.name());
+        let mut run =
+            Run::under(policy, seed(27), 2 << 20, None, 20_000, [1500, 150_000][round % 2]);
+        // The allowance is so small that the counters keep exceeding it.
+        let limits = Limits { sparing_node_bytes: 32 << 10, ..*run.engine.limits() };
+        run.engine.set_limits(limits).expect("valid limits");
+        (run.keeps, run.changes_policy) = (round % 3 == 2, round % 4 == 3);
+        run.run(40_000);
     }
 }
 

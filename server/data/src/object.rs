@@ -3,7 +3,7 @@
 //! These commands must not update the key's recency.
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Engine, Item, Key, is_packed_tag};
+use velodrome_engine::{COUNTER_TAG, Engine, Item, Key, is_packed_tag};
 use velodrome_protocol::command::ObjectCommand;
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
@@ -86,7 +86,7 @@ fn encoding(item: &Item<'_>) -> &'static str {
         return CollectionRef::of(Some(*item), kind, 0)
             .map_or("raw", |found| found.view().encoding());
     }
-    let may_be_integer = tag == 0 && value.len() <= INTEGER_LEN_MAX_BYTES;
+    let may_be_integer = matches!(tag, 0 | COUNTER_TAG) && value.len() <= INTEGER_LEN_MAX_BYTES;
     match value.len() {
         _ if tag == PATCHED || is_packed_tag(tag) => "raw",
         // Only short values can be integers, so long ones are not decompressed.

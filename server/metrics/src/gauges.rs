@@ -184,7 +184,9 @@ metrics! {
     expired,
     /// Items evicted to free memory.
     evicted,
-    /// Of those, lists and streams.
+    /// Of those, collections and counters without a TTL.
+    evicted_job_data,
+    /// Of the evicted items, lists and streams.
     evicted_queues,
     /// Calls of commands with which workers wait for jobs.
     queue_reads,
@@ -411,6 +413,7 @@ impl Snapshot {
             expired: stats.expired,
             expired_fields: stats.expired_fields,
             evicted: stats.evicted,
+            evicted_job_data: stats.evicted_job_data,
             items: stats.items,
             accounted_bytes: engine.accounted_bytes(),
             kept_bytes: engine.kept_bytes(),

@@ -60,8 +60,9 @@ pub struct Consumer {
 
 /// Describes how eviction has endangered jobs since the statistics were reset, if it has and still can.
 pub fn eviction_problem(sum: &Snapshot, config: &Config) -> Option<String> {
+    let evicted = if config.spares_queues() { sum.evicted_job_data } else { sum.evicted };
     // The policies that can reject writes evict only keys with a TTL, or none.
-    if !config.alerts.queue_eviction || config.eviction.can_reject_writes() || sum.evicted == 0 {
+    if !config.alerts.queue_eviction || config.eviction.can_reject_writes() || evicted == 0 {
         return None;
     }
     match sum.evicted_queues {

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use velodrome_engine::{
     Cause, Change, DatabaseMap, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version,
-    aof,
+    aof, is_job_tag,
 };
 use velodrome_process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
@@ -247,12 +247,18 @@ impl Replay {
     }
 }
 
-/// Loads an effect. Shards exchange memory only after the replay, so until then the kept items of one
-/// may exceed its quota, though not the node's limit.
+/// Loads an effect. Shards exchange memory only after the replay, so until then the kept or spared
+/// items of one may exceed its quota, though not the node's limit.
 fn load(engine: &mut Engine, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
     engine.load(effect, now_ms).or_else(|error| {
-        let needed_bytes = engine.kept_bytes() + effect.added_len() as u64;
-        let may_exceed = !engine.kept_databases().is_empty()
+        let is_job_data = matches!(
+            effect.change,
+            Change::Written { tag, expires_at_ms: None, .. } if is_job_tag(tag)
+        );
+        let is_spared = is_job_data && engine.limits().sparing_node_bytes > 0;
+        let spared_bytes = if is_spared { engine.job_bytes() } else { 0 };
+        let needed_bytes = engine.kept_bytes() + spared_bytes + effect.added_len() as u64;
+        let may_exceed = (is_spared || !engine.kept_databases().is_empty())
             && !engine.policy().can_reject_writes()
             && needed_bytes <= engine.effects().memory.node_bytes;
         match may_exceed {

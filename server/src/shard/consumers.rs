@@ -4,7 +4,7 @@
 //! append-only log and replication. No command needs to know about them.
 
 use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
-use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
+use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED, JobUsage};
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::colocation::{Colocation, Slots};
 use velodrome_search::Indexes;
@@ -13,6 +13,7 @@ use velodrome_transactions::Mode;
 use crate::cluster::ledger::Ledger;
 use crate::durability::before_images::Exports;
 use crate::durability::records::Records;
+use crate::limits::KEPT_OVERDRAFT_BYTES_MAX;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
 use crate::pubsub::Events;
@@ -144,6 +145,23 @@ impl Effects for Consumers {
 
     fn kept_bytes_elsewhere(&self) -> u64 {
         self.memory.kept_bytes_elsewhere()
+    }
+
+    fn publish_job_usage(&mut self, usage: JobUsage, needed_bytes: u64) {
+        self.memory.publish_job_usage(usage, needed_bytes);
+    }
+
+    fn job_usage_elsewhere(&self) -> JobUsage {
+        self.memory.job_usage_elsewhere()
+    }
+
+    fn overdraft_bytes_max(&self, needed_bytes: u64) -> u64 {
+        match needed_bytes <= self.memory.quota_bytes_max() {
+            // Shards exchange memory only after the replay.
+            true if self.is_replaying => u64::MAX,
+            true => KEPT_OVERDRAFT_BYTES_MAX,
+            false => 0,
+        }
     }
 
     fn take_spare(&mut self, requested_bytes: u64, bytes_max: u64) -> u64 {

@@ -12,7 +12,7 @@
 //! A busy collection, such as a queue, may outgrow its shard's quota faster than the others
 //! respond. Its shard therefore keeps a margin of free or evictable memory, for which all other
 //! shards evict. While much of the margin is missing and another shard has memory to give, the
-//! shard pauses its requests. Kept databases have such a margin too (`kept.rs`).
+//! shard pauses its requests. Kept databases and spared job data have such a margin too (`kept.rs`).
 //!
 //! ```text
 //!  requester ── request: bytes, and its eviction estimate ──► other shards
@@ -23,13 +23,13 @@
 //! A shard gives only what it has freed. The sum of all quotas, spare memory and granted memory
 //! therefore never exceeds the node's limit, and no memory is lost.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
-use velodrome_engine::EvictionEstimate;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
+use velodrome_engine::{EvictionEstimate, JobUsage};
 
 use crate::limits::MEMORY_REQUEST_MS_MAX;
 
@@ -68,6 +68,19 @@ pub(crate) struct Pool {
     pub(super) donors: AtomicU32,
     /// The memory of the kept databases, as the shards last published it.
     kept_bytes: CachePadded<AtomicU64>,
+    /// By shard.
+    job_data: OnceLock<Box<[CachePadded<PublishedJobData>]>>,
+    /// The request is for a value that fits only if spared items are evicted.
+    pub(super) takes_spared: AtomicBool,
+}
+
+/// A shard's `JobUsage`, and the quota that it needs for that.
+#[derive(Debug, Default)]
+struct PublishedJobData {
+    bytes: AtomicU64,
+    /// 0 if there is none.
+    coldest_used_ms: AtomicU64,
+    needed_bytes: AtomicU64,
 }
 
 impl Pool {
@@ -109,6 +122,7 @@ impl Pool {
         }
         let estimate = u64::from(estimate.score) << BYTES_BITS | estimate.idle_ms.min(BYTES_MASK);
         self.estimate.store(estimate, Relaxed);
+        self.takes_spared.store(false, Relaxed);
         self.since_ms.store(now_ms, Relaxed);
         self.request.store(requester_bits | bytes.min(BYTES_MASK), Release);
         true
@@ -216,13 +230,22 @@ pub(crate) struct PoolHandle {
     /// The node's limit, and the number of its shards.
     pub(crate) node_bytes: u64,
     pub(crate) shards: u64,
+    /// The node has too little memory to limit the cluster (`replica_memory.rs`).
+    pub(super) is_undersized: bool,
     /// This shard's part of the pool's `kept_bytes`.
     published_kept_bytes: u64,
+    shard: usize,
 }
 
 impl PoolHandle {
     pub(crate) fn new(pool: Arc<Pool>, fair_share_bytes: u64) -> Self {
         Self { pool, fair_share_bytes, ..Self::default() }
+    }
+
+    /// Makes this the handle of one of `shards` shards.
+    pub(super) fn for_shard(self, shard: u16, shards: usize) -> Self {
+        self.pool.job_data.get_or_init(|| (0..shards).map(|_| CachePadded::default()).collect());
+        Self { shard: shard.into(), shards: shards as u64, ..self }
     }
 
     /// Publishes the memory of this shard's kept items.
@@ -237,6 +260,33 @@ impl PoolHandle {
     /// The memory of the other shards' kept items.
     pub(super) fn kept_bytes_elsewhere(&self) -> u64 {
         self.pool.kept_bytes.load(Relaxed).saturating_sub(self.published_kept_bytes)
+    }
+
+    pub(super) fn publish_job_usage(&self, usage: JobUsage, needed_bytes: u64) {
+        if let Some(own) = self.pool.job_data.get().and_then(|all| all.get(self.shard)) {
+            own.bytes.store(usage.bytes, Relaxed);
+            own.coldest_used_ms.store(usage.coldest_used_ms.unwrap_or(0), Relaxed);
+            own.needed_bytes.store(needed_bytes, Relaxed);
+        }
+    }
+
+    fn job_data_elsewhere(&self) -> impl Iterator<Item = &PublishedJobData> {
+        let all = self.pool.job_data.get().into_iter().flatten().enumerate();
+        all.filter(|(shard, _)| *shard != self.shard).map(|(_, it)| &**it)
+    }
+
+    pub(super) fn job_usage_elsewhere(&self) -> JobUsage {
+        let used_ms = self.job_data_elsewhere().map(|it| it.coldest_used_ms.load(Relaxed));
+        JobUsage {
+            bytes: self.job_data_elsewhere().map(|it| it.bytes.load(Relaxed)).sum(),
+            coldest_used_ms: used_ms.filter(|it| *it > 0).min(),
+        }
+    }
+
+    /// The largest quota that this shard can get without costing another one its spared items.
+    pub(super) fn quota_bytes_max(&self) -> u64 {
+        let needed = self.job_data_elsewhere().map(|it| it.needed_bytes.load(Relaxed));
+        self.node_bytes.saturating_sub(needed.map(|it| it.max(self.min_bytes())).sum())
     }
 
     /// The smallest amount of memory that moves between shards at a time.

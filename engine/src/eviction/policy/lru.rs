@@ -68,6 +68,13 @@ impl Lru {
         self.access_of_age(age.min(AGE_TICKS_MAX.into()) as u32)
     }
 
+    /// The highest `last_used` of the items that have certainly not been used after this time.
+    pub(crate) fn last_used_by(&self, at_ms: u64) -> u64 {
+        let earlier = self.checkpoints.partition_point(|checkpoint| checkpoint.1 <= at_ms);
+        let tick = earlier.checked_sub(1).map_or(0, |at| self.checkpoints[at].0);
+        tick + (1 << ACCESS_BITS)
+    }
+
     /// Counts one access on the LRU clock and returns the value to store in the item's access
     /// field. The more `items` there are, the more accesses share a tick.
     #[inline]

@@ -22,6 +22,7 @@ use lfu::Lfu;
 use lru::Lru;
 
 use crate::databases::DatabaseSet;
+use crate::eviction::spared::Sparing;
 use crate::memory::Record;
 
 /// Which items are evicted when a limit is reached.
@@ -173,7 +174,8 @@ pub(crate) struct PolicyState {
     pub(super) unkept_serial: u64,
     /// Whether there are replica slots or kept databases, which have queues of their own.
     pub(super) has_protected_queues: bool,
-    /// Whether every item may be evicted.
+    pub(super) sparing: Sparing,
+    /// Whether every item may be evicted, if only as the last resort.
     can_evict_all: bool,
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
     uses_clock: bool,
@@ -344,7 +346,12 @@ impl PolicyState {
     /// Whether an item of a primary slot may be evicted now.
     #[inline]
     pub(crate) fn can_evict(&self, record: Record<'_>) -> bool {
-        self.is_evictable(record) && !self.is_growing(record)
+        self.is_evictable(record) && !self.is_growing(record) && !self.is_spared(record)
+    }
+
+    #[inline]
+    pub(super) fn is_spared(&self, record: Record<'_>) -> bool {
+        record.shape().has_extra() && self.sparing.covers(record, || self.score(record))
     }
 
     /// Whether this is the collection that the current write is adding to, which must not be

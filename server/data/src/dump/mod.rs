@@ -17,9 +17,9 @@ pub(crate) mod write;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 use velodrome_collections::{Collection, Edits, Kind, Row, Rows, View, flat};
-use velodrome_engine::{Engine, Item, Key, Write, is_packed_tag, is_string_tag};
+use velodrome_engine::{COUNTER_TAG, Engine, Item, Key, Write, is_packed_tag, is_string_tag};
 use velodrome_protocol::command::{Expiry, Restore};
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::collections::streams::entry_of;
 use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_write};
@@ -232,7 +232,10 @@ pub(crate) fn restore(
     match Object::parse(*kind, &mut from).filter(|_| from.0.is_empty()).ok_or(Corrupt)? {
         Object::String(text) => {
             let value = text.read(&mut budget)?;
-            let write = Write { expiry: item_expiry, ..Write::plain(&value) };
+            // A payload does not say whether INCR wrote it, and a queue must not lose its counter.
+            let is_counter = ttl_ms == 0 && parse_i64(&value).is_some();
+            let tag = if is_counter { COUNTER_TAG } else { 0 };
+            let write = Write { expiry: item_expiry, tag, ..Write::plain(&value) };
             engine.set(key, write, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?;
         }
         Object::Module(value) => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
-use velodrome_engine::{EvictionEstimate, Limits, Policy};
+use velodrome_engine::{Effects, EvictionEstimate, Limits, Policy};
 use velodrome_metrics::gauges::Snapshot;
 
 use crate::limits::{
@@ -90,7 +90,8 @@ impl Store {
         let memory_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
         let fair_share_bytes = memory_bytes / env.node_state.shard_count() as u64;
         let pool = Arc::clone(&env.node_state.memory_pool);
-        self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes);
+        self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes)
+            .for_shard(self.id, env.node_state.shard_count());
         kept::configure(&mut self.engine, env);
         self.spare_memory(env);
     }
@@ -126,7 +127,7 @@ impl Store {
         let memory = &self.engine.effects().memory;
         let kept_bytes = memory.min_bytes().max(self.memory_requests.busy_limit_bytes);
         let is_donor = self.engine.limits().memory_bytes_max >= kept_bytes + memory.step_bytes()
-            && (self.engine.can_evict_any() || self.has_evictable_replicas());
+            && (self.engine.can_evict_unspared() || self.has_evictable_replicas());
         match (std::mem::replace(&mut self.memory_requests.is_donor, is_donor), is_donor) {
             (false, true) => _ = memory.pool.donors.fetch_add(1, Ordering::Relaxed),
             (true, false) => _ = memory.pool.donors.fetch_sub(1, Ordering::Relaxed),
@@ -184,13 +185,18 @@ impl Store {
         }
     }
 
-    /// The quota that busy collections or kept items need, and the margin on top of it.
+    /// The quota that busy collections, kept items or spared ones need, and the margin on top of it.
     #[inline]
     fn needed_quota(&self, now_ms: u64) -> Option<(u64, u64)> {
-        match kept::is_enabled(&self.engine) {
-            true => kept::needed_quota(&self.engine, self.is_replicated(), now_ms),
-            false => self.engine.limit_for_busy_collections(now_ms).map(|it| (it, margin_of(it))),
+        let for_staying = || kept::needed_quota(&self.engine, self.is_replicated(), now_ms);
+        if kept::is_enabled(&self.engine) {
+            return for_staying();
         }
+        let for_busy = self.engine.limit_for_busy_collections(now_ms).map(|it| (it, margin_of(it)));
+        if self.engine.effects().memory.shards == 1 || self.engine.spared_bytes() == 0 {
+            return for_busy;
+        }
+        for_busy.into_iter().chain(for_staying()).max_by_key(|(bytes, margin)| bytes + margin)
     }
 
     /// Whether the owner would request memory, or collect some, if it had a turn now.
@@ -201,7 +207,7 @@ impl Store {
         let lacks_margin = |(bytes, margin): (u64, u64)| bytes + margin > available_bytes;
         let is_short = memory.spare_bytes() == 0 && self.engine.is_low_on_memory();
         // One shard requests at a time, unless another would have to reject writes.
-        let may_request = || memory.pool.requester().is_none() || !self.engine.can_evict_any();
+        let may_request = || memory.pool.requester().is_none() || !self.engine.can_evict_unspared();
         let is_due = |request: &MemoryRequest| {
             memory.pool.granted.bytes(memory.generation) > 0
                 || now_ms >= request.since_ms + MEMORY_REQUEST_MS_MAX
@@ -324,6 +330,9 @@ impl Store {
         env.budget.begin_maintenance(wire.now_ns());
         let mut free = 0;
         for _ in 0..BACKGROUND_STEPS_PER_TURN_MAX {
+            if self.must_give_spared() {
+                self.engine.free_spared_for_other_shards(target_bytes, env.ctx.now_ms);
+            }
             free = self.engine.free_for_other_shards(target_bytes, env.ctx.now_ms, 1);
             env.budget.check_time(wire.now_ns());
             if free == target_bytes || env.budget.slice_expired() {
@@ -343,16 +352,25 @@ impl Store {
         let requester_estimate = self.engine.effects().memory.pool.estimate();
         self.engine.free_for_other_shards(step_bytes, env.ctx.now_ms, 0) == step_bytes
             || self.outlook(env).is_some_and(|own| own.is_clearly_below(&requester_estimate))
+            || self.must_give_spared()
             || requester_estimate == BUSY
                 && self.has_evictable_replicas()
                 && self.engine.replica_headroom() >= 2 * step_bytes.cast_signed()
     }
 
-    /// Whether the primaries of its replicas would evict to make room for other shards' kept items.
+    /// Whether the requester's write would be rejected unless this shard evicts spared items.
+    fn must_give_spared(&self) -> bool {
+        self.engine.effects().memory.pool.takes_spared.load(Ordering::Relaxed)
+            && self.engine.can_evict_any()
+            && !self.engine.can_evict_unspared()
+    }
+
+    /// Whether the primaries of its replicas would evict to make room for other shards' kept or spared
+    /// items.
     fn has_evictable_replicas(&self) -> bool {
-        kept::is_beside_cache(&self.engine)
-            && self.is_replicated()
-            && self.engine.unkept_items() > 0
+        self.is_replicated()
+            && (kept::is_beside_cache(&self.engine) || kept::has_job_data(&self.engine))
+            && self.engine.cache_items() > 0
     }
 
     /// The memory that those primaries should free now.
@@ -402,6 +420,11 @@ impl Store {
             Some(WaitingWrite { len: value_len, since_ms, tried_ms: now_ms });
         if !self.memory_requests.is_urgent() {
             self.call(env, shortfall_bytes, EvictionEstimate::BEST, true);
+        }
+        let effects = self.engine.effects();
+        let quota_bytes = self.engine.limits().memory_bytes_max + shortfall_bytes;
+        if self.memory_requests.is_urgent() && effects.overdraft_bytes_max(quota_bytes) == 0 {
+            effects.memory.pool.takes_spared.store(true, Ordering::Relaxed);
         }
         true
     }

@@ -70,6 +70,7 @@ impl Store {
         let mut sum = Snapshot::default();
         for gauges in &node_state.gauges {
             sum.evicted += gauges.evicted.load(Relaxed);
+            sum.evicted_job_data += gauges.evicted_job_data.load(Relaxed);
             sum.evicted_queues += gauges.evicted_queues.load(Relaxed);
             sum.queue_reads += gauges.queue_reads.load(Relaxed);
         }

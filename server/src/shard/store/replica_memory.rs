@@ -12,11 +12,14 @@
 //! primaries reject writes, they send only what drains queues. A replica that the quorum needs therefore
 //! gets a new overdraft with each tick.
 //!
-//! Kept items can fill one shard while the others have a cache to evict. Those then report a shortage
+//! An *undersized* replica has a small fraction of a quorum's memory (`kept::is_undersized`). It reports
+//! no shortage, and so falls out of sync instead of emptying the cluster.
+//!
+//! Kept or spared items can fill one shard while the others have a cache to evict. Those then report a shortage
 //! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
 
 use velodrome_data::OUT_OF_MEMORY;
-use velodrome_engine::{Change as EngineChange, Effect};
+use velodrome_engine::{Change as EngineChange, Effect, Policy};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
@@ -44,7 +47,7 @@ pub(crate) fn is_full_of_replicas(engine: &Engine, db: u8) -> bool {
     let target_headroom = engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
     !(engine.policy().can_reject_writes()
         || engine.kept_databases().contains(db)
-        || engine.can_evict_any())
+        || engine.can_evict_unspared())
         && (!kept::is_enabled(engine) || kept::is_cache_elsewhere(engine))
         && engine.replica_headroom() < 2 * target_headroom.cast_signed()
 }
@@ -128,9 +131,7 @@ impl Store {
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
         self.engine.limit_large_values(value_bytes_max);
-        if kept::is_enabled(&self.engine) {
-            kept::update_limit(&mut self.engine, env);
-        }
+        kept::update_limit(&mut self.engine, env);
         let is_needed = |me| {
             self.replication.hosted.iter().any(|group| {
                 vitals.needs_memory_of(
@@ -213,27 +214,38 @@ impl Store {
     }
 
     /// A replica that cannot write applies nothing, so nothing that its primaries do would help it.
-    fn is_sick(&self) -> bool {
-        self.aof_backpressure == Backpressure::Reject
+    /// An undersized one would have them evict nearly all keys.
+    fn is_beyond_help(&self) -> bool {
+        self.aof_backpressure == Backpressure::Reject || self.engine.effects().memory.is_undersized
+    }
+
+    /// The size of the items beyond the item limit, unless that limit is far too low to be meant.
+    fn excess_item_bytes(&self) -> u64 {
+        let (engine, limit) = (&self.engine, self.engine.limits().items_max);
+        let is_undersized = limit.is_some_and(|items_max| {
+            engine.policy() != Policy::NoEviction
+                && engine.unkept_items() > items_max.saturating_mul(kept::UNDERSIZED_FACTOR)
+        });
+        if is_undersized { 0 } else { engine.replica_excess_bytes() }
     }
 
     fn can_take_writes(&self) -> bool {
         let engine = &self.engine;
         match kept::is_beside_cache(engine) {
-            _ if self.is_sick() => true,
-            true => engine.replica_headroom() >= 0 && engine.replica_excess_bytes() == 0,
+            _ if self.is_beyond_help() => true,
+            true => engine.replica_headroom() >= 0 && self.excess_item_bytes() == 0,
             false => self.lacking_bytes() == 0,
         }
     }
 
     fn lacking_bytes(&self) -> u64 {
-        if self.is_sick() {
+        if self.is_beyond_help() {
             return 0;
         }
         let target_headroom =
             self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE + self.bytes_to_donate();
         let shortfall = target_headroom.saturating_add_signed(-self.engine.replica_headroom());
-        shortfall.max(self.engine.replica_excess_bytes())
+        shortfall.max(self.excess_item_bytes())
     }
 
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
