@@ -1,7 +1,7 @@
 //! INCREX: a counter with bounds and a TTL. A rejected increment changes neither the value nor the TTL.
 
 use bigdecimal::BigDecimal;
-use velodrome_engine::{Engine, ExpiryUpdate, Key, Write};
+use velodrome_engine::{COUNTER_TAG, Engine, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::{BoundedIncrement, Expiry, Increment};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
@@ -24,7 +24,11 @@ pub(crate) fn run(
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let BoundedIncrement { by, saturates, expiry, keeps_ttl } = *increment;
-    let new_expiry = item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("increx"))?;
+    let is_float = matches!(by, Increment::Float(..));
+    let new_expiry = match expiry {
+        Expiry::None if !is_float => ctx.default_job_expiry(key.db),
+        _ => item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("increx"))?,
+    };
     let item = engine.peek(key, ctx.now_ms);
     let has_ttl = item.is_some_and(|item| item.expires_at_ms.is_some());
     let changes_ttl = expiry != Expiry::None && !(keeps_ttl && has_ttl);
@@ -39,9 +43,13 @@ pub(crate) fn run(
         Increment::Integer(delta, bounds) => add_integer(&value, delta, bounds, saturates)?,
         Increment::Float(delta, bounds) => add_float(&value, delta, bounds, saturates)?,
     };
-    let is_float = matches!(by, Increment::Float(..));
     if applied.is_some() {
-        let tag = if is_float { object::tag_of_sum(&value) } else { 0 };
+        let tag = match new_expiry {
+            _ if is_float => object::tag_of_sum(&value),
+            ExpiryUpdate::Keep if has_ttl => 0,
+            ExpiryUpdate::At(_) => 0,
+            ExpiryUpdate::Keep | ExpiryUpdate::Never => COUNTER_TAG,
+        };
         let write = Write { expiry: new_expiry, tag, ..Write::plain(value.as_bytes()) };
         engine.effects_mut().set_event_names(match (is_float, expiry) {
             (false, Expiry::Persist) if has_ttl => &["incrby", "persist"],

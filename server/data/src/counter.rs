@@ -7,7 +7,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::decimal::{self, SumError};
 use crate::limits::FLOAT_LEN_BYTES_MAX;
-use crate::patch::with_default_ttl;
+use crate::patch::with_expiry_if_new;
 use crate::{CommandEffects, ExecContext, object, write_engine_error};
 use crate::{Failure, collections, engine_failure};
 
@@ -21,7 +21,7 @@ pub(crate) fn add(
     out: &mut Encoder<'_>,
 ) {
     let increment = |engine: &mut Engine<_>| engine.increment(key, delta, ctx.now_ms);
-    match with_default_ttl(engine, key, ctx, increment) {
+    match with_expiry_if_new(engine, key, ctx.default_job_expiry(key.db), ctx, increment) {
         Ok(sum) => out.integer(sum),
         Err(error) => write_increment_error(engine, key, &error, ctx, out),
     }

@@ -87,7 +87,7 @@ use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
 use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
 use velodrome_engine::{
-    Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue, is_string_tag,
+    DatabaseSet, Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue, is_string_tag,
 };
 use velodrome_protocol::command::{
     Command, CommandError, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
@@ -330,6 +330,8 @@ pub struct ExecContext {
     pub wall_offset_ms: i64,
     /// The TTL of items written without one; 0 means no expiry.
     pub default_ttl_ms: u64,
+    /// In these databases, collections and counters do not get that TTL.
+    pub kept_databases: DatabaseSet,
     /// CLIENT NO-TOUCH: commands do not update the recency or frequency of keys.
     pub no_touch: bool,
     /// How many databases the node has.
@@ -369,6 +371,16 @@ impl ExecContext {
         match self.default_ttl_ms {
             0 => ExpiryUpdate::Never,
             ttl_ms => ExpiryUpdate::At(clamp_expiry(self.now_ms.saturating_add(ttl_ms))),
+        }
+    }
+
+    /// The same for a new collection or counter. In a kept database it may be part of a queue, which
+    /// must not expire with its jobs.
+    #[inline]
+    pub(crate) fn default_job_expiry(&self, db: u8) -> ExpiryUpdate {
+        match self.default_ttl_ms == 0 || self.kept_databases.contains(db) {
+            true => ExpiryUpdate::Never,
+            false => self.default_expiry(),
         }
     }
 

@@ -46,8 +46,7 @@ pub(crate) fn set_range(
     Ok(())
 }
 
-/// Runs a change that may create its key, which then gets the default TTL. Without memory for
-/// the expiry time, it deletes the key and fails.
+/// Runs a change that may create its key, which then gets the default TTL.
 #[inline]
 pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     engine: &mut Engine<L>,
@@ -55,10 +54,23 @@ pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     ctx: &ExecContext,
     apply: impl FnOnce(&mut Engine<L>) -> Result<T, EngineError>,
 ) -> Result<T, EngineError> {
-    let creates = ctx.default_ttl_ms > 0 && engine.peek(key, ctx.now_ms).is_none();
+    with_expiry_if_new(engine, key, ctx.default_expiry(), ctx, apply)
+}
+
+/// Runs a change that may create its key, which then gets `expiry`. Without memory for the expiry
+/// time, it deletes the key and fails.
+#[inline]
+pub(crate) fn with_expiry_if_new<T, L: CommandEffects>(
+    engine: &mut Engine<L>,
+    key: &Key<'_>,
+    expiry: ExpiryUpdate,
+    ctx: &ExecContext,
+    apply: impl FnOnce(&mut Engine<L>) -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
+    let creates = expiry != ExpiryUpdate::Never && engine.peek(key, ctx.now_ms).is_none();
     let changed = apply(engine)?;
     if creates
-        && let ExpiryUpdate::At(expires_at_ms) = ctx.default_expiry()
+        && let ExpiryUpdate::At(expires_at_ms) = expiry
         && let Err(error) = engine.set_expiry(key, Some(expires_at_ms), ctx.now_ms)
     {
         engine.delete(key, ctx.now_ms);

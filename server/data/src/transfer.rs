@@ -119,11 +119,15 @@ impl ItemTransfer {
 
     /// Creates a string item with the default TTL.
     pub fn new_string(value: Vec<u8>, ctx: &ExecContext) -> Self {
-        let expires_at_ms = match ctx.default_expiry() {
+        Self::new(value, 0, ctx.default_expiry())
+    }
+
+    fn new(value: Vec<u8>, tag: u8, expiry: ExpiryUpdate) -> Self {
+        let expires_at_ms = match expiry {
             ExpiryUpdate::At(expires_at_ms) => Some(expires_at_ms),
             ExpiryUpdate::Keep | ExpiryUpdate::Never => None,
         };
-        Self { value: Value::Bytes(value), expires_at_ms, client_flags: 0, tag: 0 }
+        Self { value: Value::Bytes(value), expires_at_ms, client_flags: 0, tag }
     }
 
     /// A plain string with this item's TTL.
@@ -131,14 +135,14 @@ impl ItemTransfer {
         Self { value: Value::Bytes(value), client_flags: 0, tag: 0, ..self }
     }
 
-    /// Creates a collection item with the default TTL from its flat (contiguous) encoding.
-    pub(crate) fn collection(kind: Kind, flat: Vec<u8>, ctx: &ExecContext) -> Self {
-        Self { tag: kind.tag(), ..Self::new_string(flat, ctx) }
+    /// Creates a collection item from its flat (contiguous) encoding.
+    pub(crate) fn collection(kind: Kind, flat: Vec<u8>, expiry: ExpiryUpdate) -> Self {
+        Self::new(flat, kind.tag(), expiry)
     }
 
-    /// Creates an item with the default TTL from a long collection.
-    pub(crate) fn paged(collection: Collection, ctx: &ExecContext) -> Self {
-        let empty = Self::collection(collection.kind(), Vec::new(), ctx);
+    /// Creates an item from a long collection.
+    pub(crate) fn paged(collection: Collection, expiry: ExpiryUpdate) -> Self {
+        let empty = Self::collection(collection.kind(), Vec::new(), expiry);
         let value = Value::Collection { collection: Arc::new(collection), is_received: false };
         Self { value, ..empty }
     }

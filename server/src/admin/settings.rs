@@ -157,6 +157,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.store.engine_mut().set_dictionary_mode(config.dictionary_mode());
     node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard.env.ctx.kept_databases = config.keep_databases;
     shard.env.ctx.stream_node_entries_max = config.stream_node_entries_max;
     shard.env.set_client_memory_max(node_state.client_memory_bytes_max(&config, memory_bytes));
     if config.log_level != shard.env.config.log_level {

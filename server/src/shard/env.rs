@@ -99,6 +99,7 @@ impl Env {
         Self {
             id,
             ctx: ExecContext {
+                kept_databases: config.keep_databases,
                 databases: config.databases,
                 stream_node_entries_max: config.stream_node_entries_max,
                 ..ExecContext::default()

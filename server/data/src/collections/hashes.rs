@@ -53,7 +53,7 @@ fn set_in_pages(
 ) -> Result<(), Failure> {
     let mut edits = Edits::new(Kind::Hash);
     put_pairs(&mut edits, pairs);
-    let edited = engine.edit(key, &edits, ctx.default_expiry(), ctx.now_ms);
+    let edited = engine.edit(key, &edits, ctx.default_job_expiry(key.db), ctx.now_ms);
     let grown = edited.map_err(|error| engine_failure(engine, &error))?;
     out.integer(grown.expect("it is out of line").saturating_sub(len) as i64);
     Ok(())

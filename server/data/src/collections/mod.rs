@@ -163,7 +163,7 @@ pub(crate) fn apply_edits(
     ctx: &ExecContext,
 ) -> Result<(), Failure> {
     if !edits.is_empty() {
-        let edited = engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms);
+        let edited = engine.edit(key, edits, ctx.default_job_expiry(key.db), ctx.now_ms);
         edited.map_err(|error| engine_failure(engine, &error))?;
     }
     Ok(())
@@ -192,23 +192,25 @@ async fn store_result<'a>(
     rows: impl Iterator<Item = Row<'a>>,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
+    let expiry = keyspace.context().default_job_expiry(keyspace.db());
     let action = match count {
         0 => Action::Delete,
         1..=SHORT_ROWS_MAX => {
             let flat = velodrome_collections::flat(kind, rows);
-            let ctx = &keyspace.context();
             Action::Put(match flat.len() {
-                ..=velodrome_collections::FLAT_LEN_MAX => ItemTransfer::collection(kind, flat, ctx),
+                ..=velodrome_collections::FLAT_LEN_MAX => {
+                    ItemTransfer::collection(kind, flat, expiry)
+                }
                 // Only pages can be sent to another node in slices.
                 _ => {
                     let paged = Collection::read(kind, keyspace.collection_seed(), &flat);
-                    ItemTransfer::paged(paged, ctx)
+                    ItemTransfer::paged(paged, expiry)
                 }
             })
         }
         _ => {
             let built = Collection::build(kind, keyspace.collection_seed(), count, rows).await;
-            Action::Put(ItemTransfer::paged(built, &keyspace.context()))
+            Action::Put(ItemTransfer::paged(built, expiry))
         }
     };
     keyspace.apply_one(key, action).await?;
