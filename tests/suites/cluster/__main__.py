@@ -33,6 +33,7 @@ from cluster import (
     sentinel,
     sentinel_comparison,
     settings,
+    spared,
     unclean_failover,
 )
 from cluster.documents import documents_in_a_cluster
@@ -360,6 +361,14 @@ ISOLATED_CHECKS = {
     "kept databases: jobs on eight shards": kept_databases.on_one_node(8),
     "kept databases: jobs through a failover": kept_databases.through_a_failover,
     "kept databases: a growing queue": kept_databases.a_growing_queue_stops_at_the_limit,
+    "spared: the frameworks' jobs": kept_databases.without_a_kept_database,
+    "spared: abandoned hashes and a restart": spared.a_queue_outlives_abandoned_hashes_and_a_restart,
+    **{
+        f"spared: primaries {it}": functools.partial(spared.a_queue_outlives_floods_and_a_failover, primaries=it)
+        for it in ("together", "spread")
+    },
+    "spared: a small limit on a replica": spared.a_small_limit_on_a_replica_evicts_nothing,
+    "spared: default TTL and flush_all": spared.a_kept_queue_gets_no_default_ttl_and_no_flush,
     "kept limit: items, workers and indexes": everywhere(kept_limit.run, *kept_limit.FLAGS),
     "kept limit: a smaller replica": kept_limit.a_smaller_replica_sets_the_limit,
     "kept limit: a shard full of replicas": kept_limit.a_shard_that_is_full_of_replicas_takes_writes,
@@ -418,6 +427,7 @@ ALTERNATIVES = [
     ["one primary: redis-py's RedisCluster", "one primary: replica reads of redis-py"],
     ["one primary: ioredis' Cluster", "one primary: replica reads of ioredis"],
     ["kept databases: jobs on one shard", "kept databases: jobs on eight shards"],
+    ["spared: primaries together", "spared: primaries spread"],
     [name for name in ISOLATED_CHECKS if name.startswith("replicas: hot keys")],
 ]
 

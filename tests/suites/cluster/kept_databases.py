@@ -1,4 +1,4 @@
-"""Job queues in a kept database, while ten times the memory is written to the cache beside them."""
+"""Job queues in a kept database or spared by default, while ten times the memory is written to the cache beside them."""
 
 import contextlib
 import itertools
@@ -21,7 +21,7 @@ JOBS = 200
 WAIT_MAX_S = 120
 
 
-def jobs_survive_a_flood(node: Node, fail_over: Callable[[], Node] | None = None) -> None:
+def jobs_survive_a_flood(node: Node, fail_over: Callable[[], Node] | None = None, db: int = 1) -> None:
     """All frameworks enqueue into a full node. Their jobs wait through the flood, and then run."""
     frameworks = {name: it for name, it in FRAMEWORKS.items() if shutil.which(it.interpreter)}
     with tempfile.TemporaryDirectory(prefix="velodrome-test-") as path, contextlib.ExitStack() as stack:
@@ -30,7 +30,7 @@ def jobs_survive_a_flood(node: Node, fail_over: Callable[[], Node] | None = None
         def start(name: str, role: str) -> ServerProcess:
             (directory / name).touch()
             env = os.environ | {"JOBS_LOG": str(directory / name)}
-            command = frameworks[name].command(role, node, JOBS, db=1)
+            command = frameworks[name].command(role, node, JOBS, db=db)
             process = ServerProcess(command, directory / f"{name}-{role}", env=env)
             stack.callback(process.kill)
             return process
@@ -43,7 +43,7 @@ def jobs_survive_a_flood(node: Node, fail_over: Callable[[], Node] | None = None
             flood.write()
         for producer in producers:
             equal(producer.wait_for_exit(deadline - time.monotonic()), 0, producer.log_tail())
-            assert "Eviction policy" not in producer.log(), "BullMQ warns of eviction"
+            assert db == 0 or "Eviction policy" not in producer.log(), "BullMQ warns of eviction"
         flood.write(max(2 * MEMORY, 10 * MEMORY - flood.keys * len(Flood.VALUE)))
         if fail_over:
             node = fail_over()
@@ -60,6 +60,12 @@ def on_one_node(shards: int) -> Callable[[str], None]:
             jobs_survive_a_flood(node)
 
     return run
+
+
+def without_a_kept_database(velodrome: str) -> None:
+    with Node(NodeConfig(velodrome=velodrome, shards=4), [f"--max-memory={MEMORY}"]) as node:
+        jobs_survive_a_flood(node, db=0)
+        assert "jobs may be lost" not in node.process.log(), "a false alarm"
 
 
 def through_a_failover(velodrome: str) -> None:

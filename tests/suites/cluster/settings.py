@@ -215,7 +215,7 @@ def settings_outlive_nodes(velodrome: str) -> None:
             eventually(lambda: call(fourth, "CONFIG", "GET", "none") == [], WAIT_MAX_S, "it has joined")
             equal(values([fourth], "eviction"), ["noeviction"])
             equal(cli(fourth, "unset", "eviction").returncode, 0)
-            equal(values([*cluster.nodes, fourth], "eviction"), ["lfu", "lfu", "lfu", "lru"])
+            equal(values([*cluster.nodes, fourth], "eviction"), ["lfu", "lfu", "lfu", "auto"])
             for node in (*cluster.nodes[1:], fourth):
                 node.process.kill()
         reply = call(cluster[0], "CONFIG", "SET", "eviction", "fifo")
