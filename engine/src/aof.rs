@@ -21,8 +21,9 @@
 //! files assigns the stores to databases; without one, each has its own number. Replay therefore
 //! does not depend on where a swap stands among other changes, nor on how often it is recorded.
 //!
-//! A snapshot ends with an empty frame, whose `synced` is the last frame of the append-only log
-//! that must be replayed after it.
+//! A snapshot has an effect that writes each item, and may have other effects between those, in the
+//! order in which they must be replayed. It ends with an empty frame, whose `synced` is the last frame
+//! of the append-only log that must be replayed after it.
 
 use core::ops::RangeInclusive;
 

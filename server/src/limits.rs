@@ -493,8 +493,10 @@ pub(crate) const PREFIX_LEN_BYTES_MAX: usize = 256;
 /// Tracked keys that one tick scans for disconnected clients.
 pub(crate) const READERS_SWEPT_PER_TICK: usize = 2048;
 
-/// The maximum size of an append-only log file, unless a single frame needs more.
-pub(crate) const AOF_FILE_BYTES_MAX: u64 = 64 << 20;
+/// The maximum size of an append-only log file, unless a single frame needs more. Replies wait for
+/// the three fsyncs of a new file, so a snapshot should usually come first.
+pub(crate) const AOF_FILE_BYTES_MAX: u64 = 1 << 30;
+const _: () = assert!(AOF_FILE_BYTES_MAX > AOF_GROWTH_BYTES_MAX);
 
 /// Record bytes that are batched into one frame, if that many are waiting.
 pub(crate) const FRAME_BYTES_TARGET: usize = 4 << 20;
@@ -505,17 +507,20 @@ pub(crate) const REPLAY_CHUNKS_WAITING_MAX: usize = 2;
 /// Empty buffers that the append-only log keeps for each shard, which fills one in a turn.
 pub(crate) const AOF_FREE_BUFFERS_MAX: usize = 1024;
 
-/// Writes are delayed while this many bytes are queued for the append-only log.
-pub(crate) const AOF_QUEUED_BYTES_MAX: u64 = 128 << 20;
+/// Writes are delayed while this many bytes of changes are queued for the append-only log, or for a
+/// snapshot.
+pub(crate) const DISK_QUEUE_BYTES_MAX: u64 = 128 << 20;
 /// A smaller node queues 1/N of its memory limit, but at least this much.
-pub(crate) const AOF_QUEUED_SHARE: u64 = 8;
-pub(crate) const AOF_QUEUED_BYTES_MIN: u64 = 16 << 20;
+pub(crate) const DISK_QUEUE_SHARE: u64 = 8;
+pub(crate) const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
 
-/// Without `--appendfsync always`, changes are batched for this long.
-///
-/// Otherwise the AOF thread would wake up for every turn. SET at pipeline depth 16 reaches 0.80 of
-/// its throughput without an AOF at 1 ms, and 0.89 at 5 ms.
-pub(crate) const AOF_BATCH_DELAY: Duration = Duration::from_millis(10);
+/// A shard writes a frame of the append-only log itself up to this size.
+pub(crate) const SHARD_FRAME_BYTES_MAX: usize = 64 << 10;
+/// Frames that it writes in a row, for shards that have queued changes meanwhile.
+pub(crate) const SHARD_FRAMES_MAX: usize = 3;
+/// After such a frame has taken this long, shards leave all frames to the AOF thread for a while.
+pub(crate) const SLOW_WRITE: Duration = Duration::from_millis(1);
+pub(crate) const SLOW_WRITE_MEMORY: Duration = Duration::from_secs(1);
 
 /// With `--appendfsync everysec`, the time between fsyncs.
 pub(crate) const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -534,13 +539,16 @@ pub(crate) const ITEM_BUFFERS_WAITING_MAX: usize = 8;
 
 /// Bytes of items that a shard writes for a snapshot at once.
 pub(crate) const SNAPSHOT_STEP_BYTES: usize = 64 << 10;
-/// Snapshot steps per turn while the append-only log is growing fast.
+/// Without new items, changes are written to a snapshot once this many bytes wait.
+pub(crate) const SNAPSHOT_CHANGE_BYTES_MIN: usize = 1 << 20;
+const _: () = assert!((SNAPSHOT_CHANGE_BYTES_MIN as u64) < DISK_QUEUE_BYTES_MIN);
+/// Snapshot steps per turn while the changes outgrow the items.
 pub(crate) const SNAPSHOT_STEPS_PER_TURN_MAX: usize = 8;
 
 /// After each snapshot step, a busy shard pauses for this multiple of the step's duration.
 ///
 /// At 20 % of peak load, a snapshot then raises the CPU time per command by 19 % instead of 89 %.
-/// Pauses shrink while the AOF grows faster than the snapshot: under continuous writes, 0.7 GB of
+/// Pauses shrink while the changes outgrow the items: under continuous writes, 0.7 GB of
 /// data need 3 GB of disk instead of 9 GB.
 pub(crate) const SNAPSHOT_PAUSE_FACTOR: u64 = 24;
 
@@ -555,6 +563,13 @@ pub(crate) const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node that loads within this time sends no LOADING errors; its clients just wait.
 pub(crate) const LOADING_GRACE_MS: u64 = 100;
+
+/// A snapshot that delays writes is given up if its disk makes no progress for this long.
+pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(2);
+
+/// How long a stopping node waits for the writes in progress, before it saves without them. Scripts
+/// are aborted sooner.
+pub(crate) const QUIESCE_MAX: Duration = Duration::from_millis(DRAIN_MS_MAX + 1000);
 
 /// How often a snapshot checks whether the append-only log has been synced.
 pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -23,6 +23,13 @@ pub(crate) enum Bug {
     LateServing,
     /// Each shard logs its part of a transaction by itself.
     SeparateLogging,
+    /// A shard blocks until the entries before its own are complete.
+    #[cfg(test)]
+    BlockingAppend,
+    /// A snapshot's items wait for the end of the turn, and follow later changes.
+    LateChunk,
+    /// A store stops recording for a snapshot after its own last item.
+    ShortRecording,
     /// A transaction on several groups commits in each by itself.
     SkippedPrepare,
     /// A group that learns of a commit from the others does not apply its changes.

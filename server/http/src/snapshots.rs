@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
 use axum::Json;
@@ -26,10 +25,11 @@ use velodrome_data::{
     restore_payload_of_packed, restore_payloads,
 };
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
-use velodrome_engine::{Change, DatabaseMap, Effect, ValueRef, Version, is_packed_tag};
+use velodrome_engine::{Change, Effect, ValueRef, Version, is_packed_tag};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
-use velodrome_storage::saved::{self, SnapshotReader};
+use velodrome_storage::items::SnapshotItems;
+use velodrome_storage::saved;
 
 use crate::body::{LegacySuccess, OptionalJsonBody, QueryParams, StoredValue, prefers};
 use crate::gateway::{Batch, CALLER, Reply, bytes_of, text};
@@ -412,7 +412,7 @@ fn rows_of<'a>(elements: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Ro
 
 /// A snapshot opened for loading.
 enum Opened {
-    Native(SnapshotReader),
+    Native(SnapshotItems),
     Json(Vec<JsonItem>),
     /// JSON with an error, which this describes.
     InvalidJson(String),
@@ -422,7 +422,7 @@ enum Opened {
 /// caches stored theirs.
 fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened> {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-    match (SnapshotReader::open(directory, name), name) {
+    match (saved::open(directory, name).and_then(|it| SnapshotItems::open(it, now_ms)), name) {
         (Err(error), Some(name))
             if [InvalidData, NotFound, UnexpectedEof].contains(&error.kind()) =>
         {
@@ -469,25 +469,15 @@ async fn load(app: AppState, headers: HeaderMap, snapshot: Snapshot) -> Result<R
 }
 
 /// Replays a binary snapshot as SET and RESTORE commands. Returns the number of keys loaded.
-async fn load_native(app: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
+async fn load_native(app: &AppState, mut items: SnapshotItems) -> Result<usize, Problem> {
     let mut count = 0;
-    // The first record decides, so that a swap during the snapshot does not split a database.
-    let databases = OnceLock::new();
-    let on_metadata = |metadata: &[u8]| {
-        if let Some(found) = aof::database_map(metadata) {
-            databases.get_or_init(|| found);
-        }
-    };
-    while let Some((records, rest)) = on_disk(move || items.read()).await? {
+    while let (Some(records), rest) = on_disk(move || Ok((items.read()?, items))).await? {
         items = rest;
         let mut batch = Batch::default();
         let mut db = CALLER.get().db;
-        for effect in aof::effects(&records, on_metadata) {
-            let unknown = "The snapshot was written by an incompatible version of Velodrome";
-            let effect = effect.ok_or_else(|| Problem::bad_request(unknown))?;
-            let target = databases.get_or_init(DatabaseMap::default).database(effect.db);
-            if target != db {
-                db = target;
+        for effect in aof::effects(&records, |_| {}).flatten() {
+            if effect.db != db {
+                db = effect.db;
                 batch.add_stateful(&[b"SELECT", db.to_string().as_bytes()]);
             }
             count += usize::from(restore(&effect.change, wall_ms(), &mut batch));

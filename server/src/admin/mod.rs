@@ -129,6 +129,9 @@ pub(crate) fn run_on_connection(
             out.ok();
         }
         Command::Shutdown(shutdown) if shutdown.abort => out.error("ERR No shutdown in progress."),
+        Command::Shutdown(Shutdown { save: Some(true), .. }) if !shard.env.log.has_files() => {
+            out.error(no_snapshots_error(shard));
+        }
         Command::Shutdown(shutdown) => return After::Shutdown(*shutdown),
         Command::ReadOnly | Command::ReadWrite | Command::Asking => {
             if shard.env.config.cluster_mode == ClusterMode::Off {
@@ -238,11 +241,7 @@ pub(crate) const SAVE_IN_PROGRESS: &str = "ERR Background save already in progre
 /// BGSAVE and BGREWRITEAOF, both of which start a background snapshot.
 fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     let Some(snapshots) = &shard.env.node_state.snapshots else {
-        return out.error(if shard.env.config.is_clustered() {
-            "ERR This node writes no snapshots: start it with --data-dir and --save or --appendonly"
-        } else {
-            "ERR There is no directory for snapshots: start the node with --data-dir"
-        });
+        return out.error(no_snapshots_error(shard));
     };
     let is_aof_rewrite = *command == Command::BgRewriteAof;
     match snapshots.request() {
@@ -252,6 +251,15 @@ fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.error("ERR Background append only file rewriting already in progress");
         }
         Err(_) => out.error(SAVE_IN_PROGRESS),
+    }
+}
+
+fn no_snapshots_error(shard: &Shard) -> &'static str {
+    match shard.env.config.is_clustered() {
+        true => {
+            "ERR This node writes no snapshots: start it with --data-dir and --save or --appendonly"
+        }
+        false => "ERR There is no directory for snapshots: start the node with --data-dir",
     }
 }
 
@@ -371,13 +379,7 @@ pub(crate) fn run_on_every_shard(
             }
         }
         Command::Function(_) => functions::stats(shard, out),
-        Command::SwapDb { dbs } => {
-            swap_databases(shard, *dbs, out);
-            // With an append-only log, the swap is replayed after a snapshot that is in progress.
-            if shard.store.aof().is_none() {
-                shard.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
-            }
-        }
+        Command::SwapDb { dbs } => swap_databases(shard, *dbs, out),
         Command::Acl(AclCommand::ResetLog) => {
             shard.worker.access_mut().denials.reset();
             out.ok();

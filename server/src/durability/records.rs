@@ -5,11 +5,28 @@ use std::borrow::Cow;
 use velodrome_engine::{DatabaseMap, Effect, LongValue, aof};
 use velodrome_storage::frame::Payload;
 
-use crate::limits::SLICED_VALUE_BYTES;
+use crate::limits::{
+    DISK_QUEUE_BYTES_MAX, DISK_QUEUE_BYTES_MIN, DISK_QUEUE_SHARE, SLICED_VALUE_BYTES,
+};
+
+/// One store's part of an entry, with the files that it goes to.
+#[derive(Debug)]
+pub(crate) struct Buffer {
+    pub(crate) records: Records,
+    /// For the append-only log: how many times that had been enabled.
+    pub(crate) era: Option<u64>,
+    /// For the snapshot with this id.
+    pub(crate) snapshot: Option<u64>,
+}
+
+/// How many bytes of changes may wait for a file before writes are delayed.
+pub(crate) fn queued_bytes_max(memory_bytes_max: u64) -> u64 {
+    (memory_bytes_max / DISK_QUEUE_SHARE).clamp(DISK_QUEUE_BYTES_MIN, DISK_QUEUE_BYTES_MAX)
+}
 
 /// The records of a frame. Large values are only referenced, and read by the thread that writes the
 /// frame.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Records {
     bytes: Vec<u8>,
     /// Each with the offset in `bytes` at which it belongs.

@@ -14,7 +14,9 @@ use velodrome_ring::replication::{BacklogPool, Level, Member, Message, Refusal, 
 use velodrome_sync::ShardSet;
 
 use crate::cluster::replication::{RangeRequest, ReadStatus};
-use crate::durability::aof::{Aof, Buffer, Mark};
+use crate::durability::aof::{Aof, Durability};
+use crate::durability::records::Buffer;
+use crate::durability::snapshot::feed::{Feed, ItemChunk};
 use crate::limits::ACKS_WAITING_MAX;
 use crate::log::permits::{LEVELS, Permit, Permits};
 use crate::log::round::Task;
@@ -26,7 +28,7 @@ use crate::mail::replication::{Change, GroupMessage};
 use crate::planted::Bug;
 use crate::pubsub::Confirmation;
 
-/// The shard whose links carry the shared log, and whose store saves its positions in snapshots.
+/// The shard whose links carry the shared log.
 pub(crate) const SENDER: u16 = 0;
 /// In place of the number of an entry that is still open.
 const OPEN: u64 = u64::MAX;
@@ -52,10 +54,15 @@ pub(crate) struct NodeLog {
 }
 
 impl NodeLog {
-    pub(crate) fn new(shards: usize, pool: BacklogPool, aof: Option<Arc<Aof>>) -> Self {
+    /// `files` is `None` on a node without persistence.
+    pub(crate) fn new(
+        shards: usize,
+        pool: BacklogPool,
+        files: Option<(Arc<Aof>, Arc<Feed>)>,
+    ) -> Self {
         Self {
-            log: Mutex::new(Log::new(shards, pool, aof.clone())),
-            aof,
+            aof: files.as_ref().map(|it| it.0.clone()),
+            log: Mutex::new(Log::new(shards, pool, files)),
             last_entries: (0..SLOT_COUNT).map(|_| AtomicU64::new(0)).collect(),
             has_work: (0..shards).map(|_| CachePadded::default()).collect(),
             ..Self::default()
@@ -122,9 +129,9 @@ impl LogHandle {
         }
     }
 
-    /// Whether the node has an append-only log, even a disabled one.
+    /// Whether the node has persistence: snapshots, and an append-only log that may be disabled.
     #[inline]
-    pub(crate) fn has_aof(&self) -> bool {
+    pub(crate) fn has_files(&self) -> bool {
         self.aof.is_some()
     }
 
@@ -186,7 +193,7 @@ impl LogHandle {
         !self.open.is_empty()
     }
 
-    /// Adds a store's records for the append-only log to the open entry.
+    /// Adds a store's records for the files to the open entry.
     pub(crate) fn add_records(&mut self, records: Buffer) {
         self.open.buffers.push(records);
     }
@@ -209,18 +216,24 @@ impl LogHandle {
         self.waiter(store, condition).stored.push(id);
     }
 
-    /// Sends a primary an acknowledgement once all changes so far are durable. If too many wait, it is
-    /// dropped, and the primary retransmits.
-    pub(crate) fn defer_ack(&mut self, to: Member, ack: GroupMessage) {
+    /// Whether the append-only log has written all that it was given, and no acknowledgement waits.
+    pub(crate) fn is_written(&self) -> bool {
+        self.acks == 0 && self.aof.as_ref().is_none_or(|aof| aof.is_written())
+    }
+
+    /// Sends a primary an acknowledgement once all changes so far are so durable. If too many wait,
+    /// it is dropped, and the primary retransmits.
+    pub(crate) fn defer_ack(&mut self, durability: Durability, to: Member, ack: GroupMessage) {
         if self.acks < ACKS_WAITING_MAX {
             self.acks += 1;
-            self.waiter(self.shard, Condition::FSYNC).acks.push((to, ack));
+            self.waiter(self.shard, Condition::logged(durability)).acks.push((to, ack));
         }
     }
 
     /// Sends `Message::Fsynced` if all changes so far become durable in time.
     pub(crate) fn defer_fsynced(&mut self, until_ms: u64, to: u16, id: u64) {
-        let condition = Condition { until_ms: Some(until_ms), ..Condition::FSYNC };
+        let condition =
+            Condition { until_ms: Some(until_ms), ..Condition::logged(Durability::Synced) };
         self.waiter(self.shard, condition).fsyncs.push((to, id));
     }
 
@@ -235,11 +248,14 @@ impl LogHandle {
         }
     }
 
-    /// Marks all changes so far in the append-only log.
-    pub(crate) fn mark(&mut self) -> Mark {
-        let mark = Mark::default();
-        self.items.push(Item::Mark(mark.clone()));
-        mark
+    /// Passes items that have just been exported to their snapshot. The open entry must have all
+    /// changes before the export. It is appended at once: a later change in it would precede the
+    /// items, and a deleted key would return.
+    pub(crate) fn save_items(&mut self, now_ms: u64, chunk: ItemChunk) {
+        self.items.push(Item::Chunk(chunk));
+        if !Bug::LateChunk.is_planted() {
+            self.append(now_ms);
+        }
     }
 
     /// The confirmation of all changes so far. These shards and this one are notified of it.
@@ -393,7 +409,9 @@ impl LogHandle {
         }
         let has_output = log.has_output();
         drop(log);
-        self.aof.iter().filter(|aof| Some(aof.submitted()) != submitted).for_each(|aof| aof.wake());
+        if let Some(aof) = self.aof.as_ref().filter(|aof| Some(aof.submitted()) != submitted) {
+            self.to_wake.merge(aof.write_or_wake().filter(|it| *it != self.shard).collect());
+        }
         self.assigned.merge(assigned);
         notified.for_each(|shard| self.notify(shard));
         if has_output {
@@ -451,20 +469,26 @@ impl LogHandle {
     pub(crate) fn has_work(&self) -> bool {
         self.shared.has_work[usize::from(self.shard)].load(Acquire)
             || self.shard == SENDER && self.shared.has_output.load(Acquire)
-            || self.has_synced()
+            || self.is_aof_due()
             || !(self.assigned.is_empty() && self.to_wake.is_empty())
             || self.has_items()
     }
 
-    /// Whether this shard waits for an fsync.
-    pub(crate) fn awaits_fsync(&self) -> bool {
-        self.aof.as_ref().is_some_and(|aof| aof.awaited(self.shard).is_some())
+    /// Whether this shard waits for the append-only log.
+    pub(crate) fn awaits_aof(&self) -> bool {
+        self.aof.as_ref().is_some_and(|aof| aof.is_awaited_by(self.shard))
     }
 
     /// Whether such a wait has ended.
     #[inline]
-    pub(crate) fn has_synced(&self) -> bool {
+    pub(crate) fn is_aof_due(&self) -> bool {
         self.aof.as_ref().is_some_and(|aof| aof.is_due(self.shard))
+    }
+
+    /// Whether replies of this shard wait behind a reserved entry.
+    #[cfg(test)]
+    pub(crate) fn waits_behind_reservation(&self) -> bool {
+        self.shared.log.lock().sequencer().has_waiter_of(self.shard)
     }
 
     /// What the sender has to send, if anything.

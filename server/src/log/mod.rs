@@ -1,4 +1,4 @@
-//! The node's log: one order of all changes, for the append-only log and for replicas.
+//! The node's log: one order of all changes, for the append-only log, snapshots and replicas.
 //!
 //! An *entry* is all that one thread has changed between two sends. A transaction on any keys is within
 //! one entry, so it is recovered whole.
@@ -8,7 +8,7 @@
 //! transaction needs no commit record and no lock across the network.
 //!
 //! ```text
-//!   any node   any shard ─► entry ─► Sequencer ─► append-only log
+//!   any node   any shard ─► entry ─► Sequencer ─► append-only log, snapshot
 //!   primary                              └──────► Replica ─► shard 0 ─► links
 //!   follower   link ─► shard 0 ─► Replica ─► round: each store applies its groups ─► Ack
 //! ```
@@ -18,7 +18,8 @@
 //! | `handle` | a shard's access: its open entry, the mutex, and what can be read without that |
 //! | `permits` | lets a write begin without the mutex |
 //! | `state` | the log itself: roles, configurations and messages |
-//! | `sequencer`, `waiters` | the order of entries; what waits for replicas or an fsync |
+//! | `sequencer`, `waiters` | the order of entries; what waits for replicas or the disk |
+//! | `files` | what goes to the append-only log and to a snapshot |
 //! | `large_writes` | limits the large writes that small ones can get behind |
 //! | `outbox` | batches the messages for replicas that the quorum does not need |
 //! | `round` | work that stores do for the log |
@@ -34,8 +35,10 @@
 //!   Keyspace notifications and the messages of a transaction wait for all entries before them.
 //! - One round runs at a time. Only between rounds does the node acknowledge, report its position or
 //!   change its role.
-//! - The append-only log gets an entry or a round in one frame with its replication positions.
+//! - The append-only log gets an entry or a round in one frame with its replication positions. A snapshot
+//!   ends between two of them.
 
+mod files;
 pub(crate) mod handle;
 pub(crate) mod large_writes;
 mod outbox;

@@ -11,7 +11,8 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Member, Message};
 use velodrome_sync::ShardSet;
 
-use crate::durability::aof::{Buffer, Mark};
+use crate::durability::records::Buffer;
+use crate::durability::snapshot::feed::ItemChunk;
 use crate::limits::{ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
 use crate::log::waiters::Waiter;
 use crate::mail::groups::GroupSet;
@@ -25,7 +26,7 @@ pub(super) struct Entry {
     /// For the replicas of the shared log. Once joined, there is usually one.
     pub(super) changes: SmallVec<[Change; 1]>,
     pub(super) groups: GroupSet,
-    /// For the append-only log.
+    /// For the append-only log and for snapshots.
     pub(super) buffers: SmallVec<[Buffer; 1]>,
 }
 
@@ -65,8 +66,8 @@ pub(super) enum Item {
     Entry { number: u64, entry: Entry, missing: u16 },
     /// A shard's replies, which wait for all entries before them.
     Waiter(Waiter),
-    /// The end of a shard's part of a snapshot.
-    Mark(Mark),
+    /// Items for a snapshot, which include exactly the entries before them.
+    Chunk(ItemChunk),
     /// Pub/sub messages at these shards, which wait likewise.
     Messages(Confirmation, ShardSet),
     /// A range of a resynchronisation, which includes exactly the entries before it.
@@ -133,6 +134,11 @@ impl Sequencer {
 
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_waiter_of(&self, shard: u16) -> bool {
+        self.queue.iter().any(|item| matches!(item, Item::Waiter(it) if it.shard == shard))
     }
 
     /// Records that an entry has been appended to the log as `seq`.

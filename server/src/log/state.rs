@@ -15,16 +15,16 @@ use velodrome_ring::NodeId;
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
     Action, BEAT_MS, BacklogPool, Leases, Level, Member, Message, Promise, Proposal, Refusal,
-    Replica, Standing, Version, Weight,
+    Replica, Version, Weight,
 };
 use velodrome_sync::ShardSet;
 
 use crate::cluster::replication::RangeRequest;
 use crate::cluster::shortages::DeclineWarning;
-use crate::durability::aof::{Aof, Buffer};
-use crate::durability::positions::push_positions;
-use crate::durability::records::Records;
+use crate::durability::aof::Aof;
+use crate::durability::snapshot::feed::Feed;
 use crate::limits::{BACKLOG_POOL_BYTES, LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
+use crate::log::files::Files;
 use crate::log::outbox::{Addressed, Outbox};
 use crate::log::permits::{LEVELS, Permit, Permits};
 use crate::log::positions::{Positions, group_at, skip_to};
@@ -33,7 +33,6 @@ use crate::log::round::{Capacity, Report, Stores, Task};
 use crate::log::sequencer::{Entry, Item, Sequencer};
 use crate::log::updates::{Update, Updates};
 use crate::log::waiters::{Waiter, Waiters};
-use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 use crate::planted::Bug;
 
@@ -57,11 +56,8 @@ pub(crate) struct Log {
     round: Option<Round>,
     stores: Stores,
     positions: Positions,
-    aof: Option<Arc<Aof>>,
-    /// Its next submission.
-    unlogged: Vec<Buffer>,
-    /// Scratch buffer for positions.
-    records: Records,
+    /// `None` without persistence.
+    files: Option<Files>,
     sequencer: Sequencer,
     waiters: Waiters,
     permits: Arc<CachePadded<Permits>>,
@@ -134,11 +130,16 @@ pub(super) struct Status {
 }
 
 impl Log {
-    pub(super) fn new(shards: usize, pool: BacklogPool, aof: Option<Arc<Aof>>) -> Self {
+    pub(super) fn new(
+        shards: usize,
+        pool: BacklogPool,
+        files: Option<(Arc<Aof>, Arc<Feed>)>,
+    ) -> Self {
         let notices = (0..shards).map(|_| Notices::default()).collect();
         let (updates, stores) = (Updates::new(shards), Stores::new(shards));
-        let waiters = Waiters::new(shards, aof.clone());
-        Self { aof, waiters, pool, updates, stores, notices, ..Self::default() }
+        let waiters = Waiters::new(shards, files.as_ref().map(|it| it.0.clone()));
+        let files = files.map(|(aof, feed)| Files::new(aof, feed));
+        Self { files, waiters, pool, updates, stores, notices, ..Self::default() }
     }
 
     pub(super) fn see_time(&mut self, now_ms: u64) {
@@ -270,11 +271,6 @@ impl Log {
         self.stores.set_capacity(store, capacity);
     }
 
-    /// The positions for a snapshot.
-    pub(crate) fn all_positions(&self) -> Vec<(u16, Standing)> {
-        self.replica.iter().flat_map(|_| self.positions.of(GroupSet::ALL)).collect()
-    }
-
     /// Does all that has become possible. Returns the shards to wake, and the stores whose tasks the
     /// caller should try to do itself.
     pub(super) fn advance(&mut self) -> (Status, ShardSet, ShardSet) {
@@ -284,7 +280,7 @@ impl Log {
             match self.round.take() {
                 Some(round) => self.end_round(round),
                 None => {
-                    self.submit_to_aof();
+                    self.submit_to_files();
                     if !self.begin_round() {
                         break;
                     }
@@ -326,9 +322,11 @@ impl Log {
         let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
         match item {
             Item::Entry { number, entry, .. } => {
-                self.unlogged.extend(entry.buffers);
+                if let Some(files) = &mut self.files {
+                    entry.buffers.into_iter().for_each(|it| files.add_changes(it));
+                }
                 if Bug::SeparateLogging.is_planted() {
-                    self.submit_to_aof();
+                    self.submit_to_files();
                 }
                 if entry.changes.is_empty() {
                     return;
@@ -343,10 +341,10 @@ impl Log {
                 self.positions.append(entry.groups, primary.standing());
             }
             Item::Waiter(mut waiter) => {
-                waiter.submission = self.last_submission();
+                waiter.submission = self.files.as_ref().map_or(0, Files::last_submission);
                 self.waiters.add(self.now_ms, waiter, self.replica.as_mut());
             }
-            Item::Mark(mark) => mark.set(self.last_submission()).expect("it is in the queue once"),
+            Item::Chunk(chunk) => self.files.as_mut().expect("a snapshot runs").add_items(chunk),
             Item::Messages(confirmation, shards) => {
                 self.waiters.add_messages(last, confirmation, shards);
             }
@@ -366,25 +364,13 @@ impl Log {
         }
     }
 
-    /// The submission that has or will have all entries so far.
-    fn last_submission(&self) -> u64 {
-        self.aof.as_ref().map_or(0, |aof| aof.submitted() + u64::from(!self.unlogged.is_empty()))
-    }
-
-    /// Gives the append-only log the entries so far, and the positions that they lead to. During a
-    /// round, the stores are at no common position.
-    fn submit_to_aof(&mut self) {
+    /// Gives the files the entries so far, and the positions that they lead to. During a round, the
+    /// stores are at no common position.
+    fn submit_to_files(&mut self) {
         assert!(self.round.is_none() || Bug::SeparateLogging.is_planted());
-        let Some(aof) = &self.aof else { return };
-        if let Some(positions) = self.positions.take_unlogged() {
-            // The stores stop logging one by one.
-            let is_on = aof.is_on();
-            if is_on || !self.unlogged.is_empty() {
-                push_positions(self.cluster_id, positions, !is_on, &mut self.records);
-                self.unlogged.extend(aof.take(&mut self.records));
-            }
+        if let Some(files) = &mut self.files {
+            files.submit(self.cluster_id, &mut self.positions, self.replica.is_some());
         }
-        aof.submit(&mut self.unlogged);
     }
 
     fn send_entries(&mut self) {

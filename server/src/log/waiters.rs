@@ -1,5 +1,5 @@
 //! What waits for earlier entries: first for the shared log's replicas, then for the append-only log.
-//! Both positions are fixed when the wait begins, so the round trip and the fsync overlap.
+//! Both positions are fixed when the wait begins, so the round trip and the disk overlap.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use velodrome_ring::replication::{Level, Member, Outcome, Replica, Version, WAITING_MAX};
 use velodrome_sync::ShardSet;
 
-use crate::durability::aof::Aof;
+use crate::durability::aof::{Aof, Durability};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::pubsub::Confirmation;
@@ -22,14 +22,18 @@ pub(crate) struct Condition {
     pub(crate) level: Level,
     /// The replicas must also confirm that this node is still their primary.
     pub(crate) needs_barrier: bool,
-    pub(crate) needs_fsync: bool,
+    /// What the append-only log must have done with them.
+    pub(crate) durability: Option<Durability>,
     /// The time limit of `WAIT` or `WAITAOF`, which report what they have got instead of failing.
     pub(crate) until_ms: Option<u64>,
 }
 
 impl Condition {
-    pub(crate) const FSYNC: Self =
-        Self { level: Level::One, needs_barrier: false, needs_fsync: true, until_ms: None };
+    /// The wait for the append-only log alone.
+    pub(crate) const fn logged(durability: Durability) -> Self {
+        let durability = Some(durability);
+        Self { level: Level::One, needs_barrier: false, durability, until_ms: None }
+    }
 }
 
 /// What one turn has deferred for one shard, on one condition.
@@ -52,7 +56,7 @@ pub(crate) struct Waiter {
     pub(crate) submission: u64,
     /// How many replicas of the shared log a `WAIT` has got.
     pub(crate) replicas: Option<usize>,
-    /// Why the fsync will not come.
+    /// Why the append-only log will not get so far.
     pub(crate) error: Option<&'static str>,
 }
 
@@ -77,19 +81,24 @@ impl Waiter {
 
     /// Whether its wait for the append-only log is over. If not, that will wake its shard.
     fn poll(&mut self, aof: Option<&Aof>, now_ms: u64) -> bool {
-        let Some(aof) = aof.filter(|_| self.condition.needs_fsync) else { return true };
-        let durable = aof.durable();
-        let is_synced = self.submission <= durable;
-        let is_over = match self.condition.until_ms {
-            Some(ms) => is_synced && !aof.is_incomplete() || now_ms >= ms || !aof.is_on(),
-            None => is_synced || !aof.defers_replies(),
-        };
+        let Some((aof, wanted)) = aof.zip(self.condition.durability) else { return true };
+        // Since the write, CONFIG SET may have lowered what a reply promises.
+        let limit = if self.condition.until_ms.is_some() { Some(wanted) } else { aof.promise() };
+        let durability = limit.map_or(wanted, |it| it.min(wanted));
+        let reached = aof.reached(durability);
+        let is_reached = self.submission <= reached;
+        let is_over = !aof.is_on()
+            || match self.condition.until_ms {
+                Some(ms) => is_reached && !aof.is_incomplete() || now_ms >= ms,
+                None => is_reached,
+            };
         self.error = (!is_over && aof.is_unwritable()).then_some(MAY_NOT_LAST);
-        self.condition.needs_fsync = !is_over && self.error.is_none();
-        if self.condition.needs_fsync {
-            aof.wake_at(self.shard, self.submission.max(durable + 1));
+        if is_over || self.error.is_some() {
+            self.condition.durability = None;
+            return true;
         }
-        !self.condition.needs_fsync
+        aof.wake_at(self.shard, durability, self.submission.max(reached + 1));
+        false
     }
 }
 
@@ -122,7 +131,7 @@ impl Waiters {
         assert!(until_ms.is_some() || !matches!(level, Level::Copies(_)), "only WAIT counts");
         if level == Level::One {
             assert!(!needs_barrier, "a barrier needs replicas");
-            return self.await_fsync(now_ms, waiter);
+            return self.await_aof(now_ms, waiter);
         }
         self.last_ticket += 1;
         let (ticket, position) = (self.last_ticket, replica.as_ref().map(|it| it.position()));
@@ -154,18 +163,18 @@ impl Waiters {
             waiter.replicas = Some(replica.map_or(0, |it| it.copies_at(position)));
         } else if outcome == Outcome::Uncertain {
             waiter.replies.iter_mut().for_each(|it| it.uncertain = true);
-            waiter.condition.needs_fsync = false;
+            waiter.condition.durability = None;
         }
-        self.await_fsync(now_ms, waiter);
+        self.await_aof(now_ms, waiter);
     }
 
     fn index_of(&self, ticket: u64) -> usize {
         self.by_ticket.binary_search_by_key(&ticket, |it| it.0).expect("it has one outcome")
     }
 
-    fn await_fsync(&mut self, now_ms: u64, mut waiter: Waiter) {
+    fn await_aof(&mut self, now_ms: u64, mut waiter: Waiter) {
         let aof = self.aof.as_deref();
-        // The fsync may have ended just before the wake-up was requested.
+        // The wait may have ended just before the wake-up was requested.
         if waiter.poll(aof, now_ms) || aof.is_some_and(|it| it.is_due(waiter.shard)) {
             self.notified.insert(waiter.shard);
         }
@@ -219,6 +228,6 @@ impl Waiters {
     /// Whether any needs more than a quorum, or gains from the replica with the faster fsync.
     pub(super) fn need_all_replicas(&self) -> bool {
         let mut conditions = self.by_ticket.iter().map(|(.., waiter)| waiter.condition);
-        conditions.any(|it| it.level != Level::Quorum || it.needs_fsync)
+        conditions.any(|it| it.level != Level::Quorum || it.durability == Some(Durability::Synced))
     }
 }

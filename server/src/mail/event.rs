@@ -20,6 +20,8 @@ pub(crate) enum ShardEvent {
     Export { ticket: Ticket, client: u64, part: ExportPart },
     /// The result of an operation that a client requested. An error explains how to fix the cause.
     Reply { ticket: Ticket, outcome: Result<SimpleReply, String> },
+    /// The node will stop, so a client's SHUTDOWN has no reply.
+    NoReply { ticket: Ticket },
 }
 
 /// A part of the reply to SYNC.

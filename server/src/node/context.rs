@@ -17,7 +17,6 @@ use velodrome_tuning::{Host, Plan};
 
 use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
-use crate::durability::snapshot::Snapshots;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::node::compression_worker::CompressionWorker;
@@ -103,9 +102,7 @@ impl NodeContext {
         if config.is_durable() {
             let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
             aof.set_on(config.appendonly);
-            node_state.attach_aof(aof);
-            node_state.snapshots =
-                Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
+            node_state.attach_files(aof, mailboxes.clone());
         }
         // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
         let (secrets, routes) = match config.is_clustered() {

@@ -11,6 +11,7 @@ mod monitor;
 mod pacing;
 mod redis_data;
 pub(crate) mod replay;
+mod shutdown;
 mod time_slice;
 pub(crate) mod turn;
 mod watchdog;
@@ -50,6 +51,7 @@ use velodrome_tuning::{self as tuning, Host, Plan};
 
 use crate::allocator::malloc;
 use crate::allocator::survey::ShardHeap;
+use crate::durability::aof::threads::AofThreads;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
 use crate::limits::{
@@ -208,22 +210,32 @@ impl Node {
         })
     }
 
-    /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. After CLUSTER
-    /// JOIN, returns the peers to restart with.
+    /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. A standalone node
+    /// first saves its data, and goes on if that fails. After CLUSTER JOIN, returns the peers to
+    /// restart with.
     pub fn run(mut self) -> Result<Option<String>, Failure> {
         let NodeContext { config, node_state, mailboxes, compression, .. } = &*self.context;
-        let (signal, invitation) = loop {
+        let save_or_stay = |may_stay| shutdown::save_or_stay(node_state, mailboxes, may_stay);
+        let (signal, invitation, saved) = loop {
             let signal = self.signals.wait();
             let invitation = node_state.invitation.lock().take();
-            if invitation.is_none() || close_if_empty(node_state) {
-                break (signal, invitation);
+            if invitation.is_some() && !close_if_empty(node_state) {
+                tracing::warn!(
+                    "staying standalone: this node now has keys, which it would lose by joining the cluster"
+                );
+            } else if self.control.is_some() {
+                // Other nodes have its keys, so it saves later, and stops in any case.
+                break (signal, invitation, None);
+            } else if let Some(saved) = save_or_stay(invitation.is_none()) {
+                break (signal, invitation, Some(saved));
             }
-            tracing::warn!(
-                "staying standalone: this node now has keys, which it would lose by joining the cluster"
-            );
         };
         if invitation.is_none() {
             notify_systemd(NotifyState::Stopping);
+        }
+        if node_state.snapshots.as_ref().is_some_and(|it| it.is_final()) {
+            // HTTP would wait in vain for writes that no longer run.
+            mailboxes.stop();
         }
         self.http.take().into_iter().for_each(Http::stop);
         drop(self.monitor);
@@ -234,8 +246,9 @@ impl Node {
             // forwarded.
             std::thread::sleep(LINGER);
         }
-        let snapshots = node_state.snapshots.as_ref();
-        let snapshot_result = snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&**node_state));
+        let saved = saved.or_else(|| save_or_stay(false)).expect("it may not stay");
+        let snapshot_result =
+            saved.and(node_state.snapshots.as_ref().map_or(Ok(()), |it| it.stop()));
         tracing::info!(signal, "stopping: closing open connections after their last replies");
         mailboxes.stop();
         let failed = self.threads.into_iter().filter_map(|thread| thread.join().err()).count();
@@ -288,7 +301,7 @@ fn start_persistence(
     if let Some(aof) = &node_state.aof {
         let run_id = random_u64()?;
         let writer = Writer::new(data_dir.clone(), run_id, recovered.next, AOF_FILE_BYTES_MAX);
-        aof.start(writer)
+        AofThreads::start(aof, writer)
             .map_err(|error| format!("cannot start the append-only log thread: {error}"))?;
     }
     if let Some(snapshots) = &node_state.snapshots {

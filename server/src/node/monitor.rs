@@ -161,9 +161,7 @@ impl MonitorThread {
                 size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
                 free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             }),
-            slowest_write_us: aof
-                .map_or(0, |aof| aof.write_timer.take_slowest_us())
-                .max(raft_write_us),
+            slowest_write_us: aof.map_or(0, |aof| aof.take_slowest_us()).max(raft_write_us),
         }
     }
 }

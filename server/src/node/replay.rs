@@ -169,7 +169,7 @@ impl Replay {
         chunk: &FrameChunk,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let (metadata, mut local_effects) = (RefCell::new(Vec::new()), Vec::new());
+        let (metadata, mut batch) = (RefCell::new(Vec::new()), Vec::new());
         let on_metadata = |bytes| metadata.borrow_mut().push(bytes);
         for effect in chunk.effects(&on_metadata) {
             let Some(effect) = effect else {
@@ -179,29 +179,42 @@ impl Replay {
                 ));
             };
             if (self.owns_slot)(effect.slot) {
-                local_effects.push(for_replay(effect));
+                batch.push(for_replay(effect));
+            }
+            if batch.len() == COMMANDS_PER_BATCH_MAX {
+                self.apply_batch(engine, &mut metadata.borrow_mut(), &mut batch, now_ms)?;
             }
         }
+        self.apply_batch(engine, &mut metadata.borrow_mut(), &mut batch, now_ms)?;
+        engine.maintain(now_ms, 1);
+        Ok(())
+    }
+
+    /// Applies and removes a few effects, and the metadata among them.
+    fn apply_batch(
+        &mut self,
+        engine: &mut Engine,
+        metadata: &mut Vec<&[u8]>,
+        batch: &mut Vec<Effect<'_>>,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
         let owns_group =
             |group: u16| group == SHARED_LOG || (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
-        for bytes in metadata.take() {
+        for bytes in metadata.drain(..) {
             self.positions.extend(LoggedPosition::read(bytes).filter(|it| owns_group(it.0)));
             if let Some(record) = Record::read(bytes).filter(|it| owns_group(it.group())) {
                 engine.effects_mut().ledger.apply(record);
             }
-            self.databases = aof::database_map(bytes).unwrap_or(self.databases);
-        }
-        engine.find_kept_stores(self.databases);
-        for batch in local_effects.chunks(COMMANDS_PER_BATCH_MAX) {
-            // Prefetch, so that the cache misses overlap.
-            let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
-            engine.prefetch(keys.collect::<Vec<_>>().iter());
-            for effect in batch {
-                load(engine, effect, now_ms).map_err(|error| limits_exceeded(&error))?;
+            if let Some(databases) = aof::database_map(bytes) {
+                self.databases = databases;
+                engine.find_kept_stores(databases);
             }
         }
-        engine.maintain(now_ms, 1);
-        Ok(())
+        // Prefetch, so that the cache misses overlap.
+        let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
+        engine.prefetch(keys.collect::<Vec<_>>().iter());
+        let loaded = batch.drain(..).try_for_each(|effect| load(engine, &effect, now_ms));
+        loaded.map_err(|error| limits_exceeded(&error))
     }
 
     fn end(

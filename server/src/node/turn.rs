@@ -17,7 +17,7 @@ use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
 use velodrome_process::signals;
-use velodrome_protocol::resp::SimpleReply;
+use velodrome_protocol::resp::{Proto, SimpleReply};
 use velodrome_ring::programs::Lesson;
 
 use crate::admin;
@@ -83,6 +83,8 @@ pub(crate) struct Turn<W> {
     tick_due: bool,
     due_set_ms: u64,
     has_pending_maintenance: bool,
+    /// If this turn admits no writes, because the node is about to stop: the round that it began in.
+    quiescence_round: Option<u64>,
     stop_at_ns: Option<u64>,
     /// The node is stopping, and this shard has no more clients.
     is_drained: bool,
@@ -206,6 +208,7 @@ impl<W: Wire> Turn<W> {
             tick_due: false,
             due_set_ms: u64::MAX,
             has_pending_maintenance: false,
+            quiescence_round: None,
             stop_at_ns: None,
             is_drained: false,
         }
@@ -281,6 +284,8 @@ impl<W: Wire> Turn<W> {
         {
             self.shard.env.mail.lagging = None;
         }
+        let snapshots = self.shard.env.node_state.snapshots.as_ref();
+        self.quiescence_round = snapshots.and_then(|it| it.quiescence().round());
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
         self.allow_loans();
         self.take_shard_events();
@@ -314,10 +319,11 @@ impl<W: Wire> Turn<W> {
                 );
         }
         self.shard.store.request_memory_if_low(&mut self.shard.env);
-        self.close_finished();
         self.send_batches();
+        self.close_finished();
         self.end_grace_periods();
         self.run_maintenance();
+        self.answer_quiescence();
         self.end_turn();
     }
 
@@ -378,6 +384,9 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Importer(socket) => self.adopt_from_thread(socket, true),
                 ShardEvent::Export { ticket, client, part } => {
                     self.shard.send_export(ticket, client, part, &mut self.wire)
+                }
+                ShardEvent::NoReply { ticket } => {
+                    self.shard.env.answer(self.shard.env.id, ticket, Proto::Resp2, |_| {});
                 }
                 ShardEvent::Reply { ticket, outcome } => {
                     self.shard.operated(ticket, &outcome);
@@ -553,6 +562,10 @@ impl<W: Wire> Turn<W> {
         let Self { shard, mailboxes, endpoint, wire, .. } = self;
         shard.replicate_loans();
         shard.append_entry();
+        // This thread has usually just written its changes, so their replies leave in this turn.
+        if shard.env.log.is_aof_due() {
+            shard.send_durable_replies(wire);
+        }
         let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
         if let Some(to) = shard.post(endpoint, wake) {
             shard.env.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
@@ -675,15 +688,24 @@ impl<W: Wire> Turn<W> {
                 if self.shard.worker.clients().count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
             self.wire.set_timer(in_ms, TICK);
         }
-        if let Some(shutdown) = self.shard.worker.clients_mut().shutdown_requested.take() {
+        if std::mem::take(&mut self.shard.worker.clients_mut().is_shutdown_requested) {
             tracing::info!("a client sent SHUTDOWN");
-            if let (Some(save), Some(snapshots)) =
-                (shutdown.save, &self.shard.env.node_state.snapshots)
-            {
-                // The first client decides.
-                let _ = snapshots.save_on_shutdown.set(save);
-            }
             signals::request_stop();
+        }
+    }
+
+    /// Tells a node that is about to stop that no write is in progress here.
+    fn answer_quiescence(&mut self) {
+        let Some(round) = self.quiescence_round else { return };
+        let (id, snapshots) = (self.shard.env.id, self.shard.env.node_state.snapshots.clone());
+        let quiescence = snapshots.as_ref().expect("they have called the round").quiescence();
+        if quiescence.is_unanswered(id, round)
+            && self.endpoint.is_flushed()
+            && !self.shard.env.has_undelivered()
+            && !self.shard.worker.transactions().has_writer()
+        {
+            self.shard.publish();
+            quiescence.answer(id, round);
         }
     }
 

@@ -52,7 +52,7 @@ impl Watchdog {
         let has_stalled =
             self.has_stalled_shard(node, mailboxes, was_paused || mailboxes.stopping());
         let aof = node.aof.as_deref().filter(|aof| aof.is_on());
-        let is_aof_hung = aof.is_some_and(|aof| aof.write_timer.elapsed() > WRITE_TIME_MAX);
+        let is_aof_hung = aof.is_some_and(|aof| aof.busy_time() > WRITE_TIME_MAX);
         if let Some(aof) = &node.aof {
             // While it is a primary, writes wait for the disk or for the failover.
             aof.set_given_up(is_aof_hung && before.is_some() && !is_primary(node));
@@ -62,7 +62,9 @@ impl Watchdog {
             || node.health().observation.persistence.as_ref().is_some_and(|it| it.is_disk_full());
         let sickness = if was_paused {
             before
-        } else if aof.is_some_and(|aof| aof.is_full_or_failed() || is_full()) {
+        } else if aof.is_some_and(|aof| aof.is_full_or_failed() || is_full())
+            || node.snapshots.as_ref().is_some_and(|it| it.rejects_writes(&node.config()))
+        {
             Some(Sickness::DiskUnwritable)
         } else if is_aof_hung || raft_write_time > WRITE_TIME_MAX {
             Some(Sickness::DiskHung)

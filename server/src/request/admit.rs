@@ -13,7 +13,7 @@ use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
 
-use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
+use crate::durability::aof::Backpressure;
 use crate::limits::LARGE_WRITE_BYTES;
 use crate::mail::batch::Request;
 use crate::mail::client::Client;
@@ -268,10 +268,8 @@ impl Shard {
                 }
         {
             Some(Verdict::Waits)
-        } else if disk == Some(Backpressure::Reject) {
-            refused(AOF_WRITE_ERROR)
         } else {
-            None
+            self.store.write_error().filter(|_| writes_here).and_then(refused)
         }
     }
 
@@ -332,6 +330,7 @@ impl Shard {
             || self.env.thresholds.is_monitored
             || !self.env.mail.delayed.is_empty()
             || self.store.aof_backpressure() != Backpressure::Admit
+            || self.store.write_error().is_some()
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()
             || !self.env.routes.colocation.closed().is_empty()

@@ -16,6 +16,7 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, push};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::node_state::ShutdownRequest;
 
 impl Shard {
     /// Runs a command that a client has sent on its own.
@@ -82,7 +83,15 @@ impl Shard {
                 session.close();
                 flush_replies(session, wire);
             }
-            After::Shutdown(how) => self.worker.clients_mut().shutdown_requested = Some(how),
+            After::Shutdown(how) => {
+                // It gets an error if the data cannot be saved.
+                if self.env.log.has_files() {
+                    let (shard, ticket) = (self.env.id, reserve(self, session));
+                    let request = ShutdownRequest { how, shard, ticket };
+                    self.env.node_state.shutdown_requests.lock().push(request);
+                }
+                self.worker.clients_mut().is_shutdown_requested = true;
+            }
         }
     }
 

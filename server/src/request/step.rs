@@ -183,7 +183,7 @@ impl Shard {
             record::reply(&mut shard.env.metrics, &mut shard.env.budget, spec, reply);
             tail
         };
-        if stores.dependency.exists() || writes && self.store.awaits_log() {
+        if stores.dependency.exists() || writes && self.store.promise().is_some() {
             let mut reply = self.new_reply();
             let tail = run(self, &mut reply.encoder(caller.proto));
             reply.extend(b"", tail);

@@ -8,6 +8,7 @@ use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route};
 use velodrome_transactions::Call;
 
 use crate::admin;
+use crate::durability::aof::Durability;
 use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -130,7 +131,8 @@ impl Shard {
         let is_pipelined = !(is_own && self.is_in_order(session))
             && self.pipelines_script(session, &call.command, keys);
         // Only its coordinator learns of a script's commit, and can go on before the fsync.
-        if !is_pipelined && (is_own || self.store.awaits_log() && !is_clustered) {
+        let awaits_fsync = self.store.promise() == Some(Durability::Synced);
+        if !is_pipelined && (is_own || awaits_fsync && !is_clustered) {
             return false;
         }
         self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());

@@ -49,10 +49,12 @@ pub(crate) struct Consumers {
     pub(crate) has_changed: bool,
     /// The effects since the data was loaded, without expiry. `save` rules count these.
     pub(crate) changes: u64,
-    /// Whether changes are recorded, for the append-only log or for replicas.
+    /// Whether changes are recorded, for a file or for replicas.
     pub(crate) is_recording: bool,
-    /// Changes not yet handed to the append-only log; `None` if that is disabled.
+    /// Changes not yet handed to the append-only log or to a snapshot; `None` if neither takes them.
     pub(crate) aof_records: Option<Records>,
+    /// If only a snapshot takes them: the first slot that it has not reached.
+    pub(crate) unrecorded_slot: Option<u16>,
     /// A copy of the engine's map, including uncommitted swaps.
     pub(crate) databases: DatabaseMap,
     /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
@@ -343,6 +345,7 @@ impl Consumers {
         {
             match effect.change {
                 Change::Swapped { .. } => records.push_database_map(&self.databases),
+                _ if self.unrecorded_slot.is_some_and(|slot| effect.slot >= slot) => {}
                 _ => records.push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
             }
         }

@@ -37,7 +37,7 @@ impl Shard {
         }
         self.env.budget.end_maintenance(progress.more);
         if self.store.take_needs_snapshot() {
-            self.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.restart());
+            self.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.replace_files());
         }
         // While the data is loading, the limit is temporarily higher.
         let has_memory_work = !self.env.node_state.is_replaying()
@@ -53,7 +53,7 @@ impl Shard {
             || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.all.is_empty()
-            || self.env.log.awaits_fsync()
+            || self.env.log.awaits_aof()
             || self.worker.has_retries()
             || !self.databases_to_relocate().is_empty()
             || self.worker.transactions().are_under_way()

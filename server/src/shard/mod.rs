@@ -119,6 +119,12 @@ impl Shard {
             || self.store.uses_log(&self.env) && self.env.log.has_work()
     }
 
+    /// Whether a planted bug keeps its thread waiting for other shards.
+    #[cfg(test)]
+    pub(crate) fn is_blocked(&self) -> bool {
+        crate::planted::Bug::BlockingAppend.is_planted() && self.env.log.waits_behind_reservation()
+    }
+
     /// Whether a transaction has used up its time slice, and goes on in the next turn.
     pub(crate) fn has_long_work(&self) -> bool {
         self.worker.transactions().has_runnable()

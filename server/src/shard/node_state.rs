@@ -19,6 +19,7 @@ use velodrome_monitoring::health::Health;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
 use velodrome_protocol::command::CommandLog;
+use velodrome_protocol::command::Shutdown;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::colocation::Colocation;
 use velodrome_ring::planner::is_settled;
@@ -36,6 +37,8 @@ use crate::limits::{
 };
 use crate::log::handle::NodeLog;
 use crate::log::large_writes::Flow;
+use crate::mail::batch::Ticket;
+use crate::mail::mailbox::Mailboxes;
 use crate::pubsub::interest::Silence;
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
@@ -97,6 +100,8 @@ pub(crate) struct NodeState {
     pub(crate) loading: Loading,
     /// `None` without persistence.
     pub(crate) snapshots: Option<Arc<Snapshots>>,
+    /// The clients whose SHUTDOWN waits for the last snapshot.
+    pub(crate) shutdown_requests: Mutex<Vec<ShutdownRequest>>,
     pub(crate) last_backup: Arc<LastBackup>,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
@@ -424,11 +429,12 @@ impl NodeState {
         self.monitors_total.load(Ordering::Relaxed) > 0
     }
 
-    /// Gives the node an append-only log, before its shards start.
-    pub(crate) fn attach_aof(&mut self, aof: Arc<Aof>) {
-        self.aof = Some(aof);
-        let log = NodeLog::new(self.shard_count(), self.backlog_pool.clone(), self.aof.clone());
-        self.log = Arc::new(log);
+    /// Gives the node snapshots and an append-only log, which may be disabled, before its shards start.
+    pub(crate) fn attach_files(&mut self, aof: Arc<Aof>, mailboxes: Arc<Mailboxes>) {
+        let snapshots = Snapshots::new(self.shard_count(), aof.clone(), mailboxes);
+        let files = Some((aof.clone(), snapshots.feed().clone()));
+        self.log = Arc::new(NodeLog::new(self.shard_count(), self.backlog_pool.clone(), files));
+        (self.aof, self.snapshots) = (Some(aof), Some(snapshots));
     }
 
     /// Allocates the next entry id of a command log. Ids increase across all shards.
@@ -477,6 +483,13 @@ pub(crate) struct Loading {
     pub(crate) is_relocating: AtomicBool,
     /// Bytes read so far.
     pub(crate) bytes: AtomicU64,
+}
+
+/// A client's SHUTDOWN, with the place of its reply.
+pub(crate) struct ShutdownRequest {
+    pub(crate) how: Shutdown,
+    pub(crate) shard: u16,
+    pub(crate) ticket: Ticket,
 }
 
 impl SnapshotHost for NodeState {

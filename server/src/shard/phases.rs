@@ -35,7 +35,7 @@ impl Shard {
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
-        if self.env.log.has_synced() {
+        if self.env.log.is_aof_due() {
             self.send_durable_replies(wire);
         }
         if self.env.has_undelivered() {

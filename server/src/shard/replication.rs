@@ -24,6 +24,7 @@ use crate::cluster::lag::{LagMeter, LogProgress, Moment};
 use crate::cluster::replication::{Groups, RangeRequest, ReadStatus};
 use crate::cluster::shortages::Shortages;
 use crate::cluster::window::Window;
+use crate::durability::aof::Durability;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{
     COALESCE_SHARED_LOG_WEIGHT, COMMANDS_PER_BATCH_MAX, ENTRY_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
@@ -109,14 +110,15 @@ pub(crate) struct Receipt {
     pub(super) level: Level,
     /// Nothing was changed, so the replicas only confirm that what was read is current.
     pub(super) only_reads: bool,
-    pub(super) needs_fsync: bool,
+    /// What the append-only log must have done with the changes.
+    pub(super) durability: Option<Durability>,
 }
 
 impl Receipt {
     /// Whether the reply may leave at once.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.groups.is_empty() && !self.needs_fsync
+        self.groups.is_empty() && self.durability.is_none()
     }
 }
 
@@ -290,7 +292,7 @@ impl Replication {
         (store, stored): (u16, &mut DeferredReplies),
     ) {
         debug_assert!(!receipt.is_empty());
-        let (&Receipt { ref groups, level, only_reads, needs_fsync }, now_ms) =
+        let (&Receipt { ref groups, level, only_reads, durability }, now_ms) =
             (receipt, env.ctx.now_ms);
         let needs_barrier = |it: &Self, env: &Env, group| {
             only_reads
@@ -301,12 +303,12 @@ impl Replication {
             let needs_barrier = groups.first().is_some_and(|it| needs_barrier(self, env, *it));
             return env
                 .log
-                .defer(Condition { level, needs_barrier, needs_fsync, until_ms: None }, reply);
+                .defer(Condition { level, needs_barrier, durability, until_ms: None }, reply);
         }
-        reply.pending_acks = groups.len() as u32 + u32::from(needs_fsync);
+        reply.pending_acks = groups.len() as u32 + u32::from(durability.is_some());
         let id = stored.defer(store, reply);
-        if needs_fsync {
-            env.log.defer_stored(Condition::FSYNC, store, id);
+        if let Some(durability) = durability {
+            env.log.defer_stored(Condition::logged(durability), store, id);
         }
         for &group in groups {
             let asks = needs_barrier(self, env, group);
@@ -457,14 +459,6 @@ impl Replication {
             .iter()
             .filter(|_| !self.has_one_order())
             .map(|it| (it, self.replication_position(it)))
-    }
-
-    /// The positions for this shard's part of a snapshot.
-    pub(super) fn all_positions(&self, env: &mut Env) -> Vec<(u16, Standing)> {
-        match self.carried_logs(env.id).next() {
-            Some(SHARED_LOG) => env.with_log(|log| log.all_positions()),
-            _ => self.own_positions(self.hosted).collect(),
-        }
     }
 }
 

@@ -1,14 +1,14 @@
 //! Crash tests for the append-only log and snapshots: the real writers and the real recovery on a
 //! simulated disk.
 //!
-//! A node restarts several times. Each run ends with a crash at a random disk operation, which
-//! preserves an arbitrary subset of the unsynced writes. Recovery must restore each shard to its
-//! state at the end of some turn, no earlier than the last turn that was reported durable.
+//! A node restarts several times. Each run ends at a random disk operation: with a crash, which
+//! preserves an arbitrary subset of the unsynced writes, or with a kill, which preserves all. Recovery
+//! must restore each shard to its state at the end of some turn, no earlier than the last turn that was
+//! reported synced, or after a kill written.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -19,8 +19,13 @@ use velodrome_storage::writer::Writer;
 
 use super::disk::{Fault, SimulatedDisk};
 use super::seeds::each_seed;
-use crate::durability::aof::{Aof, AofThread, NextStep};
-use crate::durability::snapshot::{ItemChunk, SnapshotThread, Snapshots};
+use crate::durability::aof::threads::AofThreads;
+use crate::durability::aof::writer::Outcome;
+use crate::durability::aof::{Aof, Durability};
+use crate::durability::records::Buffer;
+use crate::durability::snapshot::Snapshots;
+use crate::durability::snapshot::feed::{Feed, OpenSnapshot};
+use crate::durability::snapshot::thread::{SnapshotThread, Step};
 use crate::log::handle::{LogHandle, NodeLog};
 use crate::log::waiters::Condition;
 use crate::mail::mailbox::Mailboxes;
@@ -34,6 +39,21 @@ const FILE_BYTES_MAX: u64 = 1200;
 const RESTARTS: usize = 3;
 /// Number of possible disk states checked for each crash.
 const CRASH_STATES: usize = 16;
+
+/// What the append-only log does in a test.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AofMode {
+    On,
+    /// It is turned off and on at random.
+    Toggled,
+    Off,
+}
+
+/// Each shard's last turn that was reported to survive a kill, and a crash.
+struct Promised {
+    written: [usize; SHARDS],
+    synced: [usize; SHARDS],
+}
 
 /// The version of each key that a shard has.
 type Items = BTreeMap<u8, u64>;
@@ -70,12 +90,12 @@ struct ModelShard {
     states: Vec<Items>,
     version: u64,
     /// The snapshot in progress, and the next key to write to it.
-    snapshot_cursor: (u64, Option<u8>),
+    snapshot_cursor: (Option<OpenSnapshot>, Option<u8>),
 }
 
 impl ModelShard {
     fn new(number: usize) -> Self {
-        Self { number, states: vec![Items::new()], version: 0, snapshot_cursor: (0, None) }
+        Self { number, states: vec![Items::new()], version: 0, snapshot_cursor: (None, None) }
     }
 
     /// The number of completed turns.
@@ -114,22 +134,27 @@ impl ModelShard {
     }
 
     /// Writes a few items to a snapshot, as `Store::write_items` does.
-    fn write_items(&mut self, snapshots: &Snapshots, last_submission: u64) {
-        let requested = snapshots.current_id();
-        if self.snapshot_cursor.0 != requested {
-            self.snapshot_cursor = (requested, Some(0));
+    fn write_items(&mut self, feed: &Feed, log: &mut LogHandle) {
+        let snapshot = feed.open_snapshot();
+        if self.snapshot_cursor.0 != snapshot {
+            self.snapshot_cursor = (snapshot, Some(0));
         }
-        let number = self.number as u16;
-        let Some(from) = self.snapshot_cursor.1.filter(|_| snapshots.has_capacity(number)) else {
-            return;
-        };
+        let Some((snapshot, from)) = snapshot.zip(self.snapshot_cursor.1) else { return };
         let (mut items, until) = (Vec::new(), from + 4);
         for (key, version) in self.items().range(from..until) {
             push_write(self.number, &[*key], *version, b"value", &mut items);
         }
         self.snapshot_cursor.1 = Some(until).filter(|until| *until < KEYS);
-        let end = self.snapshot_cursor.1.is_none().then(|| Arc::new(last_submission.into()));
-        snapshots.submit(number, ItemChunk { snapshot: requested, items: items.into(), end });
+        log.save_items(0, feed.chunk(snapshot.id, items.into(), until >= KEYS));
+    }
+
+    /// Addresses a turn's records, as `Store::take_records` does.
+    fn buffer(&self, records: Vec<u8>, aof: Option<&Aof>) -> Option<Buffer> {
+        let snapshot = self.snapshot_cursor.0.filter(|it| it.has_changes).map(|it| it.id);
+        match aof {
+            Some(aof) => aof.take(&mut records.into()).map(|it| Buffer { snapshot, ..it }),
+            None => snapshot.map(|_| Buffer { records: records.into(), era: None, snapshot }),
+        }
     }
 
     /// The last transaction that it took part in.
@@ -162,48 +187,60 @@ fn read(disk: &SimulatedDisk) -> io::Result<Option<(u64, [Items; SHARDS])>> {
     Ok(Some((recovered.next, found)))
 }
 
-/// Writes until the disk fails or the workload ends. Returns each shard's last turn that was
-/// reported durable, or `None` if the append-only log has a gap that no snapshot covers yet. With
-/// `toggles_aof`, the append-only log is turned off and on at random.
+/// The files of a node, and its shards' access to them.
+fn open_files(aof: &Arc<Aof>) -> (Arc<Snapshots>, Arc<NodeLog>, [LogHandle; SHARDS]) {
+    let snapshots = Snapshots::new(SHARDS, aof.clone(), Arc::new(Mailboxes::new(SHARDS)));
+    let files = Some((aof.clone(), snapshots.feed().clone()));
+    let log = Arc::new(NodeLog::new(SHARDS, Default::default(), files));
+    (snapshots, log.clone(), std::array::from_fn(|it| LogHandle::new(log.clone(), it as u16)))
+}
+
+/// Writes until the disk fails or the workload ends. Returns `None` if the append-only log has a gap
+/// that no snapshot covers yet.
 fn run_until_crash(
     disk: &SimulatedDisk,
     next_frame: u64,
     shards: &mut [ModelShard; SHARDS],
-    toggles_aof: bool,
+    mode: AofMode,
     rng: &mut SmallRng,
-) -> Option<[usize; SHARDS]> {
+) -> Option<Promised> {
     let choices = [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::No];
-    let mailboxes = Arc::new(Mailboxes::new(SHARDS));
-    let aof = Aof::new(SHARDS, choices[rng.random_range(0..3)], mailboxes.clone());
-    aof.set_on(true);
-    let snapshots = Snapshots::new(SHARDS, Some(aof.clone()), mailboxes);
+    let aof = Aof::new(SHARDS, choices[rng.random_range(0..3)], Arc::new(Mailboxes::new(SHARDS)));
+    let mut wants_aof = mode != AofMode::Off;
+    aof.set_on(wants_aof);
+    let (snapshots, _, mut logs) = open_files(&aof);
     let writer = Writer::new(disk.clone(), rng.random(), next_frame, FILE_BYTES_MAX);
-    let mut aof_writer = AofThread::new(aof.clone(), writer);
-    let mut snapshot_writer = SnapshotThread::new(snapshots.clone(), disk.clone(), next_frame);
+    let (aof_threads, mut fsync) = (AofThreads::new(aof.clone(), writer, || 0), None);
+    let mut snapshot_writer = SnapshotThread::new(snapshots.clone(), disk.clone());
     // For each submission, each shard's last turn that is logged by then.
     let mut logged = vec![shards.each_ref().map(ModelShard::turn_count)];
-    let (mut wants_aof, mut aof_enabled) = (true, [true; SHARDS]);
+    // The same for when the current snapshot began, and the last one that was published.
+    let (mut saving, mut saved) = (logged[0], [0; SHARDS]);
+    let mut aof_enabled = [wants_aof; SHARDS];
     let mut transaction_seq = shards[0].last_transaction();
-    let (mut now_ns, mut turns_left) = (1_000_000_000, rng.random_range(1..30));
-    shards.iter_mut().for_each(|shard| shard.snapshot_cursor = (0, None));
+    let mut turns_left = rng.random_range(1..30);
+    shards.iter_mut().for_each(|shard| shard.snapshot_cursor = (None, None));
     let is_complete = loop {
         let at = rng.random_range(0..SHARDS);
         if turns_left > 0 && rng.random_ratio(2, 3) {
             let is_transaction = rng.random_ratio(1, 4);
             transaction_seq += u64::from(is_transaction);
-            let (mut buffers, mut covered) = (Vec::new(), logged[logged.len() - 1]);
+            let mut covered = logged[logged.len() - 1];
             for shard in if is_transaction { 0..SHARDS } else { at..at + 1 } {
                 let records = shards[shard].turn(is_transaction.then_some(transaction_seq), rng);
+                let buffer = shards[shard].buffer(records, aof_enabled[shard].then_some(&aof));
+                buffer.into_iter().for_each(|it| logs[at].add_records(it));
                 if aof_enabled[shard] {
-                    buffers.extend(aof.take(&mut records.into()));
                     covered[shard] = shards[shard].turn_count();
                 }
             }
-            logged.extend(buffers.first().map(|_| covered));
-            aof.submit(&mut buffers);
+            // The shard's own thread may write it.
+            logs[at].append(0);
+            logged.resize(aof.submitted() as usize + 1, covered);
             turns_left -= 1;
         }
-        if toggles_aof && aof_enabled == [wants_aof; SHARDS] && rng.random_ratio(1, 10) {
+        if mode == AofMode::Toggled && aof_enabled == [wants_aof; SHARDS] && rng.random_ratio(1, 10)
+        {
             wants_aof = !wants_aof;
         }
         if aof_enabled[at] != wants_aof {
@@ -220,25 +257,33 @@ fn run_until_crash(
         if rng.random_ratio(1, 20) {
             aof.set_fsync_policy(choices[rng.random_range(0..3)]);
         }
-        if snapshots.current_id() > 0 {
-            shards[at].write_items(&snapshots, aof.submitted());
-        }
-        let saved = match rng.random_ratio(1, 12) {
-            true if !snapshot_writer.is_busy() => snapshot_writer.begin(rng.random()),
-            _ => snapshot_writer.work().map(|_| ()),
+        shards[at].write_items(snapshots.feed(), &mut logs[at]);
+        let step = match rng.random_ratio(1, 12) {
+            true if !snapshot_writer.is_busy() => {
+                saving = shards.each_ref().map(ModelShard::turn_count);
+                snapshot_writer.begin(rng.random()).map(|()| Step::Progressed)
+            }
+            _ => snapshot_writer.work(),
         };
-        if saved.is_err() {
-            snapshot_writer.abandon();
+        match step {
+            Ok(Step::Published) => saved = saving,
+            Ok(Step::Progressed | Step::Waiting) => {}
+            Err(_) => snapshot_writer.abandon(),
         }
-        match aof_writer.work(now_ns) {
-            Ok(NextStep::Sleep(None)) if turns_left == 0 && rng.random_ratio(1, 8) => {
+        // Frames are written between the beginning and the end of an fsync.
+        match fsync.take() {
+            Some(fsync) => aof_threads.end_fsync(fsync),
+            None => fsync = aof_threads.is_fsync_due(rng.random()).then(|| aof_threads.fsync()),
+        }
+        match aof_threads.write() {
+            Ok(Outcome::Idle) if turns_left == 0 && fsync.is_none() && rng.random_ratio(1, 8) => {
                 if rng.random() {
                     // A clean shutdown, during which the disk may still fail.
-                    let _ = aof_writer.end();
+                    let _ = aof_threads.end();
                 }
                 break is_complete();
             }
-            Ok(_) => now_ns += Duration::from_millis(rng.random_range(0..400)).as_nanos() as u64,
+            Ok(_) => {}
             Err(_) => break was_complete,
         }
         if disk.is_down() {
@@ -246,10 +291,18 @@ fn run_until_crash(
         }
     };
     // Only turns reported durable before the crash are guaranteed.
-    is_complete.then(|| logged[aof.durable() as usize])
+    let reached = |durability| logged[aof.reached(durability) as usize];
+    match mode {
+        AofMode::Off => Some(Promised { written: saved, synced: saved }),
+        AofMode::On | AofMode::Toggled => is_complete.then(|| Promised {
+            written: reached(Durability::Written),
+            synced: reached(Durability::Synced),
+        }),
+    }
 }
 
-fn check(seed: u64, toggles_aof: bool) {
+fn check(seed: u64, mode: AofMode) {
+    let toggles_aof = mode == AofMode::Toggled;
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut disk = SimulatedDisk::default();
     let mut shards: [ModelShard; SHARDS] = std::array::from_fn(ModelShard::new);
@@ -267,14 +320,15 @@ fn check(seed: u64, toggles_aof: bool) {
             _ => Fault::Crash,
         };
         disk.schedule_fault(rng.random_range(0..100), fault);
-        let durable_turns = run_until_crash(&disk, next_frame, &mut shards, toggles_aof, &mut rng);
-        if durable_turns.is_none() && !toggles_aof {
+        let promised = run_until_crash(&disk, next_frame, &mut shards, mode, &mut rng);
+        if promised.is_none() && !toggles_aof {
             return;
         }
-        for _ in 0..CRASH_STATES {
-            let (_, recovered_items) =
-                read(&disk.crashed(&mut rng)).expect("the disk works").expect("no damage");
-            let Some(durable_turns) = durable_turns else { continue };
+        for is_killed in (0..=CRASH_STATES).map(|it| it == 0) {
+            let left = if is_killed { disk.killed() } else { disk.crashed(&mut rng) };
+            let (_, recovered_items) = read(&left).expect("the disk works").expect("no damage");
+            let Some(Promised { written, synced }) = promised else { continue };
+            let durable_turns = if is_killed { written } else { synced };
             assert_eq!(
                 recovered_items[0].get(&SHARED_KEY),
                 recovered_items[1].get(&SHARED_KEY),
@@ -289,11 +343,11 @@ fn check(seed: u64, toggles_aof: bool) {
                 );
             }
         }
-        if durable_turns.is_none() {
+        if promised.is_none() {
             return;
         }
         // Recovery may be interrupted as well.
-        disk = disk.crashed(&mut rng);
+        disk = if rng.random() { disk.killed() } else { disk.crashed(&mut rng) };
         disk.schedule_fault(rng.random_range(0..30), Fault::Crash);
         let interrupted = read(&disk).is_err();
         if interrupted {
@@ -304,13 +358,18 @@ fn check(seed: u64, toggles_aof: bool) {
 }
 
 #[test]
-fn recovery_restores_a_past_state_after_any_crash() {
-    each_seed("crashes", 2200, |seed| check(seed, false));
+fn recovery_restores_a_past_state_after_any_crash_or_kill() {
+    each_seed("crashes", 2200, |seed| check(seed, AofMode::On));
+}
+
+#[test]
+fn a_snapshot_alone_restores_a_past_state() {
+    each_seed("crashes without the AOF", 1000, |seed| check(seed, AofMode::Off));
 }
 
 #[test]
 fn aof_can_be_toggled_at_any_time() {
-    each_seed("toggled AOF", 2200, |seed| check(seed, true));
+    each_seed("toggled AOF", 2200, |seed| check(seed, AofMode::Toggled));
 }
 
 #[test]
@@ -319,10 +378,9 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
         let disk = SimulatedDisk::default();
         let aof = Aof::new(SHARDS, FsyncPolicy::No, Arc::new(Mailboxes::new(SHARDS)));
         aof.set_on(true);
-        let mut thread =
-            AofThread::new(aof.clone(), Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX));
-        let log = Arc::new(NodeLog::new(SHARDS, Default::default(), Some(aof.clone())));
-        let [mut first, mut second] = [0, 1].map(|shard| LogHandle::new(log.clone(), shard));
+        let writer = Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX);
+        let thread = AofThreads::new(aof.clone(), writer, || 0);
+        let (_, log, [mut first, mut second]) = open_files(&aof);
         let write = |shard, key| {
             let mut records = Vec::new();
             push_write(shard, &[key], 1, b"", &mut records);
@@ -331,9 +389,10 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
         let number = first.reserve(0, None, 2).unwrap();
         first.fill(0, (number, write(0, SHARED_KEY)), std::iter::empty());
         first.add_records(write(0, 0).unwrap());
-        first.defer_stored(Condition { until_ms: Some(9), ..Condition::FSYNC }, 0, 7);
+        let synced = Condition::logged(Durability::Synced);
+        first.defer_stored(Condition { until_ms: Some(9), ..synced }, 0, 7);
         first.append(0);
-        thread.work(1).unwrap();
+        thread.work().unwrap();
         assert!(aof.written_bytes() == 0 && first.take_ended(0).is_empty());
 
         match stops {
@@ -341,8 +400,8 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
             false => second.fill(0, (number, write(1, SHARED_KEY)), std::iter::empty()),
         }
         assert!(first.take_ended(0).is_empty());
-        thread.work(2).unwrap();
-        assert!(first.has_synced() && !second.has_synced());
+        thread.work().unwrap();
+        assert!(first.is_aof_due() && !second.is_aof_due());
         assert_eq!(first.take_ended(0)[0].stored, [7]);
         let (_, found) = read(&disk.crashed(&mut SmallRng::seed_from_u64(0))).unwrap().unwrap();
         assert_eq!(found.map(|items| items.len()), [2, usize::from(!stops)]);
@@ -354,7 +413,7 @@ fn flipped_bit_is_detected_or_truncates_the_aof() {
     each_seed("flipped bits", 2000, |seed| {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (disk, mut shards) = (SimulatedDisk::default(), std::array::from_fn(ModelShard::new));
-        run_until_crash(&disk, 1, &mut shards, false, &mut rng);
+        run_until_crash(&disk, 1, &mut shards, AofMode::On, &mut rng);
         let disk = disk.crashed(&mut rng);
         disk.flip_bit(&mut rng);
         if read(&disk).expect("the disk works").is_none() {

@@ -4,11 +4,11 @@
 //! each sector independently. Directory operations persist in order, as on a journaling file
 //! system, but the most recent may be lost.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rustix::io::Errno;
@@ -19,7 +19,7 @@ const SECTOR: usize = 512;
 /// A fault injected at one disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// The machine crashes. This operation may have taken effect; no later one does.
+    /// The machine crashes, or the process is killed. This operation may have taken effect; no later one does.
     Crash,
     /// This many consecutive operations fail with ENOSPC.
     Full(u32),
@@ -29,7 +29,7 @@ pub(super) enum Fault {
 
 /// Clones share the same disk.
 #[derive(Clone, Default)]
-pub(super) struct SimulatedDisk(Rc<RefCell<State>>);
+pub(super) struct SimulatedDisk(Arc<Mutex<State>>);
 
 #[derive(Clone, Default)]
 struct State {
@@ -107,23 +107,23 @@ fn write_sector(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
 impl SimulatedDisk {
     /// Schedules a fault for the operation that follows the next `after` operations.
     pub(super) fn schedule_fault(&self, after: u64, fault: Fault) {
-        let mut state = self.0.borrow_mut();
+        let mut state = self.0.lock();
         state.fault = Some((state.operations + after, fault));
     }
 
     /// Whether the machine has crashed.
     pub(super) fn is_down(&self) -> bool {
-        self.0.borrow().is_down
+        self.0.lock().is_down
     }
 
     /// Cancels the scheduled fault.
     pub(super) fn clear_fault(&self) {
-        self.0.borrow_mut().fault = None;
+        self.0.lock().fault = None;
     }
 
     /// Returns one possible state of the disk after a crash now.
     pub(super) fn crashed(&self, rng: &mut SmallRng) -> Self {
-        let state = self.0.borrow();
+        let state = self.0.lock();
         let surviving = |file: &File| {
             let synced = file.after_crash(rng);
             File { content: synced.clone(), synced, versions: BTreeMap::new() }
@@ -133,12 +133,17 @@ impl SimulatedDisk {
             0 => Vec::new(),
             count => vec![state.names[rng.random_range(0..count)].clone()],
         };
-        Self(Rc::new(RefCell::new(State { files, names, ..State::default() })))
+        Self(Arc::new(Mutex::new(State { files, names, ..State::default() })))
+    }
+
+    /// Returns the disk after the process was killed now: the page cache survives.
+    pub(super) fn killed(&self) -> Self {
+        Self(Arc::new(Mutex::new(State { is_down: false, fault: None, ..self.0.lock().clone() })))
     }
 
     /// Flips a random bit in a random file.
     pub(super) fn flip_bit(&self, rng: &mut SmallRng) {
-        let mut state = self.0.borrow_mut();
+        let mut state = self.0.lock();
         let files: Vec<usize> =
             state.names.last().into_iter().flat_map(|it| it.values().copied()).collect();
         if files.is_empty() {
@@ -154,7 +159,7 @@ impl SimulatedDisk {
 
     /// Runs an operation, injecting the scheduled fault if it is due.
     fn operate<T>(&self, operation: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
-        let mut state = self.0.borrow_mut();
+        let mut state = self.0.lock();
         if state.is_down {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -241,7 +246,7 @@ impl Disk for SimulatedDisk {
         });
         // ENOSPC leaves a partial write behind.
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
-            self.0.borrow_mut().files[*file].write(offset as usize, &bytes[..bytes.len() / 2]);
+            self.0.lock().files[*file].write(offset as usize, &bytes[..bytes.len() / 2]);
         }
         written
     }

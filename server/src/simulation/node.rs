@@ -65,6 +65,8 @@ pub(super) struct SimConfig {
     pub(super) wall_offset_ms: i64,
     /// Whether the append-only log is on, with `appendfsync always`. The test runs its thread.
     pub(super) has_aof: bool,
+    /// Whether the node has snapshots even without that. The test runs their thread.
+    pub(super) has_snapshots: bool,
 }
 
 impl Default for SimConfig {
@@ -83,6 +85,7 @@ impl Default for SimConfig {
             compression: Compression::default(),
             wall_offset_ms: 0,
             has_aof: false,
+            has_snapshots: false,
         }
     }
 }
@@ -133,8 +136,9 @@ impl Shards {
         node_state.memory_bytes_max = (sim_config.quota_bytes * count as u64).into();
         node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
         let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.mailbox_batches));
-        if sim_config.has_aof {
-            node_state.attach_aof(Aof::new(count, FsyncPolicy::Always, mailboxes.clone()));
+        if sim_config.has_aof || sim_config.has_snapshots {
+            let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
+            node_state.attach_files(aof, mailboxes.clone());
         }
         let (node_state, routes) = (Arc::new(node_state), routes_of(count));
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
@@ -162,7 +166,7 @@ impl Shards {
             );
             shard.env.ctx.now_ms = started_ms;
             shard.set_lock_waiters_max(sim_config.waiters_max);
-            if let Some(aof) = &node_state.aof {
+            if let Some(aof) = node_state.aof.as_ref().filter(|_| sim_config.has_aof) {
                 enable_aof(&mut shard, aof);
             }
             shard.publish();

@@ -87,9 +87,9 @@ impl Continuation {
         }
     }
 
-    /// Adds the script's part on a shard, whose changes may go to the append-only log.
-    pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
-        let has_changes = is_logged && journal.has_entries();
+    /// Adds the script's part on a shard, whose changes may go to the files.
+    pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, has_files: bool) {
+        let has_changes = has_files && journal.has_written();
         let changed_groups = journal.changed_groups();
         self.participants.push(ParticipantStatus { shard, has_changes, changed_groups });
         self.locks.merge(&journal.locks);

@@ -25,7 +25,8 @@ use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply, Source};
 
-use crate::mail::batch::{Caller, Message, Scope, TransactionId};
+use crate::durability::aof::Durability;
+use crate::mail::batch::{Caller, Message, Request, Scope, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
@@ -61,6 +62,8 @@ pub(crate) enum Action {
         epoch: Option<u32>,
         stores: u16,
     },
+    /// Answers a request once all entries so far are so durable.
+    AwaitLog(Durability, Request),
     /// Has another transaction finish an atomic commit.
     Resolve(Resolution),
     /// Lets other work run first.
@@ -122,9 +125,8 @@ pub(crate) struct View {
     pub(crate) member: Option<Member>,
     /// The node's default consistency level.
     pub(crate) consistency: Consistency,
-    pub(crate) has_aof: bool,
-    /// Replies to writes wait for the append-only log.
-    pub(crate) awaits_log: bool,
+    /// What replies to writes wait for; `None` without the append-only log.
+    pub(crate) promise: Option<Durability>,
     /// The eviction policy or kept databases may leave a shard full.
     pub(crate) can_reject_writes: bool,
     pub(crate) kept_databases: DatabaseSet,
@@ -199,7 +201,7 @@ impl ParticipantStatus {
         !self.changed_groups.is_empty()
     }
 
-    /// Whether it has changes for them or for the append-only log.
+    /// Whether it has changes for them or for the files.
     pub(super) fn fills_entry(&self) -> bool {
         self.has_changes || self.has_written()
     }

@@ -469,10 +469,6 @@ impl Journal {
         self.has_written
     }
 
-    pub(crate) fn has_entries(&self) -> bool {
-        !self.entries.is_empty()
-    }
-
     pub(crate) fn entries_bytes(&self) -> usize {
         self.entries_bytes
     }

@@ -367,8 +367,7 @@ impl Rounds {
 
     /// Whether each shard may commit its step at once, without a word from the others.
     fn commits_with_step(&self) -> bool {
-        let is_acknowledged = self.view.is_replicated || self.view.awaits_log && self.has_written;
-        self.is_last_round && !self.may_block && !is_acknowledged
+        self.is_last_round && !self.may_block && !self.view.is_replicated
     }
 
     /// Whether the only round of a transaction on several shards can travel with its locks. Its
@@ -698,18 +697,29 @@ impl Rounds {
         let entry = if let Stage::Reserved(number) = self.stage { Some(number) } else { None };
         // An entry follows all that its transaction has read, so one acknowledgement covers both.
         let first_writer = entry.and(participants.iter().find(|it| it.fills_entry()));
+        // Without replicas, this shard waits in the node's log for changes that have their place
+        // there: in a reserved entry, or because they were committed with their step.
+        let is_placed = entry.is_some() || !participants.iter().any(|it| it.has_changes);
+        let is_awaited = self.has_written && is_placed && !self.view.is_replicated;
+        let durability = self.view.promise.filter(|_| is_awaited);
+        let acknowledgement = |rounds: &mut Self| {
+            let (transaction, part) = (rounds.id, rounds.add_part());
+            let ticket = Ticket::TransactionPart { transaction, part };
+            Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
+        };
         for participant @ ParticipantStatus { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
-            let must_wait = first_writer.is_none_or(|it| it.shard == *shard)
-                && (self.view.is_replicated || self.view.awaits_log && *has_changes);
-            let acknowledgement = must_wait.then(|| {
-                let ticket =
-                    Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
-                Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
-            });
+            let must_wait = durability.is_none()
+                && first_writer.is_none_or(|it| it.shard == *shard)
+                && (self.view.is_replicated || self.view.promise.is_some() && *has_changes);
+            let acknowledgement = must_wait.then(|| acknowledgement(self));
             let entry = entry.filter(|_| participant.fills_entry());
             let ending = Ending::Commit { entry, acknowledgement };
             self.exchange.push(Action::End(*shard, self.attempt, ending));
+        }
+        if let Some(durability) = durability {
+            let request = acknowledgement(self);
+            self.exchange.push(Action::AwaitLog(durability, request));
         }
     }
 

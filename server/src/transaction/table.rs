@@ -224,6 +224,12 @@ impl Transactions {
         self.len() > self.parked + self.delayed.len()
     }
 
+    /// Whether one of those may write.
+    pub(crate) fn has_writer(&self) -> bool {
+        let mut all = self.entries.iter().flatten();
+        all.any(|it| !matches!(it.state, State::Parked | State::Delayed) && it.job.may_write())
+    }
+
     pub(crate) fn has_runnable(&self) -> bool {
         !self.runnable.is_empty()
     }

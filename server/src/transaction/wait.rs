@@ -11,6 +11,7 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
 use velodrome_transactions::Reply;
 
+use crate::durability::aof::Durability;
 use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
 use crate::mail::batch::{
     BatchOp, Caller, Message, NO_SLOT, OpKind, Request, Ticket, TransactionBatch, TransactionId,
@@ -90,9 +91,11 @@ impl Wait {
                 break;
             }
             // Release 0.2.0 cannot be asked for an fsync.
-            let asks_for_fsyncs = self.local_fsync.is_some() && !view.awaits_log;
+            let asks_for_fsyncs =
+                self.local_fsync.is_some() && view.promise != Some(Durability::Synced);
             let counts_replicas = !asks_for_fsyncs
-                || view.has_aof && view.links.iter().all(|(_, it)| it.contains(Features::VITALS));
+                || view.promise.is_some()
+                    && view.links.iter().all(|(_, it)| it.contains(Features::VITALS));
             let others = if counts_replicas { other_replicas(&view, groups) } else { 0 };
             // A write that was acknowledged has reached its level, even if its primary is silent.
             let replicas = match level {

@@ -37,7 +37,7 @@ pub fn first_frame_of(name: &str, kind: &str) -> Option<u64> {
 
 /// The first frames of the append-only log's files, in order: those that a snapshot at frame `first`
 /// replaces, and the rest. The last file that begins before the snapshot may extend past it.
-pub fn split_aof_files(names: &[String], first: u64) -> (Vec<u64>, Vec<u64>) {
+pub(crate) fn split_aof_files(names: &[String], first: u64) -> (Vec<u64>, Vec<u64>) {
     let mut files: Vec<u64> = names.iter().filter_map(|name| first_frame_of(name, AOF)).collect();
     files.sort_unstable();
     let needed = files.split_off(files.iter().rposition(|begin| *begin <= first).unwrap_or(0));

@@ -5,6 +5,7 @@
 //! | `direct.rs` | direct I/O for snapshots |
 //! | `disk.rs` | file names and operations |
 //! | `frame.rs` | writes a frame in pieces |
+//! | `items.rs` | the items that a snapshot has at its end |
 //! | `recovery.rs` | reads frames back, and truncates a torn append-only log |
 //! | `saved.rs` | named snapshots |
 //! | `writer.rs` | appends frames to the append-only log |
@@ -14,6 +15,7 @@
 pub mod direct;
 pub mod disk;
 pub mod frame;
+pub mod items;
 pub mod limits;
 pub mod recovery;
 pub mod saved;

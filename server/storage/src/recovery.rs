@@ -7,6 +7,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use velodrome_engine::Effect;
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader, FrameRead};
@@ -20,6 +21,17 @@ pub struct FrameChunk {
     bytes: Vec<u8>,
     /// The records of each frame.
     frames: Vec<Range<usize>>,
+    /// Takes `bytes` back for a later read, which saves it the page faults of fresh memory.
+    reader: Option<Sender<Vec<u8>>>,
+}
+
+impl Drop for FrameChunk {
+    fn drop(&mut self) {
+        if let Some(reader) = self.reader.take().filter(|_| !self.is_long()) {
+            // The reader may have finished.
+            let _ = reader.send(std::mem::take(&mut self.bytes));
+        }
+    }
 }
 
 impl FrameChunk {
@@ -253,11 +265,13 @@ struct Reader<'a, D: Disk> {
     len: u64,
     /// Everything before this offset has been parsed.
     offset: u64,
+    /// The buffers of chunks that have been dropped.
+    buffers: (Sender<Vec<u8>>, Receiver<Vec<u8>>),
 }
 
 impl<'a, D: Disk> Reader<'a, D> {
     fn new(disk: &'a D, file: &'a D::File) -> io::Result<Self> {
-        Ok(Self { disk, file, len: disk.len(file)?, offset: 0 })
+        Ok(Self { disk, file, len: disk.len(file)?, offset: 0, buffers: channel() })
     }
 
     fn header(&mut self) -> io::Result<Option<FileHeader>> {
@@ -307,10 +321,15 @@ impl<'a, D: Disk> Reader<'a, D> {
                     FrameRead::Frame(_) | FrameRead::Invalid => break usize::MAX,
                 }
             };
-            let rest = bytes.split_off(at);
+            let mut rest = self.buffers.1.try_recv().unwrap_or_default();
+            rest.clear();
+            rest.extend_from_slice(&bytes[at..]);
             self.offset += at as u64;
             if !frames.is_empty() {
-                on_chunk(FrameChunk { bytes, frames }, self.offset)?;
+                on_chunk(
+                    FrameChunk { bytes, frames, reader: Some(self.buffers.0.clone()) },
+                    self.offset,
+                )?;
             }
             if needed > left - at {
                 return Ok(last);

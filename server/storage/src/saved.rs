@@ -1,16 +1,14 @@
-//! Named snapshots, and reading the items of a snapshot.
+//! Named snapshots.
 //!
 //! A named snapshot is a hard link to one that the node has written, in a separate directory. Its
 //! name therefore cannot collide with the node's files, and it survives when the node replaces its
 //! snapshot.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-use velodrome_engine::aof::{FRAME_HEADER_LEN, FileHeader, FrameRead};
 
 use crate::disk::{AOF, SNAPSHOT, first_frame_of};
 
@@ -72,6 +70,14 @@ pub fn save_as(directory: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
+/// Opens the snapshot of this name, or the latest.
+pub fn open(directory: &Path, name: Option<&str>) -> io::Result<File> {
+    File::open(match name {
+        Some(name) => saved_dir(directory).join(name),
+        None => latest(directory)?.ok_or(io::ErrorKind::NotFound)?,
+    })
+}
+
 fn latest(directory: &Path) -> io::Result<Option<PathBuf>> {
     let snapshots =
         names(directory)?.into_iter().filter(|name| first_frame_of(name, SNAPSHOT).is_some());
@@ -89,48 +95,4 @@ fn names(directory: &Path) -> io::Result<Vec<String>> {
     names.retain(|name| !name.starts_with('.'));
     names.sort_unstable();
     Ok(names)
-}
-
-/// Reads a snapshot frame by frame.
-pub struct SnapshotReader {
-    file: File,
-    run: u64,
-    next: u64,
-}
-
-impl SnapshotReader {
-    /// Opens the snapshot of this name, or the latest.
-    pub fn open(directory: &Path, name: Option<&str>) -> io::Result<Self> {
-        let path = match name {
-            Some(name) => saved_dir(directory).join(name),
-            None => latest(directory)?.ok_or(io::ErrorKind::NotFound)?,
-        };
-        let (mut file, mut header) = (File::open(path)?, [0; FileHeader::LEN]);
-        file.read_exact(&mut header)?;
-        let header = FileHeader::decode(&header).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self { file, run: header.run_id, next: 1 })
-    }
-
-    /// The records of the next frame, for `aof::effects`; `None` at the end.
-    pub fn read(mut self) -> io::Result<Option<(Vec<u8>, Self)>> {
-        let mut frame = Vec::new();
-        let records = loop {
-            match FrameRead::read(self.run, &frame) {
-                FrameRead::Incomplete(len) => {
-                    let read_len = frame.len();
-                    frame.resize(len, 0);
-                    self.file.read_exact(&mut frame[read_len..])?;
-                }
-                FrameRead::Frame(found) if found.number == self.next => break found.records.len(),
-                FrameRead::Frame(_) | FrameRead::Invalid => {
-                    return Err(io::ErrorKind::InvalidData.into());
-                }
-            }
-        };
-        self.next += 1;
-        frame.truncate(FRAME_HEADER_LEN + records);
-        frame.drain(..FRAME_HEADER_LEN);
-        // An empty frame ends a snapshot.
-        Ok((records > 0).then_some((frame, self)))
-    }
 }

@@ -4,13 +4,14 @@
 //! named after their first frame.
 
 use std::io;
+use std::sync::Arc;
 
 use rustix::io::Errno;
 use velodrome_engine::aof::FileHeader;
 
 use crate::disk::{AOF, Disk, END, file_name};
 use crate::frame::{FrameBuffer, Payload};
-use crate::limits::{FILL_BYTES, FRAMES_PER_ERA};
+use crate::limits::{AOF_FILE_BYTES_MIN, FILL_BYTES, FRAMES_PER_ERA};
 
 /// Whether a [`Writer`] has failed because the disk is full, so that retrying is safe. After any
 /// other error the state of the disk is unknown. Retrying would hide the loss, because the kernel
@@ -35,8 +36,19 @@ pub struct Writer<D: Disk> {
     file_bytes_max: u64,
 }
 
+/// Where a snapshot begins in the append-only log.
+#[derive(Clone, Copy, Debug)]
+pub struct Cut {
+    /// The snapshot covers all frames before this one.
+    pub frame: u64,
+    /// The first frame of the file that gets that frame. The snapshot replaces all earlier files.
+    pub file: u64,
+}
+
 struct OpenFile<F> {
-    file: F,
+    /// Shared with an fsync in progress.
+    file: Arc<F>,
+    first_frame: u64,
     end: u64,
     /// Zeros have been written up to here.
     preallocated_len: u64,
@@ -73,15 +85,32 @@ impl<D: Disk> Writer<D> {
         self.synced + 1 < self.next_frame
     }
 
+    /// The file with the unsynced frames, and the last of them. Another thread may sync the file while
+    /// frames are appended, and then call [`Writer::mark_synced`].
+    pub fn unsynced(&self) -> Option<(Arc<D::File>, u64)> {
+        let open = self.file.as_ref().filter(|_| self.is_unsynced())?;
+        Some((Arc::clone(&open.file), self.next_frame - 1))
+    }
+
+    /// Records that the frames up to this one are durable.
+    pub fn mark_synced(&mut self, frame: u64) {
+        assert!(frame < self.next_frame, "only a written frame can be synced");
+        self.synced = self.synced.max(frame);
+    }
+
+    /// Whether a frame of this length fits into the current file.
+    pub fn fits(&self, frame_len: usize) -> bool {
+        self.file.as_ref().is_some_and(|open| open.end + frame_len as u64 <= self.file_bytes_max)
+    }
+
     /// Appends one frame with these records, durably if `write_through` is set.
     pub fn append(
         &mut self,
         records: &(impl Payload + ?Sized),
         write_through: bool,
     ) -> io::Result<()> {
-        let len = records.frame_len() as u64;
-        let fits = |open: &OpenFile<_>| open.end + len <= self.file_bytes_max;
-        if !self.file.as_ref().is_some_and(fits) {
+        let len = records.frame_len();
+        if !self.fits(len) {
             self.begin_file()?;
         }
         let (numbers, unsynced) = ((self.run_id, self.next_frame, self.synced), self.is_unsynced());
@@ -89,7 +118,7 @@ impl<D: Disk> Writer<D> {
             return Ok(());
         };
         if write_through {
-            open.preallocate(disk, len, *file_bytes_max)?;
+            open.preallocate(disk, len as u64, *file_bytes_max)?;
         }
         let mut offset = open.end;
         frame.write(records, numbers, |bytes| {
@@ -122,8 +151,27 @@ impl<D: Disk> Writer<D> {
         self.start_new_file();
     }
 
+    /// Prepares for a snapshot that begins now, by ending the current file unless that is small.
+    pub fn cut(&mut self) -> io::Result<Cut> {
+        let bytes_min = AOF_FILE_BYTES_MIN.min(self.file_bytes_max / 2);
+        if self.file.as_ref().is_some_and(|open| open.end >= bytes_min) {
+            self.end_file()?;
+        }
+        let file = self.file.as_ref().map_or(self.next_frame, |open| open.first_frame);
+        Ok(Cut { frame: self.next_frame, file })
+    }
+
+    /// Syncs and closes the current file. The next frame begins a new one.
+    fn end_file(&mut self) -> io::Result<()> {
+        if self.is_unsynced() {
+            self.sync()?;
+        }
+        self.file = None;
+        Ok(())
+    }
+
     /// Makes all frames durable.
-    pub fn sync(&mut self) -> io::Result<()> {
+    fn sync(&mut self) -> io::Result<()> {
         if let Some(open) = &self.file {
             // Even ENOSPC is not retryable here: earlier writes may have been lost. Wrapping the
             // error hides its code from `is_disk_full`.
@@ -139,13 +187,11 @@ impl<D: Disk> Writer<D> {
     }
 
     fn begin_file(&mut self) -> io::Result<()> {
-        if self.is_unsynced() {
-            self.sync()?;
-        }
-        self.file = None;
-        let file = self.create_with_header(&file_name(self.next_frame, AOF))?;
+        self.end_file()?;
+        let file = Arc::new(self.create_with_header(&file_name(self.next_frame, AOF))?);
         let end = FileHeader::LEN as u64;
-        self.file = Some(OpenFile { file, end, preallocated_len: end });
+        self.file =
+            Some(OpenFile { file, first_frame: self.next_frame, end, preallocated_len: end });
         Ok(())
     }
 

@@ -19,10 +19,10 @@ use velodrome_launcher::{
     send_command,
 };
 
-/// Number of times a node is killed under load, per topology. `VELODROME_KILLS` overrides it.
-fn kills() -> u64 {
+/// Number of times a test kills its nodes under load, unless `VELODROME_KILLS` gives it.
+pub(crate) fn kills(default: u64) -> u64 {
     let kills = std::env::var("VELODROME_KILLS").map(|text| text.parse().expect("a number"));
-    kills.unwrap_or(5)
+    kills.unwrap_or(default)
 }
 
 const WRITERS: usize = 8;
@@ -45,12 +45,12 @@ fn aof_args<'a>(dir: &'a TempDir, more: &[&'a str]) -> Vec<&'a str> {
     [&["--appendonly", "--data-dir", path], more].concat()
 }
 
-fn kill(mut node: Node) {
+pub(crate) fn kill(mut node: Node) {
     node.signal(Signal::KILL);
     assert_eq!(node.killed_by(), Some(9));
 }
 
-fn stop(mut node: Node) {
+pub(crate) fn stop(mut node: Node) {
     node.signal(Signal::TERM);
     let ended = node.wait_with_output();
     assert_eq!(ended.code, Some(0), "{ended:?}");
@@ -73,10 +73,11 @@ fn toggle_aof(connection: &mut redis::Connection) {
 /// one that was in flight.
 fn acknowledged_writes_survive_sigkill(topology: Topology) {
     let dir = tempfile::tempdir().expect("a directory");
-    let args = aof_args(&dir, &["--appendfsync", "always"]);
     let mut rng = SmallRng::seed_from_u64(7);
     let mut counts = [[0_u64; KEYS_PER_WRITER as usize]; WRITERS];
-    for round in 0..kills() {
+    for round in 0..kills(5) {
+        let sync = ["everysec", "always", "everysec", "everysec", "no"][round as usize % 5];
+        let args = aof_args(&dir, &["--appendfsync", sync]);
         // Use a different shard count in each round.
         let shards = 1 + (topology.shards + round as usize) % 3;
         let node = Node::start(Topology { shards, ..topology }, &args);
@@ -116,8 +117,8 @@ fn acknowledged_writes_survive_sigkill(topology: Topology) {
         }
     }
     let written: u64 = counts.iter().flatten().sum();
-    println!("{written} writes survived {} kills", kills());
-    assert!(written > kills(), "nothing was written");
+    println!("{written} writes survived {} kills", kills(5));
+    assert!(written > kills(5), "nothing was written");
 }
 
 /// Each writer sets keys on all shards to the same number.
@@ -126,7 +127,7 @@ fn transactions_survive_atomically(topology: Topology) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rng = SmallRng::seed_from_u64(8);
     let mut counts = [0_u64; WRITERS];
-    for round in 0..kills() {
+    for round in 0..kills(5) {
         let sync = ["always", "everysec"][round as usize % 2];
         let node = Node::start(topology, &aof_args(&dir, &["--appendfsync", sync]));
         let mut connection = node.connect();
@@ -161,11 +162,8 @@ fn transactions_survive_atomically(topology: Topology) {
             .collect();
         thread::sleep(Duration::from_millis(rng.random_range(5..200)));
         kill(node);
-        let reached =
-            writers.into_iter().map(|it| it.join().expect("the writer exits on disconnect"));
-        for (count, reached) in counts.iter_mut().zip(reached) {
-            // With `everysec` the most recent writes may be lost.
-            *count = if sync == "always" { reached } else { 0 };
+        for (count, writer) in counts.iter_mut().zip(writers) {
+            *count = writer.join().expect("the writer exits on disconnect");
         }
     }
 }
@@ -271,7 +269,7 @@ fn snapshot_replaces_the_aof(topology: Topology) {
         .expect("a directory")
         .map(|entry| entry.expect("a file").metadata().expect("its length").len())
         .sum();
-    assert!(bytes < 70 << 20, "{bytes} bytes for 1 MB of data");
+    assert!(bytes < 20 << 20, "{bytes} bytes for 1 MB of data");
     kill(node);
     let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
@@ -329,11 +327,11 @@ fn aof_is_turned_on_and_off_at_runtime() {
 }
 
 /// A small tmpfs, unmounted on drop.
-struct SmallTmpfs(TempDir);
+pub(crate) struct SmallTmpfs(pub(crate) TempDir);
 
 impl SmallTmpfs {
     /// `None` if this process may not mount anything.
-    fn mount() -> Option<SmallTmpfs> {
+    pub(crate) fn mount() -> Option<SmallTmpfs> {
         let dir = tempfile::tempdir().expect("a directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(dir.path());

@@ -15,10 +15,12 @@ use tempfile::TempDir;
 use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
 use velodrome_sample::sample;
 
+use crate::durability::kills;
+use crate::snapshots::History;
+
 const NODES: usize = 3;
 const WRITERS: usize = 6;
 const KEYS_PER_WRITER: u64 = 40;
-const KILLS: usize = 3;
 
 /// Three nodes with data directories, which outlive them.
 struct DurableCluster {
@@ -203,17 +205,46 @@ fn acknowledged_writes_survive_killing_all_nodes_with_spread_primaries() {
     kill_all_nodes_under_writes(&["--appendonly", "--appendfsync", "always", "--primaries=spread"]);
 }
 
+#[test]
+fn acknowledged_writes_survive_killing_all_nodes_without_an_fsync() {
+    kill_all_nodes_under_writes(&["--appendonly"]);
+}
+
+#[test]
+fn the_snapshot_of_each_replica_restores_a_prefix_of_the_history() {
+    let mut cluster = DurableCluster::start(&["--save", "3600 1"]);
+    History::begin(&mut cluster.node(0).connect());
+    History::during(cluster.node(0).connect(), || {
+        History::await_steps(&mut cluster.node(0).connect());
+        for at in 0..NODES {
+            assert_eq!(send_command(&mut cluster.node(at).connect(), "SAVE"), "+OK");
+        }
+    });
+    cluster.kill_all();
+    for dir in &cluster.dirs {
+        let alone = tempfile::tempdir().expect("a directory");
+        let files = fs::read_dir(dir.path()).expect("a directory").flatten();
+        for file in files.filter(|it| it.path().extension().is_some_and(|it| it == "snapshot")) {
+            fs::copy(file.path(), alone.path().join(file.file_name())).expect("a copy");
+        }
+        let args = ["--data-dir", alone.path().to_str().expect("valid UTF-8")];
+        History::assert_prefix(&Node::start(Topology::DEFAULT, &args), 0);
+    }
+    cluster.start_all();
+    History::assert_prefix(cluster.node(0), 0);
+}
+
 fn kill_all_nodes_under_writes(args: &'static [&'static str]) {
     let mut cluster = DurableCluster::start(args);
     let mut counts = [[(0, 0); KEYS_PER_WRITER as usize]; WRITERS];
-    for round in 0..KILLS {
+    for round in 0..kills(3) as usize {
         let acknowledged_total = Arc::new(AtomicU64::new(0));
         let spawn_writer = |writer: usize| {
             let connection = cluster.node(writer % NODES).connect();
             write(connection, writer, counts[writer], acknowledged_total.clone())
         };
         let writers: Vec<_> = (0..WRITERS).map(spawn_writer).collect();
-        let enough = 100 * (round as u64 + 1);
+        let enough = 100 * (round as u64 % 3 + 1);
         eventually("some writes", || acknowledged_total.load(Ordering::Relaxed) >= enough);
         cluster.kill_all();
         for (counts, writer) in counts.iter_mut().zip(writers) {

@@ -7,6 +7,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use velodrome_launcher::{Node, TIMEOUT, Topology, free_port, send_command};
 
+use crate::snapshots::History;
+
 /// A node with HTTP.
 struct HttpNode {
     node: Node,
@@ -287,6 +289,25 @@ fn snapshot_after_swapdb_is_loaded_into_the_same_databases() {
     for (db, value) in ["c", "a", "b"].into_iter().enumerate() {
         send_command(&mut redis, &format!("SELECT {db}"));
         assert_eq!(send_command(&mut redis, "GET k"), format!("{value:?}"));
+    }
+}
+
+#[test]
+fn a_snapshot_under_writes_is_loaded_as_of_its_end() {
+    for flags in [&[][..], &["--appendonly"]] {
+        let dir = tempfile::tempdir().unwrap();
+        let http =
+            HttpNode::start(&[&["--data-dir", dir.path().to_str().unwrap()], flags].concat());
+        let redis = &mut http.node.connect();
+        History::begin(redis);
+        let steps_min = History::during(http.node.connect(), || {
+            let steps = History::await_steps(redis);
+            assert_eq!(http.request("GET", "/save?file=busy", "").status, 200);
+            steps
+        });
+        send_command(redis, "FLUSHALL");
+        assert_eq!(http.request("GET", "/load?file=busy", "").status, 200);
+        History::assert_prefix(&http.node, steps_min);
     }
 }
 

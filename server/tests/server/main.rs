@@ -21,6 +21,7 @@ mod mutations;
 mod pressure;
 mod resident;
 mod seeds;
+mod snapshots;
 mod sources;
 mod startup;
 mod tidy;

@@ -1,10 +1,13 @@
-//! What this shard writes to the append-only log: its changes and its replication positions.
+//! What a store records for its files: its changes and its replication positions. They go to the
+//! append-only log, or to a snapshot that has none after it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::durability::aof::{Backpressure, Buffer};
+use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure, Durability};
 use crate::durability::positions::push_positions;
-use crate::durability::records::Records;
+use crate::durability::records::{Buffer, Records};
+use crate::durability::snapshot::SNAPSHOT_WRITE_ERROR;
+use crate::mail::groups::GroupSet;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -17,34 +20,70 @@ impl Store {
         }
         if is_on {
             aof.record_enabled();
-            (self.replication.unlogged_positions, self.records_changes) =
-                (self.replication.hosted, true);
+            self.replication.unlogged_positions = self.replication.hosted;
         } else {
             self.add_to_entry(env);
         }
         aof.set_on(is_on);
+        self.aof = is_on.then_some(aof);
+        // What a snapshot in progress has recorded is void: it begins again.
+        self.engine.effects_mut().aof_records = None;
+        self.update_recording();
+    }
+
+    /// Follows the beginning or the end of a snapshot. Without the append-only log, what is recorded
+    /// so far was for an earlier snapshot.
+    pub(super) fn restart_recording(&mut self) {
+        if self.aof.is_none() {
+            self.engine.effects_mut().aof_records = None;
+            self.replication.unlogged_positions = GroupSet::default();
+        }
+        self.update_recording();
+    }
+
+    /// Records the changes that the append-only log or the snapshot in progress needs.
+    pub(super) fn update_recording(&mut self) {
+        let is_needed = self.aof.is_some() || self.snapshot_cursor.recording().is_some();
         let consumers = self.engine.effects_mut();
-        consumers.is_recording = is_on || consumers.replicates;
-        (consumers.aof_records, self.aof) = (is_on.then(Records::default), is_on.then_some(aof));
+        consumers.unrecorded_slot =
+            self.aof.is_none().then(|| self.snapshot_cursor.unreached_slot());
+        if is_needed != consumers.aof_records.is_some() {
+            (consumers.aof_records, self.counted_bytes) = (is_needed.then(Records::default), 0);
+        }
+        consumers.is_recording = is_needed || consumers.replicates;
+        self.records_changes |= is_needed;
     }
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.
     pub(crate) fn update_backpressure(&mut self, env: &Env, now_ns: u64) -> bool {
-        let is_final_snapshot =
-            env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
+        let (snapshots, memory_bytes_max) =
+            (env.node_state.snapshots.as_deref(), || env.node_state.memory_bytes_max.load(Relaxed));
+        self.has_failed_snapshot = snapshots.is_some_and(|it| it.rejects_writes(&env.config));
+        let awaits_snapshot =
+            snapshots.is_some_and(|it| it.is_final() || it.delays_writes(memory_bytes_max()));
         let backpressure = match &self.aof {
-            _ if is_final_snapshot || env.log.is_congested() => Backpressure::Delay,
-            Some(aof) => aof.backpressure(now_ns, env.node_state.memory_bytes_max.load(Relaxed)),
+            _ if awaits_snapshot || env.log.is_congested() => Backpressure::Delay,
+            Some(aof) => aof.backpressure(now_ns, memory_bytes_max()),
             None => Backpressure::Admit,
         };
         std::mem::replace(&mut self.aof_backpressure, backpressure) == Backpressure::Delay
             && backpressure != Backpressure::Delay
     }
 
-    /// Whether replies to writes wait for an fsync.
+    /// Why the disk rejects the writes of clients, if it does.
+    pub(crate) fn write_error(&self) -> Option<&'static str> {
+        match self.aof_backpressure {
+            Backpressure::Reject => Some(AOF_WRITE_ERROR),
+            Backpressure::Admit | Backpressure::Delay => {
+                self.has_failed_snapshot.then_some(SNAPSHOT_WRITE_ERROR)
+            }
+        }
+    }
+
+    /// What replies to writes wait for; `None` without the append-only log.
     #[inline]
-    pub(crate) fn awaits_log(&self) -> bool {
-        self.aof.as_ref().is_some_and(|aof| aof.defers_replies())
+    pub(crate) fn promise(&self) -> Option<Durability> {
+        self.aof.as_ref()?.promise()
     }
 
     /// Counts what the command that has just run has changed. A turn ends early if that is a lot: a few
@@ -61,23 +100,36 @@ impl Store {
     /// must have been passed to [`Store::follow`].
     #[inline]
     pub(super) fn take_records(&mut self, env: &Env) -> Option<Buffer> {
-        let aof = self.aof.as_ref().filter(|_| !self.engine.effects().is_replaying)?;
-        let records = self.engine.effects_mut().aof_records.as_mut()?;
+        let consumers = self.engine.effects_mut();
+        let records = consumers.aof_records.as_mut().filter(|_| !consumers.is_replaying)?;
         if let Some(cluster) = &env.routes.cluster {
             let groups = std::mem::take(&mut self.replication.unlogged_positions);
             push_positions(cluster.id, self.replication.own_positions(groups), false, records);
         }
-        self.snapshot_cursor.owed_bytes += records.len() as i64;
+        if records.is_empty() {
+            return None;
+        }
+        if self.snapshot_cursor.snapshot.is_some() {
+            env.node_state.snapshots.iter().for_each(|it| it.feed().count_changes(records.len()));
+        }
         self.counted_bytes = 0;
-        aof.take(records)
+        let snapshot = self.snapshot_cursor.recording();
+        match &self.aof {
+            Some(aof) => aof.take(records).map(|buffer| Buffer { snapshot, ..buffer }),
+            None => Some(Buffer { records: std::mem::take(records), era: None, snapshot }),
+        }
     }
 
-    /// Appends all replication positions and commit records to a snapshot whose last items have been written.
-    pub(super) fn save_positions(&mut self, env: &mut Env, records: &mut Records) {
+    /// Appends the positions of the groups with logs of their own, and all commit records, to the last
+    /// items of a snapshot. The node's log adds the positions of a shared log.
+    pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
         let Some(cluster) = env.routes.cluster.as_ref().map(|it| it.id) else { return };
-        let positions = self.replication.all_positions(env);
-        // Without an append-only log to replay after it, a snapshot is not point-in-time.
-        push_positions(cluster, positions, self.aof.is_none(), records);
+        push_positions(
+            cluster,
+            self.replication.own_positions(self.replication.hosted),
+            false,
+            records,
+        );
         for group in self.replication.hosted.iter() {
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }

@@ -7,7 +7,9 @@ use velodrome_engine::{EngineError, Item, Key};
 use velodrome_ring::replication::{Action, Message as ReplicationMessage, Replica, Version};
 
 use crate::cluster::replication::slots_of;
+use crate::durability::aof::Durability;
 use crate::limits::RANGE_BYTES_MAX;
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
@@ -94,9 +96,10 @@ impl Store {
     ) -> Result<(), EngineError> {
         let now_ms = env.ctx.now_ms;
         match action {
-            // The primary relies on an acknowledgement, so it must wait for the fsync.
-            Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
-                env.log.defer_ack(to, (group, message));
+            Action::Send(to, message @ ReplicationMessage::Ack { .. })
+                if let Some(durability) = self.wait_of_ack(env, group) =>
+            {
+                env.log.defer_ack(durability, to, (group, message));
             }
             Action::Send(to, message) => self.replication.send(env, to, (group, message)),
             Action::SendRange { to, epoch, seq, after } => {
@@ -134,6 +137,13 @@ impl Store {
             },
         }
         Ok(())
+    }
+
+    /// What an acknowledgement waits for, because the primary relies on it. A round of the shared log
+    /// is submitted as it ends, and usually written by then.
+    fn wait_of_ack(&self, env: &Env, log: u16) -> Option<Durability> {
+        self.promise()
+            .filter(|it| !(*it == Durability::Written && log == SHARED_LOG && env.log.is_written()))
     }
 
     /// A message's worth of a group's items, and where the rest begins. The last has its records too.

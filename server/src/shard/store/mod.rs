@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use crate::cluster::ledger::Ledger;
 use crate::durability::aof::{Aof, Backpressure};
-use crate::durability::cursor::SnapshotCursor;
+use crate::durability::snapshot::cursor::SnapshotCursor;
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::env::Env;
@@ -85,10 +85,12 @@ pub(crate) struct Store {
     aof: Option<Arc<Aof>>,
     /// How many bytes of its records count against the turn's budget.
     counted_bytes: usize,
-    /// Backpressure from the append-only log for this turn.
+    /// Backpressure from the files for this turn.
     aof_backpressure: Backpressure,
+    /// `stop-writes-on-bgsave-error` rejects the writes of clients in this turn.
+    has_failed_snapshot: bool,
     snapshot_cursor: SnapshotCursor,
-    /// This shard's changes are replicated or written to the append-only log.
+    /// This shard's changes are replicated or written to a file.
     records_changes: bool,
 }
 
@@ -115,6 +117,7 @@ impl Store {
             aof: None,
             counted_bytes: 0,
             aof_backpressure: Backpressure::Admit,
+            has_failed_snapshot: false,
             snapshot_cursor: SnapshotCursor::default(),
             records_changes: false,
         };
@@ -127,7 +130,7 @@ impl Store {
     }
 
     pub(crate) fn begin_turn(&mut self, now_ms: u64) {
-        self.records_changes = self.is_replicated() || self.aof.is_some();
+        self.records_changes = self.is_replicated() || self.consumers().aof_records.is_some();
         self.participants().begin_turn(now_ms);
     }
 
@@ -186,7 +189,7 @@ impl Store {
     /// Whether its changes may go to the node's log.
     #[inline]
     pub(crate) fn uses_log(&self, env: &Env) -> bool {
-        self.is_replicated() || env.log.has_aof()
+        self.is_replicated() || env.log.has_files()
     }
 
     /// Whether it may fill up with items that must not be evicted.

@@ -94,7 +94,7 @@ impl Store {
 
     /// Checks what changes without entries too.
     pub(crate) fn tick_replication(&mut self, env: &mut Env) {
-        if env.log.awaits_fsync() {
+        if env.log.awaits_aof() {
             env.log.notify(env.id);
         }
         if self.is_replicated() {

@@ -55,10 +55,10 @@ impl Store {
             (Confirms::Reads, Level::All) if caller.consistency.is_none() => Level::Quorum,
             (Confirms::Vote(level), _) | (Confirms::Changes | Confirms::Reads, level) => level,
         };
-        let (only_reads, needs_fsync) =
-            (confirms != Confirms::Changes, has_logged && self.awaits_log());
+        let (only_reads, durability) =
+            (confirms != Confirms::Changes, self.promise().filter(|_| has_logged));
         let mut receipt =
-            Receipt { groups: Groups::new(), level: Level::One, only_reads, needs_fsync };
+            Receipt { groups: Groups::new(), level: Level::One, only_reads, durability };
         for group in groups.into_iter().filter(|_| level != Level::One) {
             receipt.groups.push(group);
             receipt.level = level;
@@ -140,7 +140,7 @@ impl Store {
         caller: &Caller,
         mut reply: DeferredReply,
     ) {
-        if receipt.only_reads && !receipt.needs_fsync {
+        if receipt.only_reads && receipt.durability.is_none() {
             reply.uncertain_error = UNREAD;
         }
         self.replication.reply_when(

@@ -138,8 +138,8 @@ impl Store {
         for (to, message) in output.messages {
             self.carry_out(env, SHARED_LOG, Action::Send(to, message)).expect("it stores nothing");
         }
-        if self.awaits_log() {
-            // Or else acknowledgements would wait for the fsync of later rounds too.
+        if self.promise().is_some() {
+            // Or else acknowledgements would wait for the disk to take later rounds too.
             env.log.append(env.ctx.now_ms);
         }
         if !output.proposals.is_empty() {

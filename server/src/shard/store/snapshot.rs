@@ -1,15 +1,15 @@
 //! A shard's part of a snapshot: all its items, written incrementally. While serving clients it
-//! pauses between steps, but never so long that the append-only log grows faster than the snapshot.
+//! pauses between steps, but never so long that the changes outgrow the items.
 
 use std::sync::Arc;
 
 use velodrome_engine::{DatabaseMap, SLOT_COUNT, ValueRef, export_position, export_slot};
 use velodrome_transactions::{LockSet, Mode};
 
-use crate::durability::cursor::{SavedString, SnapshotCursor};
 use crate::durability::records::Records;
-use crate::durability::snapshot::ItemChunk;
+use crate::durability::snapshot::cursor::{SavedString, SnapshotCursor};
 use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
+use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -26,7 +26,8 @@ impl Store {
     pub(crate) fn write_items(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
         let mut in_ms = self.write_snapshot_step(env, wire);
         for _ in 1..SNAPSHOT_STEPS_PER_TURN_MAX {
-            if in_ms != Some(0) || self.snapshot_cursor.owed_bytes <= 0 {
+            let snapshots = env.node_state.snapshots.as_ref();
+            if in_ms != Some(0) || !snapshots.is_some_and(|it| it.feed().is_behind()) {
                 break;
             }
             in_ms = self.write_snapshot_step(env, wire);
@@ -40,7 +41,8 @@ impl Store {
         }
     }
 
-    /// Writes items at once, because it is the snapshot's turn for the slot that it waits for.
+    /// Writes items at once, because it is the snapshot's turn for the slot that it waits for. The
+    /// open entry must have the changes of all stores that this thread has acquired.
     pub(crate) fn resume_snapshot(&mut self, env: &mut Env, wire: &impl Wire) {
         (self.snapshot_cursor.awaits_lock, self.snapshot_cursor.paused_until_ns) = (false, 0);
         self.write_snapshot_step(env, wire);
@@ -74,27 +76,25 @@ impl Store {
             return Some(self.protect_string(env).into());
         }
         let snapshots = env.node_state.snapshots.as_ref()?;
-        let snapshot = snapshots.current_id();
-        let is_done =
-            self.snapshot_cursor.snapshot == snapshot && self.snapshot_cursor.next.is_none();
-        if is_done || !snapshots.is_running() {
-            return None;
+        let snapshot = snapshots.feed().open_snapshot();
+        if self.snapshot_cursor.snapshot != snapshot {
+            let next = snapshot.map(|_| 0);
+            self.snapshot_cursor = SnapshotCursor { snapshot, next, ..Default::default() };
+            self.restart_recording();
         }
+        let (snapshot, from) = snapshot.zip(self.snapshot_cursor.next)?;
         if self.engine.is_correcting_expiries() {
             // Expiry times are still being corrected after a clock step.
             return Some(1);
         }
         let began_ns = wire.now_ns();
         let may_pause =
-            self.snapshot_cursor.owed_bytes <= 0 && env.budget.is_busy() && !snapshots.is_final();
+            !snapshots.feed().is_behind() && env.budget.is_busy() && !snapshots.is_final();
         if began_ns < self.snapshot_cursor.paused_until_ns && may_pause {
             return Some(1);
         }
-        let snapshots = Arc::clone(snapshots);
-        if self.snapshot_cursor.snapshot != snapshot {
-            self.snapshot_cursor = SnapshotCursor { snapshot, next: Some(0), ..Default::default() };
-        }
-        let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(env.id))?;
+        let feed = Some(snapshots.feed()).filter(|it| it.has_capacity())?.clone();
+        // A transaction's journal lacks what it changed before this store began to record.
         let uncommitted = self.participants().first_uncommitted_slot(export_slot(from));
         if uncommitted == Some(export_slot(from)) {
             self.await_slot(env, export_slot(from));
@@ -123,12 +123,16 @@ impl Store {
                 items.push(&item.written(key).shifted(wall_offset_ms));
             })
             .or(uncommitted.map(export_position));
-        if self.snapshot_cursor.next.is_none() {
+        self.add_to_entry(env);
+        let is_last = self.snapshot_cursor.next.is_none();
+        if is_last {
             self.save_positions(env, &mut items);
         }
-        self.snapshot_cursor.owed_bytes -= items.len() as i64;
-        let end = self.snapshot_cursor.next.is_none().then(|| env.log.mark());
-        snapshots.submit(env.id, ItemChunk { snapshot, items, end });
+        env.log.save_items(env.ctx.now_ms, feed.chunk(snapshot.id, items, is_last));
+        self.update_recording();
+        if is_last && Bug::ShortRecording.is_planted() {
+            self.engine.effects_mut().unrecorded_slot = Some(0);
+        }
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
         if self.protect_string(env) { Some(1) } else { self.snapshot_cursor.next.map(|_| 0) }

@@ -10,6 +10,7 @@ use velodrome_control::features::Features;
 use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Level, Member, Outcome};
 
+use crate::durability::aof::Durability;
 use crate::limits::{LINK_HEARTBEAT_MS, RETRY_WAIT_MS_MAX};
 use crate::log::waiters::Condition;
 use crate::mail::batch::{Message, Request};
@@ -64,8 +65,9 @@ impl Store {
         let leads_log = self.replication.leads_log();
         if leads_log || wait.local_fsync.is_some() && self.aof.is_some() {
             let level = if leads_log { Level::Copies(replicas) } else { Level::One };
-            let (needs_fsync, until_ms) = (wait.local_fsync == Some(true), Some(until_ms));
-            let condition = Condition { level, needs_barrier: false, needs_fsync, until_ms };
+            let durability = (wait.local_fsync == Some(true)).then_some(Durability::Synced);
+            let condition =
+                Condition { level, needs_barrier: false, durability, until_ms: Some(until_ms) };
             env.log.defer_stored(condition, self.id, number);
             pending_acks += 1;
         }
@@ -95,7 +97,7 @@ impl Store {
             self.replication.replica(group).map_or(0, |replica| replica.copies_at(position))
         });
         let replicas = counts.fold(counted.replicas_max, usize::min);
-        if !counted.reports_fsync || self.awaits_log() || replicas == 0 {
+        if !counted.reports_fsync || self.promise() == Some(Durability::Synced) || replicas == 0 {
             self.send_counts(env, &reply, &counted, replicas);
         } else if self.aof.is_none()
             || env.links.all.iter().any(|link| !link.features.contains(Features::VITALS))
@@ -193,7 +195,9 @@ impl Store {
 
     /// Whether a restart would recover this submission to the append-only log.
     pub(super) fn is_durable(&self, submission: u64) -> bool {
-        self.aof.as_ref().is_some_and(|aof| !aof.is_incomplete() && submission <= aof.durable())
+        self.aof.as_ref().is_some_and(|aof| {
+            !aof.is_incomplete() && submission <= aof.reached(Durability::Synced)
+        })
     }
 
     /// Ends the `WAIT` commands of these shards' clients, which may have no time limit.

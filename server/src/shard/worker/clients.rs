@@ -6,7 +6,6 @@ use rustix::net::{SendFlags, send};
 use socket2::{SockAddr, SockRef};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Shutdown;
 
 use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
 use crate::mail::batch::Scope;
@@ -40,7 +39,7 @@ pub(crate) struct Sessions {
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
     /// A client sent SHUTDOWN.
-    pub(crate) shutdown_requested: Option<Shutdown>,
+    pub(crate) is_shutdown_requested: bool,
     /// Connections accepted since the start, and the bytes received from them.
     pub(crate) accepted: u64,
     pub(crate) input_bytes: u64,

@@ -10,7 +10,7 @@ use velodrome_ring::cluster::{core_in_order, group_of};
 use velodrome_storage::recovery::{FrameChunk, recover};
 use velodrome_storage::writer::Writer;
 
-use crate::durability::aof::AofThread;
+use crate::durability::aof::threads::AofThreads;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::Turn;
 use crate::simulation::disk::SimulatedDisk;
@@ -23,7 +23,7 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 pub(super) struct DataDir {
     /// What earlier incarnations have written.
     chunks: Vec<Arc<FrameChunk>>,
-    current: Option<(SimulatedDisk, AofThread<SimulatedDisk>)>,
+    current: Option<(SimulatedDisk, AofThreads<SimulatedDisk>)>,
 }
 
 impl DataDir {
@@ -51,15 +51,15 @@ impl DataDir {
         }
         let aof = shards.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
         let disk = SimulatedDisk::default();
-        let thread = AofThread::new(aof, Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX));
+        let thread = AofThreads::new(aof, Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX), || 0);
         self.current = Some((disk, thread));
     }
 
     /// Writes and syncs a frame, and wakes the shards whose changes have become durable.
-    pub(super) fn write_frame(&mut self, shards: &mut Shards, now_ms: u64) {
+    pub(super) fn write_frame(&mut self, shards: &mut Shards) {
         let (_, thread) = self.current.as_mut().expect("the node is running");
-        thread.work(now_ms * 1_000_000).expect("the disk works");
-        for turn in shards.turns.iter_mut().filter(|it| it.shard.env.log.has_synced()) {
+        thread.work().expect("the disk works");
+        for turn in shards.turns.iter_mut().filter(|it| it.shard.env.log.is_aof_due()) {
             turn.wire.events.push_back(WireEvent::Mailbox);
         }
     }

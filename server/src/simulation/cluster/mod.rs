@@ -687,7 +687,7 @@ impl<A: Actor> SimCluster<A> {
             node.notify(|| ControlEvent::Cluster { cluster: cluster.clone(), me });
         }
         if let Some(aofs) = self.aofs.as_mut().filter(|_| self.rng.random()) {
-            aofs[at].write_frame(&mut node.shards, now_ms);
+            aofs[at].write_frame(&mut node.shards);
         }
         let turn = &mut node.shards.turns[shard];
         turn.wire.report_sent();

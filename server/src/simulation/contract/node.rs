@@ -298,6 +298,7 @@ impl Node {
         turn.wire.fire_due_timers(self.now_ns);
         match self.phases[shard] {
             _ if self.preempted == Some(shard) => false,
+            Phase::Polling { .. } if turn.shard.is_blocked() => false,
             Phase::Polling { has_work } => {
                 let is_awake =
                     has_work || !turn.wire.events.is_empty() || turn.endpoint().has_work();

@@ -62,3 +62,18 @@ fn late_serving_is_found() {
 fn separate_logging_is_found() {
     assert_found(Bug::SeparateLogging, recovery::crash_leaves_all_of_a_transaction_or_none);
 }
+
+#[test]
+fn a_shard_that_blocks_for_an_entry_is_found() {
+    assert_found(Bug::BlockingAppend, recovery::writes_behind_a_reserved_entry_get_their_replies);
+}
+
+#[test]
+fn a_late_chunk_of_a_snapshot_is_found() {
+    assert_found(Bug::LateChunk, recovery::a_snapshot_alone_is_the_state_at_one_instant);
+}
+
+#[test]
+fn a_store_that_stops_recording_early_is_found() {
+    assert_found(Bug::ShortRecording, recovery::a_snapshot_alone_is_the_state_at_one_instant);
+}

@@ -1,13 +1,14 @@
-//! Crashes of a node with `appendfsync always` amid long transactions.
+//! Crashes, kills and snapshots of a node amid long transactions.
 //!
-//! After each frame of the append-only log, the test recovers what a crash would leave. Each client
-//! has its own keys and one request in flight, so its keys must be as they were after its last
-//! acknowledged request, or after the next.
+//! After each frame of the append-only log, and after each snapshot, the test recovers what a failure
+//! would leave. Each client has its own keys and one request in flight, so its keys must be as they
+//! were after some request: with the append-only log, the last acknowledged one or the next.
 
-use std::io;
+use std::sync::Arc;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use velodrome_config::FsyncPolicy;
 use velodrome_storage::recovery::recover;
 use velodrome_storage::writer::Writer;
 
@@ -16,13 +17,17 @@ use super::model::Model;
 use super::node::Node;
 use super::request::{Request, Step, join};
 use super::{SHARD_COUNTS, each_config};
-use crate::durability::aof::{Aof, AofThread};
+use crate::durability::aof::Aof;
+use crate::durability::aof::threads::AofThreads;
+use crate::durability::snapshot::thread::{SnapshotThread, Step as SnapshotStep};
 use crate::limits::FRAME_BYTES_TARGET;
 use crate::simulation::actor::Reply;
 use crate::simulation::disk::{Fault, SimulatedDisk};
 use crate::simulation::node::{START_MS, SimConfig};
 
 const REQUESTS_PER_CLIENT: usize = 3;
+/// A snapshot takes several turns, and must overlap with requests.
+const REQUESTS_PER_SAVED_CLIENT: usize = 10;
 /// Files are small, because recovery reads all that is preallocated.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 /// Enough for a few copies of a value that is larger than a frame.
@@ -57,9 +62,13 @@ impl Producer {
         Self { client: node.connect(shard, requests, 1), reads, states }
     }
 
-    fn check(&self, node: &Node, recovered: &[Reply]) {
-        let client = node.client(self.client);
-        let allowed = &self.states[client.answered()..=client.history().len()];
+    fn answered(&self, node: &Node) -> usize {
+        node.client(self.client).answered()
+    }
+
+    /// Checks that at least the first `requests_min` requests were recovered.
+    fn check(&self, node: &Node, requests_min: usize, recovered: &[Reply]) {
+        let allowed = &self.states[requests_min..=node.client(self.client).history().len()];
         assert!(
             allowed.iter().any(|state| state == recovered),
             "the client reads {}\nand finds {}\ninstead of {}\nafter a crash of {}",
@@ -106,11 +115,11 @@ fn request(keys: &Keys, rng: &mut SmallRng) -> Request {
     }
 }
 
-fn small_requests(keys: &Keys, rng: &mut SmallRng) -> Vec<Request> {
+fn small_requests(keys: &Keys, count: usize, rng: &mut SmallRng) -> Vec<Request> {
     let lists = keys.lists.iter().map(|key| format!("RPUSH {key} a b c"));
     let strings = keys.strings.iter().map(|key| format!("SET {key} 1"));
     let setup = Request::Exec(lists.chain(strings).map(Request::from).collect());
-    [setup].into_iter().chain((0..REQUESTS_PER_CLIENT).map(|_| request(keys, rng))).collect()
+    [setup].into_iter().chain((0..count).map(|_| request(keys, rng))).collect()
 }
 
 /// Requests that each write more than a frame.
@@ -141,57 +150,144 @@ fn restart(disk: &SimulatedDisk, producers: &[Producer]) -> Vec<Vec<Reply>> {
     producers.iter().map(|producer| node.query(&producer.reads)).collect()
 }
 
-/// Runs one iteration of the log's thread, which wakes the shards whose changes become durable.
-fn write_frame(
-    node: &mut Node,
-    aof: &Aof,
-    thread: &mut AofThread<SimulatedDisk>,
-) -> io::Result<()> {
-    thread.work((node.wall_ms() - START_MS) * 1_000_000)?;
-    (0..node.shard_count()).filter(|it| aof.is_due(*it as u16)).for_each(|shard| node.wake(shard));
-    Ok(())
+/// Gives a node's append-only log a disk.
+fn open_aof(node: &mut Node, disk: &SimulatedDisk) -> (Arc<Aof>, AofThreads<SimulatedDisk>) {
+    let aof = node.turns[0].shard.env.node_state.aof.clone().expect("the node has files");
+    let writer = Writer::new(disk.clone(), node.rng.random(), 1, FILE_BYTES_MAX);
+    (aof.clone(), AofThreads::new(aof, writer, || 0))
 }
 
-/// Runs the node and its log until the clients finish or the disk crashes amid a frame.
-fn run_until_crash(node: &mut Node, producers: &[Producer]) {
+/// Wakes the shards whose waits for the append-only log are over.
+fn wake_served(node: &mut Node, aof: &Aof) {
+    (0..node.shard_count()).filter(|it| aof.is_due(*it as u16)).for_each(|shard| node.wake(shard));
+}
+
+fn are_finished(node: &Node, producers: &[Producer]) -> bool {
+    producers.iter().all(|it| node.client(it.client).is_finished())
+}
+
+/// Runs the node and its log until the clients finish. With `always`, the power may fail amid a frame.
+/// Otherwise the process is killed, and nothing is ever synced.
+fn run_until_failure(node: &mut Node, producers: &[Producer], policy: FsyncPolicy) {
     let disk = SimulatedDisk::default();
-    let aof = node.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
-    let writer = Writer::new(disk.clone(), node.rng.random(), 1, FILE_BYTES_MAX);
-    let mut aof_thread = AofThread::new(aof.clone(), writer);
-    disk.schedule_fault(node.rng.random_range(0..100), Fault::Crash);
+    let (aof, threads) = open_aof(node, &disk);
+    aof.set_fsync_policy(policy);
+    if policy == FsyncPolicy::Always {
+        disk.schedule_fault(node.rng.random_range(0..100), Fault::Crash);
+    }
     let mut recovered: Vec<_> = producers.iter().map(|it| it.states[0].clone()).collect();
-    while !disk.is_down() && !producers.iter().all(|it| node.client(it.client).is_finished()) {
-        let (is_idle, written_bytes) = (!node.step(), aof.written_bytes());
+    while !disk.is_down() && !are_finished(node, producers) {
+        let written_bytes = aof.written_bytes();
+        let is_idle = !node.step();
         if is_idle || node.rng.random_ratio(1, 8) {
-            let outcome = write_frame(node, &aof, &mut aof_thread);
+            let outcome = threads.work();
             assert!(outcome.is_ok() || disk.is_down(), "{outcome:?}");
         }
         if disk.is_down() || aof.written_bytes() > written_bytes {
-            recovered = restart(&disk.crashed(&mut node.rng), producers);
+            wake_served(node, &aof);
+            let is_killed = policy != FsyncPolicy::Always;
+            let left = if is_killed { disk.killed() } else { disk.crashed(&mut node.rng) };
+            recovered = restart(&left, producers);
         } else if is_idle {
             node.sleep();
         }
-        producers.iter().zip(&recovered).for_each(|(producer, found)| producer.check(node, found));
+        for (producer, found) in producers.iter().zip(&recovered) {
+            producer.check(node, producer.answered(node), found);
+        }
     }
+}
+
+fn connect_producers(node: &mut Node, seed: u64, requests: usize) -> Vec<Producer> {
+    let placement = Placement::new(node);
+    let is_large = seed / SHARD_COUNTS.len() as u64 % LARGE_VALUE_PERIOD == LARGE_VALUE_PHASE;
+    let connect = |name: &str| {
+        let keys = Keys::new(&placement, name, &mut node.rng);
+        let requests = match is_large {
+            true => large_requests(&keys, &mut node.rng),
+            false => small_requests(&keys, requests, &mut node.rng),
+        };
+        let shard = placement.client_shard(&mut node.rng);
+        Producer::connect(node, shard, &keys, requests)
+    };
+    let names = if is_large { &["a"][..] } else { &["a", "b"] };
+    names.iter().copied().map(connect).collect()
+}
+
+fn fail_with_aof(name: &str, policy: FsyncPolicy) {
+    each_config(name, 60, |seed, sim_config| {
+        let sim_config = SimConfig { has_aof: true, quota_bytes: QUOTA_BYTES, ..sim_config };
+        let node = &mut Node::new(seed, sim_config);
+        let producers = connect_producers(node, seed, REQUESTS_PER_CLIENT);
+        run_until_failure(node, &producers, policy);
+    });
 }
 
 #[test]
 pub(super) fn crash_leaves_all_of_a_transaction_or_none() {
-    each_config("recovery", 60, |seed, sim_config| {
-        let sim_config = SimConfig { has_aof: true, quota_bytes: QUOTA_BYTES, ..sim_config };
-        let node = &mut Node::new(seed, sim_config);
-        let placement = Placement::new(node);
-        let is_large = seed / SHARD_COUNTS.len() as u64 % LARGE_VALUE_PERIOD == LARGE_VALUE_PHASE;
-        let connect = |name: &str| {
+    fail_with_aof("recovery", FsyncPolicy::Always);
+}
+
+#[test]
+fn a_killed_process_loses_no_acknowledged_write() {
+    fail_with_aof("kills", FsyncPolicy::EverySec);
+}
+
+/// A reserved entry may need the very shard whose own entry waits behind it.
+#[test]
+pub(super) fn writes_behind_a_reserved_entry_get_their_replies() {
+    each_config("behind a reservation", 60, |seed, sim_config| {
+        let node = &mut Node::new(seed, SimConfig { has_aof: true, ..sim_config });
+        let (placement, disk) = (Placement::new(node), SimulatedDisk::default());
+        let (aof, threads) = open_aof(node, &disk);
+        aof.set_fsync_policy(FsyncPolicy::EverySec);
+        let connect = |name| {
             let keys = Keys::new(&placement, name, &mut node.rng);
-            let generate = if is_large { large_requests } else { small_requests };
-            let requests = generate(&keys, &mut node.rng);
+            let requests = (0..20).map(|_| command(&keys, &mut node.rng).into()).collect();
             let shard = placement.client_shard(&mut node.rng);
-            Producer::connect(node, shard, &keys, requests)
+            node.connect(shard, requests, 1)
         };
-        let names = if is_large { &["a"][..] } else { &["a", "b"] };
-        let producers: Vec<_> = names.iter().copied().map(connect).collect();
-        run_until_crash(node, &producers);
+        let clients = ["a", "b", "c", "d", "e", "f"].map(connect);
+        while !clients.iter().all(|it| node.client(*it).is_finished()) {
+            let written_bytes = aof.written_bytes();
+            node.settle();
+            threads.work().expect("the disk works");
+            match aof.written_bytes() > written_bytes {
+                true => wake_served(node, &aof),
+                false => node.sleep(),
+            }
+        }
+    });
+}
+
+#[test]
+pub(super) fn a_snapshot_alone_is_the_state_at_one_instant() {
+    each_config("snapshots alone", 60, |seed, sim_config| {
+        let sim_config = SimConfig { has_snapshots: true, quota_bytes: QUOTA_BYTES, ..sim_config };
+        let (node, disk) = (&mut Node::new(seed, sim_config), SimulatedDisk::default());
+        let producers = connect_producers(node, seed, REQUESTS_PER_SAVED_CLIENT);
+        open_aof(node, &disk);
+        let snapshots = node.turns[0].shard.env.node_state.snapshots.clone();
+        let mut thread = SnapshotThread::new(snapshots.expect("the node has files"), disk.clone());
+        let wake_all = |node: &mut Node| (0..node.shard_count()).for_each(|it| node.wake(it));
+        while !are_finished(node, &producers) {
+            (0..node.rng.random_range(0..40)).for_each(|_| _ = node.step());
+            let answered: Vec<_> = producers.iter().map(|it| it.answered(node)).collect();
+            thread.begin(node.rng.random()).expect("the disk works");
+            wake_all(node);
+            loop {
+                let is_idle = !node.step();
+                match thread.work().expect("the disk works") {
+                    SnapshotStep::Published => break,
+                    SnapshotStep::Progressed if is_idle => wake_all(node),
+                    SnapshotStep::Waiting if is_idle => node.sleep(),
+                    SnapshotStep::Progressed | SnapshotStep::Waiting => {}
+                }
+            }
+            let recovered = restart(&disk.crashed(&mut node.rng), &producers);
+            for ((producer, answered), found) in producers.iter().zip(answered).zip(recovered) {
+                producer.check(node, answered, &found);
+            }
+        }
     });
 }
 
@@ -214,13 +310,12 @@ fn a_pipeline_of_transactions_needs_one_fsync() {
         let requests = (0..DEPTH).map(request).collect();
         let shard = placement.client_shard(&mut node.rng);
         let client = node.connect(shard, requests, DEPTH);
-        let aof = node.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
-        let writer = Writer::new(SimulatedDisk::default(), 1, 1, FILE_BYTES_MAX);
-        let mut aof_thread = AofThread::new(aof.clone(), writer);
+        let (aof, threads) = open_aof(node, &SimulatedDisk::default());
 
         node.settle();
         assert_eq!(node.client(client).answered(), 0, "nothing is durable yet");
-        write_frame(node, &aof, &mut aof_thread).expect("the disk works");
+        threads.work().expect("the disk works");
+        wake_served(node, &aof);
         node.settle();
         assert_eq!(node.client(client).answered(), DEPTH, "{}", node.describe(&[client]));
     });

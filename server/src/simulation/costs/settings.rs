@@ -6,7 +6,9 @@ use velodrome_config::FsyncPolicy;
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_storage::writer::Writer;
 
-use crate::durability::aof::{Aof, AofThread};
+use crate::durability::aof::Aof;
+use crate::durability::aof::threads::AofThreads;
+use crate::limits::AOF_FILE_BYTES_MAX;
 use crate::node::turn::Turn;
 use crate::simulation::disk::SimulatedDisk;
 use crate::simulation::node::{SimConfig, key_on};
@@ -17,8 +19,8 @@ const FILLER_LEN: usize = 4_000;
 const USER: &str = "ACL SETUSER default resetkeys ~k:* ~a:* ~b:* ~lock:* ~q* -@dangerous";
 /// The time between two iterations of the AOF thread, including its fsync.
 const AOF_INTERVAL_NS: u64 = 200_000;
-/// Files are small, because the simulated disk copies a file to sync it.
-const AOF_FILE_BYTES_MAX: u64 = 64 << 10;
+/// Files that are synced are small, because the simulated disk copies a file to sync it.
+const SYNCED_FILE_BYTES_MAX: u64 = 64 << 10;
 const ROUNDS_MAX: usize = 10_000;
 
 /// How a node differs from the defaults.
@@ -86,14 +88,18 @@ impl Setting {
 /// The AOF thread, on a CPU of its own.
 pub(super) struct AofCpu {
     aof: Arc<Aof>,
-    thread: AofThread<SimulatedDisk>,
+    thread: AofThreads<SimulatedDisk>,
     due_ns: u64,
 }
 
 impl AofCpu {
     fn new(aof: Arc<Aof>) -> Self {
-        let writer = Writer::new(SimulatedDisk::default(), 1, 1, AOF_FILE_BYTES_MAX);
-        Self { thread: AofThread::new(aof.clone(), writer), aof, due_ns: AOF_INTERVAL_NS }
+        let file_bytes_max = match aof.fsync_policy() {
+            FsyncPolicy::Always => SYNCED_FILE_BYTES_MAX,
+            FsyncPolicy::EverySec | FsyncPolicy::No => AOF_FILE_BYTES_MAX,
+        };
+        let writer = Writer::new(SimulatedDisk::default(), 1, 1, file_bytes_max);
+        Self { thread: AofThreads::new(aof.clone(), writer, || 0), aof, due_ns: AOF_INTERVAL_NS }
     }
 
     pub(super) fn due_ns(&self) -> u64 {
@@ -102,11 +108,10 @@ impl AofCpu {
 
     /// Writes one frame. Returns the shards whose replies have waited for it.
     pub(super) fn step(&mut self, now_ns: u64, shards: usize) -> Vec<usize> {
-        let before = self.aof.durable();
-        self.thread.work(now_ns).expect("the disk works");
+        let were_due: Vec<_> = (0..shards as u16).map(|shard| self.aof.is_due(shard)).collect();
+        self.thread.work().expect("the disk works");
         self.due_ns = now_ns + AOF_INTERVAL_NS;
-        let is_woken = |shard| self.aof.is_due(shard) && self.aof.awaited(shard) > Some(before);
-        (0..shards).filter(|shard| is_woken(*shard as u16)).collect()
+        (0..shards).filter(|shard| self.aof.is_due(*shard as u16) && !were_due[*shard]).collect()
     }
 }
 

@@ -18,8 +18,10 @@ use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 use crate::admin::{self, After};
 use crate::cluster::ledger;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::log::waiters::Condition;
 use crate::mail::batch::{Caller, Message, Request, SERVED_PART, Ticket, TransactionId};
 use crate::mail::client::Identity;
+use crate::mail::deferred::DeferredReply;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::records::Timing;
@@ -176,8 +178,7 @@ impl Shard {
             is_replicated: self.store.is_replicated(),
             member: self.store.replication().me,
             consistency: self.env.config.consistency,
-            has_aof: self.store.aof().is_some(),
-            awaits_log: self.store.awaits_log(),
+            promise: self.store.promise(),
             can_reject_writes: self.store.can_reject_writes(),
             kept_databases: self.store.engine().kept_databases(),
             full_databases: full_databases(self.store.engine()),
@@ -335,6 +336,11 @@ impl Shard {
                 self.collect_entry();
                 let reserved = self.env.log.reserve(self.env.ctx.now_ms, epoch, stores);
                 self.worker.transaction(id).exchange.get().reserved = reserved;
+            }
+            Action::AwaitLog(durability, request) => {
+                let mut reply = DeferredReply::new(self.env.id, &request);
+                reply.bytes.extend_from_slice(b"+OK\r\n");
+                self.env.log.defer(Condition::logged(durability), reply);
             }
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);

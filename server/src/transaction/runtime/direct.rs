@@ -274,10 +274,10 @@ impl Shard {
         let BegunScript { parts, interpreter, side_effects, now_ms } = script;
         let mut continuation = Continuation::new(interpreter, side_effects, (position, now_ms));
         for (shard, mut participant) in parts {
-            let store = self.acquired_store(shard);
             let journal = participant.journal_mut();
             journal.position = position;
-            continuation.add(shard, journal, store.aof().is_some());
+            continuation.add(shard, journal, self.env.log.has_files());
+            let store = self.acquired_store(shard);
             if Bug::UnlockedContinuation.is_planted() {
                 participant.is_registered = true;
             }

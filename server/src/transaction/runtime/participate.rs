@@ -112,6 +112,7 @@ impl Shard {
                 }
                 LockWaiter::Snapshot => {
                     self.store.participants().release(position);
+                    self.collect_entry();
                     self.store.resume_snapshot(&mut self.env, wire);
                 }
                 LockWaiter::Search(id) => {
@@ -257,7 +258,8 @@ impl Shard {
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
             let (journal, now_ms) = (participant.journal(), participant.now_ms.unwrap_or_default());
-            let has_changes = self.store.aof().is_some() && journal.has_entries();
+            // Even if nothing records them yet, a snapshot could begin and end between two commits.
+            let has_changes = self.env.log.has_files() && journal.has_written();
             report.end.get_or_insert(Ok(StepEnd {
                 position: journal.position,
                 now_ms,

@@ -11,7 +11,7 @@ use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::cluster::replication::Groups;
-use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure};
+use crate::durability::aof::Backpressure;
 use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
@@ -82,9 +82,9 @@ impl Shard {
                 && self.store.replication().primary_epochs().next().is_some()
         };
         let may_restart = participant.enlisted_ms.is_some() && *rollback != Rollback::Never;
-        match self.store.aof_backpressure() {
-            Backpressure::Reject if is_unchecked() => Some(Abort::Refused(AOF_WRITE_ERROR)),
-            Backpressure::Delay if may_restart && is_unchecked() => Some(Abort::Unserved),
+        match (self.store.write_error(), self.store.aof_backpressure()) {
+            (Some(text), _) if is_unchecked() => Some(Abort::Refused(text)),
+            (_, Backpressure::Delay) if may_restart && is_unchecked() => Some(Abort::Unserved),
             _ => self.memory_error_of_step(participant, step).map(Abort::Refused),
         }
     }

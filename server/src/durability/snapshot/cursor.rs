@@ -2,22 +2,37 @@
 
 use std::sync::Arc;
 
-use velodrome_engine::LargeValue;
+use velodrome_engine::{LargeValue, SLOT_COUNT, export_slot};
 use velodrome_transactions::Position;
+
+use super::feed::OpenSnapshot;
 
 /// A shard's progress through a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotCursor {
-    pub(crate) snapshot: u64,
+    /// `None` between snapshots.
+    pub(crate) snapshot: Option<OpenSnapshot>,
     /// Where to continue; `None` at the end.
     pub(crate) next: Option<u64>,
     /// While the shard is busy, the next step waits until this time.
     pub(crate) paused_until_ns: u64,
-    /// How much more the append-only log has grown than the snapshot; negative if less.
-    pub(crate) owed_bytes: i64,
     /// It waits in the lock queue of its next slot.
     pub(crate) awaits_lock: bool,
     pub(crate) saving: Option<SavedString>,
+}
+
+impl SnapshotCursor {
+    /// The snapshot that takes the store's changes.
+    #[inline]
+    pub(crate) fn recording(&self) -> Option<u64> {
+        self.snapshot.filter(|it| it.has_changes).map(|it| it.id)
+    }
+
+    /// The first slot of which no item has been exported. Its items will include its changes.
+    pub(crate) fn unreached_slot(&self) -> u16 {
+        let after = |next: u64| next.checked_sub(1).map_or(0, |last| export_slot(last) + 1);
+        self.next.map_or(SLOT_COUNT as u16, after)
+    }
 }
 
 /// A large string that the snapshot thread has not written yet. Changing it now would copy it in one
