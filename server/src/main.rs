@@ -3,12 +3,14 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use velodrome_config::{Action, Config, INVITATION_VAR, version};
+use velodrome_access::users::LatestUsers;
+use velodrome_config::{Action, Config, INVITATION_VAR, rules, version};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
-use velodrome_process::{logging, resolver};
+use velodrome_process::{logging, privileges, resolver};
 use velodrome_server::NodeAllocator;
 use velodrome_server::node::Node;
+use velodrome_tls::Certificates;
 
 // mimalloc 2, without transparent huge pages for its own memory: an idle node takes 6 MiB instead
 // of 18.
@@ -44,17 +46,23 @@ fn start() -> Result<(), Failure> {
             return Ok(());
         }
         Action::CheckConfig => {
+            check_files(&loaded.config)?;
             print!("{}", loaded.table());
             loaded.warnings.iter().for_each(|warning| eprintln!("velodrome: {warning}"));
             return Ok(());
         }
         Action::Start => {}
     }
+    // Only root can raise the hard limit, and the server log starts a thread.
+    let maxclients = loaded.config.maxclients;
+    let raised = capacity::raise_descriptors(maxclients);
+    if let Some(user) = &loaded.user {
+        loaded.warnings.extend(privileges::run_as(user)?);
+    }
     logging::start(loaded.config.log_format, loaded.config.log_level)?;
     loaded.notices.iter().for_each(|notice| tracing::info!("{notice}"));
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let maxclients = loaded.config.maxclients;
-    if let Err(descriptors) = capacity::raise_descriptors(maxclients) {
+    if let Err(descriptors) = raised {
         tracing::warn!(descriptors, maxclients, "fewer file descriptors than --maxclients needs");
     }
     let file = std::path::absolute(&loaded.file).map(|path| path.display().to_string());
@@ -63,6 +71,14 @@ fn start() -> Result<(), Failure> {
         Some(nodes) => Err(restart_in_cluster(&nodes)),
         None => Ok(()),
     }
+}
+
+/// Reads the users and certificates, as a start would.
+fn check_files(config: &Config) -> Result<(), String> {
+    Certificates::default().configure(config)?;
+    let users = LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?;
+    let has_password = users.get().anonymous_user().is_none();
+    rules::exposed_without_password(&config.bind, has_password, config.insecure).map_or(Ok(()), Err)
 }
 
 /// Re-executes this process as a member of the cluster of `nodes`. Returns only on failure.

@@ -9,8 +9,8 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::error::{ConfigError, nearest};
-use super::redis_conf::{self, Translation};
+use super::error::{ConfigError, Origin, nearest};
+use super::redis_conf::{self, Directive};
 use super::setting::{Alias, Kind, Setting};
 use super::{Config, memcached_flags, settings};
 
@@ -25,8 +25,12 @@ pub(crate) struct Arguments {
     pub file: Option<String>,
     /// Settings by canonical name, with their unparsed values.
     pub values: Vec<(&'static str, String)>,
-    /// Redis or memcached options that were accepted and ignored.
+    /// Options in Redis's syntax, which `values` override.
+    pub directives: Vec<Directive>,
+    /// memcached's flags that were accepted and ignored.
     pub ignored: Vec<String>,
+    /// memcached's `-u`.
+    pub user: Option<String>,
     /// `--port 0` or `-p 0` was given, which disables TCP in Redis and memcached.
     pub has_port_zero: bool,
     /// memcached's `-l` was given.
@@ -69,7 +73,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     // Invalid UTF-8 becomes replacement characters, which then match no file or valid value.
     let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let program = args.next().unwrap_or_default();
-    let mut args: Vec<String> = args.collect();
+    let mut args: Vec<String> = args.map(shorten_memcached_flag).collect();
     if args.first().is_some_and(|first| first == "help" || first == "version") {
         args[0].insert_str(0, "--");
     }
@@ -79,7 +83,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     if args.first().is_some_and(is_file) {
         let file = args.remove(0);
         if !file.ends_with(".toml") && !file.ends_with(".json") {
-            args = extract_redis_options(args, |_, _| true, &mut found)?;
+            // Redis's flag of this name is for its cluster bus, which no node has.
+            args = extract_redis_options(args, |name, _| name != "cluster-port", &mut found);
         }
         found.file = Some(file);
     }
@@ -88,14 +93,14 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
         "save" | "bind" => words > 1,
         _ => settings::find(name).is_none() && redis_conf::is_known(name),
     };
-    args = extract_redis_options(args, is_redis, &mut found)?;
+    args = extract_redis_options(args, is_redis, &mut found);
     let memcached = memcached_flags::extract(args, |arg| normalise_dashes(arg.to_owned()) != arg);
     let memcached = memcached.map_err(ConfigError::one)?;
     found.has_port_zero |=
         memcached.values.iter().any(|(name, text)| *name == "memcached-port" && text == "0");
     found.has_memcached_address = memcached.values.iter().any(|(name, _)| *name == "bind");
     found.values.extend(memcached.values);
-    found.ignored.extend(memcached.ignored);
+    (found.ignored, found.user) = (memcached.ignored, memcached.user);
     let args =
         std::iter::once(program).chain(memcached.remaining.into_iter().map(normalise_dashes));
     match command.try_get_matches_from_mut(args) {
@@ -112,6 +117,13 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     }
 }
 
+/// Shortens memcached's long flags, except for the names that we or Redis have too.
+fn shorten_memcached_flag(arg: String) -> String {
+    let name = arg.trim_start_matches('-');
+    let is_ours = settings::find(name.split('=').next().unwrap_or_default()).is_some();
+    if is_ours || redis_conf::is_known(name) { arg } else { memcached_flags::shortened(arg) }
+}
+
 /// Extracts Redis options, such as `--save 60 1 --loglevel warning`, and returns the remaining
 /// arguments. `is_redis` decides by an option's name and its number of values. `--name=value` is
 /// never Redis syntax, so it is left in place.
@@ -119,35 +131,40 @@ fn extract_redis_options(
     args: Vec<String>,
     is_redis: impl Fn(&str, usize) -> bool,
     found: &mut Arguments,
-) -> Result<Vec<String>, ConfigError> {
+) -> Vec<String> {
     let mut remaining = Vec::new();
     let mut args = args.into_iter().peekable();
     while let Some(arg) = args.next() {
-        let name = arg.strip_prefix("--").filter(|name| !name.contains('='));
-        let Some(name) = name.filter(|name| !GENERAL.contains(name)) else {
+        // As in Redis, one argument may have both a name and its values.
+        let mut words = arg.strip_prefix("--").and_then(redis_conf::words_of).unwrap_or_default();
+        if words.first().is_none_or(|name| name.contains('=') || GENERAL.contains(&&**name)) {
             remaining.push(arg);
-            continue;
-        };
-        let next_word = || args.next_if(|next| !next.starts_with("--"));
-        let mut words: Vec<String> = std::iter::from_fn(next_word).collect();
-        if !is_redis(name, words.len()) {
-            remaining.push(arg);
-            remaining.extend(words);
             continue;
         }
-        if words.is_empty() && settings::find(name).is_some_and(|it| it.0.kind == Kind::Switch) {
+        let name = words.remove(0);
+        let is_switch = settings::find(&name).is_some_and(|it| it.0.kind == Kind::Switch);
+        let attached = words.len();
+        // A password may begin with a dash, and so may an address or a number.
+        let is_value = |word: &str, is_first: bool| match word.as_bytes() {
+            [b'-', b'-', ..] => false,
+            [b'-', letter, ..] if letter.is_ascii_alphabetic() => is_first && !is_switch,
+            _ => true,
+        };
+        while let Some(word) = args.next_if(|next| is_value(next, words.is_empty())) {
+            words.push(word);
+        }
+        if !is_redis(&name, words.len()) {
+            remaining.push(arg);
+            remaining.extend(words.into_iter().skip(attached));
+            continue;
+        }
+        if words.is_empty() && is_switch {
             words.push("yes".into());
         }
         found.has_port_zero |= name == "port" && words == ["0"];
-        match redis_conf::translate(name, &words) {
-            Translation::Sets(setting, text) => found.values.push((setting, text)),
-            Translation::Ignored => found.ignored.push(arg),
-            Translation::Rejected(reason) => {
-                return Err(ConfigError::one(format!("{arg}: {reason}")));
-            }
-        }
+        found.directives.push(Directive { origin: Origin::Flag(name.clone()), name, words });
     }
-    Ok(remaining)
+    remaining
 }
 
 /// Adds clap's matches to the Redis and memcached options that were `found` earlier.
@@ -233,7 +250,8 @@ fn command(is_help_short: bool) -> Command {
 const AFTER_HELP: &str = "\
 Flags override environment variables, which override the file. Every flag has a variable:
 --max-memory is VELODROME_MAX_MEMORY. PORT, NODE_ID, MAX_SIZE, MAX_MEMORY_MB, DEFAULT_TTL,
-CACHE_NODES, HEALTH_CHECK_INTERVAL and VIRTUAL_NODES are also accepted.
+CACHE_NODES, HEALTH_CHECK_INTERVAL and VIRTUAL_NODES are also accepted, except with a redis.conf or
+a memcached.conf.
 
 Examples:
   velodrome                                      standalone node on 127.0.0.1:6379
@@ -272,6 +290,8 @@ fn flag(setting: &'static Setting, heading: &'static str, defaults: &Config) -> 
 fn usage_error(error: &clap::Error) -> ConfigError {
     let invalid_arg =
         error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    // What follows a space may be a password.
+    let invalid_arg = invalid_arg.split(' ').next().unwrap_or_default();
     let bare = invalid_arg.trim_start_matches('-');
     let text = match error.kind() {
         ErrorKind::UnknownArgument if !invalid_arg.starts_with('-') => format!(
@@ -317,28 +337,29 @@ mod tests {
 
     #[test]
     fn redis_and_memcached_arguments_are_accepted() {
-        let line = "/etc/redis/redis.conf --port 7000 --supervised systemd --save 60 1 --http-port=0 --insecure";
-        let words: Vec<&str> = line.split(' ').collect();
-        let parsed = read(&words).unwrap();
-        assert_eq!(parsed.file.as_deref(), Some("/etc/redis/redis.conf"));
-        let expected =
-            [("resp-port", "7000"), ("save", "60 1"), ("insecure", "yes"), ("http-port", "0")];
-        assert_eq!(parsed.values, expected.map(|(n, t)| (n, t.to_string())));
-        assert_eq!(parsed.ignored, ["--supervised"]);
-        let parsed = read(&["-p", "11212", "-m", "64", "--http-port", "0"]).unwrap();
-        let expected = [("memcached-port", "11212"), ("max-memory", "64mb"), ("http-port", "0")];
-        assert_eq!(parsed.values, expected.map(|(n, t)| (n, t.to_string())));
-        let line =
-            "--save 60 1 --loglevel warning --appendonly no --protected-mode no --maxmemory 1gb";
-        let parsed = read(&line.split(' ').collect::<Vec<_>>()).unwrap();
-        let expected = [
-            ("save", "60 1"),
-            ("log-level", "warn"),
-            ("insecure", "yes"),
-            ("max-memory", "1gb"),
-            ("appendonly", "no"),
-        ];
-        assert_eq!(parsed.values, expected.map(|(n, t)| (n, t.to_string())));
+        let check = |line: &str, directives: &[&str], values: &[(&'static str, &str)]| {
+            let parsed = read(&line.split(' ').collect::<Vec<_>>()).unwrap();
+            let shown = |it: &Directive| format!("{} {}", it.name, it.words.join(" "));
+            assert_eq!(parsed.directives.iter().map(shown).collect::<Vec<_>>(), directives);
+            let values: Vec<_> =
+                values.iter().map(|(name, text)| (*name, text.to_string())).collect();
+            assert_eq!(parsed.values, values, "{line}");
+        };
+        check(
+            "redis.conf --port 7000 --save 60 1 --http-port=0 --cluster-port 7 --insecure -m 64",
+            &["port 7000", "save 60 1", "insecure yes"],
+            &[("max-memory", "64mb"), ("http-port", "0"), ("cluster-port", "7")],
+        );
+        check(
+            "-p 11212 --memory-limit=64 --port 0",
+            &[],
+            &[("memcached-port", "11212"), ("max-memory", "64mb"), ("http-port", "0")],
+        );
+        check(
+            "--save 60 1 --loglevel warning --appendonly no --protected-mode no --maxmemory 1gb",
+            &["save 60 1", "loglevel warning", "protected-mode no"],
+            &[("max-memory", "1gb"), ("appendonly", "no")],
+        );
         let both = read(&["velodrome.toml", "--config", "b.toml"]).unwrap_err();
         assert!(both.to_string().contains("two configuration files"));
     }
@@ -349,7 +370,6 @@ mod tests {
             (&["--shard", "2"][..], "did you mean --shards?"),
             (&["--colour"][..], "see velodrome --help"),
             (&["--cluster-secret", "x"][..], "--cluster-secret-file"),
-            (&["a.conf", "--replicaof", "a", "1"][..], "cannot replicate from a Redis server"),
             (&["apply", "tune"][..], "as the first argument"),
             (&["--shards"][..], "--shards"),
             (&["--shards", "1", "--shards", "2"][..], "--shards"),

@@ -14,6 +14,8 @@ use super::settings::SUGGESTION_DISTANCE_MAX;
 pub enum Origin {
     /// The built-in default.
     Default,
+    /// The default of the server for which the file with this path was written.
+    DefaultOf(String),
     /// A line of the configuration file, counted from 1.
     File {
         /// The path as it was given.
@@ -33,6 +35,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Origin::Default => write!(f, "default"),
+            Origin::DefaultOf(path) => write!(f, "default for {path}"),
             Origin::File { path, line, .. } => write!(f, "{path} line {line}"),
             Origin::Environment(name) => write!(f, "environment {name}"),
             Origin::Flag(name) => write!(f, "flag --{name}"),
@@ -47,7 +50,7 @@ impl Origin {
             Origin::File { path, line, key } => format!("{path} line {line}: {key}: {reason}"),
             Origin::Environment(name) => format!("environment {name}: {reason}"),
             Origin::Flag(name) => format!("--{name}: {reason}"),
-            Origin::Default => reason.to_string(),
+            Origin::Default | Origin::DefaultOf(_) => reason.to_string(),
         }
     }
 }

@@ -11,7 +11,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use toml::de::{DeTable, DeValue};
 
-use super::settings::FILE_LEN_MAX;
+use super::error::nearest;
+use super::settings::{self, FILE_LEN_MAX};
 
 /// One key of a file. Its value is in the same syntax as a flag's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,15 @@ pub(crate) fn entries(path: &str, text: &str) -> Result<Vec<Entry>, Vec<Problem>
         file.problems.sort();
     }
     if file.problems.is_empty() { Ok(file.entries) } else { Err(file.problems) }
+}
+
+/// The error message for an unknown configuration file key, suggesting a similar one.
+pub(crate) fn unknown_key(key: &str) -> String {
+    let keys: Vec<String> = settings::all().map(|(_, setting)| setting.file_key()).collect();
+    match nearest(&key.replace('-', "_"), keys.iter().map(String::as_str)) {
+        Some(suggestion) => format!("unknown key: did you mean {suggestion}?"),
+        None => "unknown key: keys are the flags in velodrome --help, with _ instead of -".into(),
+    }
 }
 
 /// Maximum nesting depth of sections in JSON.

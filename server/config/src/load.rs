@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::args::{self, Arguments};
 use super::error::{ConfigError, Origin, nearest};
-use super::redis_conf::{self, INCLUDES_MAX, Translation};
-use super::setting::{Kind, Setting, env_name};
+use super::redis_conf::{self, INCLUDES_MAX};
+use super::rules::Requirement;
+use super::setting::{Alias, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
 use super::{Config, file, memcached_flags, ports, rules, sections, settings};
 
@@ -26,9 +27,10 @@ pub const FORBID_ROUTES_VAR: &str = "VELODROME_FORBID_ROUTES";
 /// Lets tests make `--compression dictionary` compress every string when it is written.
 pub(crate) const COMPRESS_ALL_VAR: &str = "VELODROME_COMPRESS_ALL";
 /// `VELODROME_*` variables that are not settings. The last seven are used by tests.
-const NON_SETTING_VARS: [&str; 10] = [
+const NON_SETTING_VARS: [&str; 11] = [
     CONFIG_FILE_VAR,
     INVITATION_VAR,
+    "VELODROME_IMPORT_URL",
     "VELODROME_LOCAL_PARENT",
     FORBID_ROUTES_VAR,
     COMPRESS_ALL_VAR,
@@ -58,10 +60,20 @@ pub(crate) enum Format {
 
 impl Format {
     pub(crate) fn of(path: &str, text: &str) -> Format {
+        // A file of comments alone still brings the defaults of its server.
+        let is_blank = || {
+            let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+            lines.all(|line| line.is_empty() || line.starts_with('#'))
+        };
+        let name = path.rsplit('/').next().unwrap_or_default();
         match memcached_flags::in_file(text) {
             _ if path.ends_with(".toml") || path.ends_with(".json") => Format::TomlOrJson,
             Some(flags) => Format::Memcached(flags),
             None if text.len() <= FILE_LEN_MAX && redis_conf::is_redis_conf(text) => Format::Redis,
+            None if (name.contains("redis") || name.contains("valkey")) && is_blank() => {
+                Format::Redis
+            }
+            None if name.contains("memcached") && is_blank() => Format::Memcached(Vec::new()),
             None => Format::TomlOrJson,
         }
     }
@@ -98,6 +110,8 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The path of the configuration file; empty if there is none.
     pub file: String,
+    /// The user that a node started by root runs as, from memcached's `-u`.
+    pub user: Option<String>,
     /// The server for which that file was written, if not this one.
     pub(crate) replaces: Option<Server>,
     /// By the name of the setting.
@@ -105,7 +119,9 @@ pub struct Loaded {
     /// The `NODE_LISTS` as they were written, because parsing reduces a remote URL to its host.
     node_lists: BTreeMap<&'static str, String>,
     /// Only while the sources are applied: any problem fails the load.
-    problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
+    /// What ignored lines require once all sources are applied.
+    pub(crate) requirements: Vec<(Origin, Requirement)>,
 }
 
 impl Loaded {
@@ -114,7 +130,8 @@ impl Loaded {
         self.origins.get(name)
     }
 
-    /// The output of `--check-config`: each setting with its value and origin, under its heading.
+    /// The output of `--check-config`: each setting with its value and origin, under its heading, and
+    /// then the notices, which say what is ignored.
     pub fn table(&self) -> String {
         let rows = || settings::all().map(|(_, setting)| setting.shown(&self.config));
         let name_width = settings::all().map(|(_, setting)| setting.name.len()).max().unwrap_or(0);
@@ -127,7 +144,8 @@ impl Loaded {
         let sections = settings::HELP_SECTIONS.map(|(heading, settings)| {
             format!("{heading}\n{}", settings.iter().map(row).collect::<String>())
         });
-        sections.join("\n")
+        let notes: String = self.notices.iter().map(|notice| format!("  - {notice}\n")).collect();
+        sections.join("\n") + if notes.is_empty() { "" } else { "\nNotes\n" } + &notes
     }
 }
 
@@ -168,7 +186,6 @@ impl Config {
         loaded.warn_unknown_variables(&env);
         loaded.apply_flags(&arguments);
         ports::restrict_unnamed(&mut loaded, &arguments);
-        loaded.report_ignored("the command line", arguments.ignored.clone());
         if arguments.is_only_verbose {
             loaded
                 .notices
@@ -181,7 +198,10 @@ impl Config {
         }
         loaded.spread_foreign_cluster(arguments.has_cache_nodes);
         loaded.read_secret(read_file);
-        loaded.problems.extend(rules::violations(&loaded.config));
+        if loaded.replaces == Some(Server::Redis) {
+            redis_conf::apply_persistence_defaults(&mut loaded, read_file);
+        }
+        loaded.check();
         if loaded.problems.is_empty() {
             Ok(loaded)
         } else {
@@ -197,6 +217,17 @@ pub(crate) fn read_to_limit(path: &Path) -> io::Result<String> {
     File::open(path)?.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut text)?;
     // Tolerate invalid UTF-8, which is harmless in comments.
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Rejects text that would be misread: with only CR as line ends, a first comment hides all the rest.
+fn check_encoding(text: String) -> io::Result<String> {
+    if text.starts_with("\u{fffd}\u{fffd}") && text.contains('\0') {
+        return Err(io::Error::other("it is in UTF-16: save it as UTF-8"));
+    }
+    if text.lines().any(|line| line.trim().contains('\r')) {
+        return Err(io::Error::other("its lines end with CR alone: save it with LF or CRLF"));
+    }
+    Ok(text)
 }
 
 /// This process's environment. Invalid UTF-8 becomes replacement characters, which a setting's
@@ -223,10 +254,12 @@ impl Loaded {
             notices: Vec::new(),
             warnings: Vec::new(),
             file: String::new(),
+            user: None,
             replaces: None,
             origins: settings::all().map(|(_, setting)| (setting.name, Origin::Default)).collect(),
             node_lists: BTreeMap::new(),
             problems: Vec::new(),
+            requirements: Vec::new(),
         }
     }
 
@@ -243,6 +276,7 @@ impl Loaded {
             self.apply_file(&path, read_file);
             self.file = path;
         }
+        self.apply_foreign_variables(&env);
         self.apply_environment(&env);
     }
 
@@ -273,6 +307,19 @@ impl Loaded {
 
     /// Parses `text` into `setting` and records its origin. An invalid value goes to `problems`.
     pub(crate) fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
+        // A script passes an empty password where its variable is not set. Only a later line of a
+        // redis.conf means it, as in Redis.
+        let is_directive =
+            self.replaces == Some(Server::Redis) && matches!(origin, Origin::File { .. });
+        if setting.name == "requirepass"
+            && text.is_empty()
+            && !is_directive
+            && self.config.requirepass.is_some()
+        {
+            let kept =
+                format!("it is empty, so the password from {} stays", self.origins[setting.name]);
+            return self.warnings.push(origin.error_message(&kept));
+        }
         if NODE_LISTS.contains(&setting.name) {
             self.node_lists.insert(setting.name, text.into());
         }
@@ -286,7 +333,7 @@ impl Loaded {
     /// that cache's name for the list. Its users expect a hash ring.
     fn spread_foreign_cluster(&mut self, has_cache_nodes: bool) {
         let has_foreign_name = |name: &str| match &self.origins[name] {
-            Origin::Default => false,
+            Origin::Default | Origin::DefaultOf(_) => false,
             Origin::File { key, .. } => key != name,
             Origin::Environment(variable) => variable.ends_with("CACHE_NODES"),
             Origin::Flag(_) => has_cache_nodes,
@@ -303,6 +350,7 @@ impl Loaded {
 
     /// Applies a configuration file: a redis.conf, a memcached.conf, or flat or nested TOML or JSON.
     fn apply_file(&mut self, path: &str, read_file: ReadFile<'_>) {
+        let read_file: ReadFile<'_> = &|path| read_file(path).and_then(check_encoding);
         let text = match read_file(Path::new(path)) {
             Ok(text) => text,
             Err(error) => {
@@ -314,7 +362,7 @@ impl Loaded {
             Format::Redis => return self.apply_redis_conf(path, &text, read_file),
             Format::TomlOrJson => {}
         }
-        let mut entries = match file::entries(path, &text) {
+        let entries = match file::entries(path, &text) {
             Ok(entries) => entries,
             Err(problems) => {
                 let located = |(line, text)| format!("{path} line {line}: {text}");
@@ -322,15 +370,15 @@ impl Loaded {
             }
         };
         if entries.iter().any(|entry| entry.key.contains('.')) {
-            // Apply `*.enabled` first, so that a section's other keys refine it.
-            entries.sort_by_key(|entry| !entry.key.ends_with(".enabled"));
-            return self.apply_sections(path, &entries);
+            let is_json = file::is_json(path, text.trim_start_matches('\u{feff}'));
+            let ignored = sections::apply(self, path, entries, is_json);
+            return self.report_ignored(path, ignored);
         }
         let mut lines = BTreeMap::new();
         for file::Entry { key, text, line, .. } in entries {
             let origin = Origin::File { path: path.into(), line, key: key.clone() };
             let reason = match settings::find(&key.replace('_', "-")) {
-                None => unknown_key(&key),
+                None => file::unknown_key(&key),
                 Some((setting, _)) if let Some(first) = lines.get(setting.name) => {
                     format!("{} is already set on line {first}", setting.file_key())
                 }
@@ -344,29 +392,6 @@ impl Loaded {
         }
     }
 
-    /// Applies a nested file written for another cache. Unknown keys are reported, not rejected.
-    fn apply_sections(&mut self, path: &str, entries: &[file::Entry]) {
-        let mut unused = Vec::new();
-        let off =
-            entries.iter().filter_map(|entry| sections::disabled_section(&entry.key, &entry.text));
-        let off: Vec<String> = off.map(|section| format!("{section}.")).collect();
-        for entry in entries {
-            let is_off = off.iter().any(|section| entry.key.starts_with(section));
-            match sections::find(&entry.key) {
-                Some(_) if is_off && !entry.key.ends_with(".enabled") => {}
-                Some((setting, unit)) => {
-                    let (path, key) = (path.to_string(), entry.key.clone());
-                    let text =
-                        args::with_unit(&sections::translate_value(setting, &entry.text), unit);
-                    self.apply(setting, &text, Origin::File { path, line: entry.line, key });
-                }
-                None if entry.key.ends_with(".enabled") => {}
-                None => unused.push(entry.key.clone()),
-            }
-        }
-        self.report_ignored(path, unused);
-    }
-
     fn apply_memcached_conf(&mut self, path: &str, flags: Vec<String>) {
         self.replaces = Some(Server::Memcached);
         let extracted = match memcached_flags::extract(flags, |_| false) {
@@ -376,73 +401,54 @@ impl Loaded {
         if let Some(flag) = extracted.remaining.first() {
             self.problems.push(format!("{path}: unknown memcached flag {flag}"));
         }
-        // Several `-l` add up.
-        let binds = extracted.values.iter().filter(|(name, _)| *name == "bind");
-        let addresses: Vec<&str> = binds.map(|(_, text)| &**text).collect();
+        self.user = extracted.user;
         for (name, text) in &extracted.values {
-            let text = if *name == "bind" { addresses.join(",") } else { text.clone() };
             let origin = Origin::File { path: path.into(), line: 1, key: (*name).into() };
-            self.apply(settings::named(name), &text, origin);
+            self.apply(settings::named(name), text, origin);
         }
         self.report_ignored(path, extracted.ignored);
     }
 
-    /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
-    /// eviction, and snapshots.
+    /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours.
     fn apply_redis_conf(&mut self, path: &str, text: &str, read_file: ReadFile<'_>) {
         self.replaces = Some(Server::Redis);
-        self.config.eviction = velodrome_engine::Policy::NoEviction;
-        self.config.stop_writes_on_bgsave_error = true;
-        let (mut unused, mut lists) = (Vec::new(), BTreeMap::new());
+        for (name, text) in [("eviction", "noeviction"), ("stop-writes-on-bgsave-error", "yes")] {
+            self.apply(settings::named(name), text, Origin::DefaultOf(path.into()));
+        }
         let directives = redis_conf::read(path, text, read_file, INCLUDES_MAX, &mut self.problems);
-        let sets_password =
-            directives.iter().any(|it| it.name == "requirepass" && !it.words.concat().is_empty());
-        for directive in directives {
-            // It only repeats what `requirepass` says.
-            if redis_conf::unrestricted_default_user(&directive) == Some(sets_password) {
-                continue;
-            }
-            if let Some(name) = self.config.redis_files.by_directive(&directive.name) {
-                *name = directive.words.concat();
-                continue;
-            }
-            let origin = directive.origin;
-            match redis_conf::translate(&directive.name, &directive.words) {
-                Translation::Sets(name, text) if redis_conf::ACCUMULATING.contains(&name) => {
-                    let all: &mut String = lists.entry(name).or_default();
-                    let clears = text.is_empty() || text.eq_ignore_ascii_case("none");
-                    *all = if clears { String::new() } else { format!("{all} {text}") };
-                    self.apply(settings::named(name), all, origin);
-                }
-                Translation::Sets(name, text) => self.apply(settings::named(name), &text, origin),
-                Translation::Ignored => unused.push(directive.name),
-                Translation::Rejected(reason) => self.problems.push(origin.error_message(&reason)),
-            }
-        }
-        let config = &mut self.config;
-        if !lists.contains_key("save") && config.data_dir.is_some() {
-            config.save = super::SaveRules::parse(redis_conf::SAVE_DEFAULT)
-                .expect("the default rules are valid");
-        }
-        if config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty()) {
-            config.data_dir = Some(PathBuf::from("."));
-        }
-        if !lists.contains_key("save") && config.data_dir.is_none() {
-            self.warnings.push(format!(
-                "{path} has neither save nor dir: Redis would write snapshots, but this node does not. Add a dir line to keep the data"
-            ));
-        }
-        self.report_ignored(path, unused);
+        let ignored = redis_conf::apply(self, &directives);
+        self.report_ignored(path, ignored);
     }
 
-    /// Applies environment variables. A setting's own `VELODROME_*` name overrides its aliases.
+    /// Applies the variables of other caches, which lack our prefix. Redis and memcached read none, so
+    /// beside their files such a variable belongs to an application.
+    fn apply_foreign_variables(&mut self, env: &dyn Fn(&str) -> Option<String>) {
+        let mut ignored = Vec::new();
+        for (_, setting) in settings::all() {
+            for &Alias { name, unit } in setting.env {
+                let Some(text) = env(name) else { continue };
+                if self.replaces.is_some() {
+                    ignored.push(name.to_owned());
+                    continue;
+                }
+                self.notices.push(format!("environment {name} is read as --{}", setting.name));
+                self.apply(
+                    setting,
+                    &args::with_unit(&text, unit),
+                    Origin::Environment(name.into()),
+                );
+            }
+        }
+        self.report_ignored("the environment", ignored);
+    }
+
+    /// Applies the `VELODROME_*` variables. A setting's own name overrides its aliases.
     fn apply_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
         for (_, setting) in settings::all() {
-            let foreign = setting.env.iter().map(|it| (it.name.to_owned(), it.unit));
             let derived = setting.aliases.iter().map(|it| (env_name(it.name), it.unit));
             let derived =
                 derived.filter(|(name, _)| env(name).is_some_and(|it| !is_service_link(name, &it)));
-            for (name, unit) in foreign.chain(derived) {
+            for (name, unit) in derived {
                 if let Some(text) = env(&name) {
                     self.apply(setting, &args::with_unit(&text, unit), Origin::Environment(name));
                 }
@@ -484,32 +490,37 @@ impl Loaded {
     }
 
     fn apply_flags(&mut self, arguments: &Arguments) {
+        let ignored = redis_conf::apply(self, &arguments.directives);
+        let ignored =
+            ignored.iter().map(|name| format!("--{name}")).chain(arguments.ignored.clone());
+        self.report_ignored("the command line", ignored.collect());
         for (name, text) in &arguments.values {
-            let setting = settings::named(name);
-            self.apply(setting, text, Origin::Flag(name.to_string()));
-            if setting.kind == Kind::Secret {
-                self.notices.push(format!(
-                    "--{name} is visible to other users of this host: prefer the configuration file or {}",
-                    setting.env_name()
-                ));
-            }
+            self.apply(settings::named(name), text, Origin::Flag(name.to_string()));
         }
+        self.user = arguments.user.clone().or(self.user.take());
     }
-}
 
-/// The error message for an unknown configuration file key, suggesting a similar one.
-fn unknown_key(key: &str) -> String {
-    let keys: Vec<String> = settings::all().map(|(_, setting)| setting.file_key()).collect();
-    match nearest(&key.replace('-', "_"), keys.iter().map(String::as_str)) {
-        Some(suggestion) => format!("unknown key: did you mean {suggestion}?"),
-        None => "unknown key: keys are the flags in velodrome --help, with _ instead of -".into(),
+    /// Checks the configuration as a whole.
+    fn check(&mut self) {
+        let config = &self.config;
+        for (origin, requirement) in &self.requirements {
+            self.problems.extend(requirement.violation(config).map(|it| origin.error_message(it)));
+        }
+        self.problems.extend(rules::violations(config));
+        if config.tls.certificate.is_some() && !config.has_tls_port() && !config.tls_cluster {
+            let warning = "tls-cert-file is not used, and nothing is encrypted: set tls-port";
+            self.warnings.push(warning.into());
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
     use crate::MemoryLimit;
+    use crate::setting::Kind;
 
     /// Loads from flags, variables and one file: `node.toml`, or JSON if its text begins with `{`.
     fn load(
@@ -699,10 +710,6 @@ mod tests {
             "Redis stores its data in the working directory"
         );
         assert!(loaded.notices[0].contains("ignored: daemonize"), "{:?}", loaded.notices);
-        let config = load(&[], &[], Some("dir /data\n")).unwrap().config;
-        assert_eq!(config.save.show(), redis_conf::SAVE_DEFAULT);
-        let config = load(&[], &[], Some("save 900 1\nsave \"\"\n")).unwrap().config;
-        assert_eq!((config.save.show().as_str(), config.data_dir), ("", None));
         let file =
             "port 7000\nreplicaof 10.0.0.1 6379\nrequirepass \"a\nmaxmemroy 1gb\ninclude gone\n";
         let expected = [
@@ -804,6 +811,11 @@ mod tests {
             assert_eq!(found.join(" ") + probes, expected, "{flags} {file:?}");
             assert_eq!(reach(config.cluster_port()), found[0], "{flags} {file:?}");
         }
+        let per_core =
+            ["--tls-port=1", "--tls-ca-cert-file=ca", "--resp-port=0", "--port-per-core"];
+        check_rejected(&per_core, &env, None, &["would bypass client certificates"]);
+        let origin = load(&[], &env, redis).unwrap().origin("resp-port").map(Origin::to_string);
+        assert_eq!(origin.as_deref(), Some("default for node.conf"), "it does not move aside");
     }
 
     #[test]
@@ -827,11 +839,138 @@ mod tests {
             (config.appendonly, &config.data_dir, config.http_rate_max),
             (false, &None, 100)
         );
-        assert!(
-            loaded.notices[0].ends_with("ignored: security.apiKeys, server.readTimeout"),
-            "{:?}",
-            loaded.notices
+        assert_eq!(config.requirepass.as_deref(), Some("k"));
+        assert!(loaded.table().ends_with("ignored: persistence.dataDir, server.readTimeout\n"));
+    }
+
+    #[test]
+    fn sections_hide_no_misspelt_key_and_no_protection() {
+        for (file, expected) in [
+            ("requirpass = 'a'\n[logging]\nlevel = 'info'", "line 1: requirpass: unknown key: did"),
+            ("[server]\ncolour = 'red'", "line 2: server.colour: unknown key"),
+            ("[persistance]\nenabled = true\ndir = '/d'", "did you mean persistence?"),
+            ("[aut]\nenabled = true", "aut.enabled: unknown key"),
+            ("[tls]\nenabled = true", "tls.enabled: this asks for TLS"),
+            (r#"{"apendonly": true, "a": {"b": 1}}"#, "did you mean appendonly?"),
+            (r#"{"auth": {"pasword": "a"}}"#, "did you mean password?"),
+            (r#"{"cache": {"maxMemroy": "1gb"}}"#, "did you mean max_memory?"),
+            (r#"{"auth": {"enabled": true}}"#, "auth.enabled: this asks for authentication"),
+            (r#"{"auth": {"enabled": true, "password": ""}}"#, "this asks for authentication"),
+            (r#"{"server": {"requireAuth": "yes"}}"#, "this asks for authentication"),
+            (r#"{"security": {"apiKeys": ["a", "b"]}}"#, "this asks for authentication"),
+            (r#"{"auth": {"apiKeys": [{"key": "k", "role": "read"}]}}"#, "asks for authentication"),
+            (r#"{"auth": {"users": [{"name": "a"}]}}"#, "this asks for authentication"),
+            (r#"{"tls": {"enabled": true}}"#, "tls.enabled: this asks for TLS"),
+            (r#"{"server": {"enableTLS": true}}"#, "this asks for TLS"),
+            (r#"{"tls": {"certFile": "c", "keyFile": "k"}}"#, "tls.certFile: this asks for TLS"),
+            (
+                r#"{"tls": {"port": 1, "cert": "c", "key": "k", "clientAuth": true}}"#,
+                "certificates",
+            ),
+            (r#"{"security": {"allowedIPs": ["10.0.0.1"]}}"#, "use a firewall"),
+            (r#"{"persistence": {"encryption": {"enabled": true}}}"#, "encrypted file system"),
+        ] {
+            check_rejected(&[], &[], Some(file), &[expected]);
+        }
+        for (file, password) in [
+            ("require_pass = 'a'\n[logging]\nlevel = 'info'", Some("a")),
+            ("[persistence]\nenabled = false\nrequirepass = 'a'", Some("a")),
+            ("[auth]\nenabled = true\npassword = 'a'", Some("a")),
+            (r#"{"auth": {"enabled": true, "token": "a"}}"#, Some("a")),
+            (r#"{"auth": {"password": "a"}, "backend": {"password": ""}}"#, Some("a")),
+            (r#"{"auth": {"enabled": false, "password": "a", "apiKeys": ["a", "b"]}}"#, None),
+            (
+                r#"{"security": {"enableAuth": false, "apiKey": "a", "cors": {"enabled": true}}}"#,
+                None,
+            ),
+            (r#"{"tls": {"enabled": false, "certFile": "c", "clientAuth": true}}"#, None),
+            (r#"{"name": "a", "cache": {"maxMemoryGB": 1, "mode": "b", "minMemory": 1}}"#, None),
+            ("[cluster]\nenabled = true\nnodeId = 'a'\n[metrics]\nenabled = false", None),
+            (r#"{"consul": {"token": "a"}, "metrics": {"enabled": true}}"#, None),
+        ] {
+            let config = load(&[], &[], Some(file)).unwrap().config;
+            assert_eq!(config.requirepass.as_deref(), password, "{file}");
+        }
+        let asks = Some(r#"{"auth": {"enabled": true}}"#);
+        assert!(load(&[], &[("VELODROME_REQUIREPASS", "a")], asks).is_ok());
+    }
+
+    #[test]
+    fn a_redis_conf_persists_as_redis_would() {
+        let usual = redis_conf::SAVE_DEFAULT;
+        let in_variable = [("VELODROME_DATA_DIR", "/d")];
+        for (file, flags, env, save, directory) in [
+            ("dir /d", "", &[][..], usual, Some("/d")),
+            ("hz 10", "--dir /d", &[], usual, Some("/d")),
+            ("hz 10", "", &in_variable, usual, Some("/d")),
+            ("hz 10", "", &[], usual, Some(".")),
+            ("# Only comments", "", &[], usual, Some(".")),
+            ("save 900 1", "--save 60 1 --save 30 9", &[], "900 1 60 1 30 9", Some(".")),
+            ("save 900 1", "--save", &[], "", None),
+            ("save 900 1\nsave ''", "", &[], "", None),
+            ("save ''", "--save 60 1", &[], "60 1", Some(".")),
+            ("save ''", "--appendonly yes", &[], "", Some(".")),
+            ("save ''", "--dbfilename left.rdb", &[], "", Some(".")),
+        ] {
+            let args = format!("velodrome redis.conf {flags}");
+            let env = env.iter().map(|(name, text)| (name.to_string(), text.to_string())).collect();
+            let read_file = |path: &Path| match path.to_str() {
+                Some("redis.conf" | "./left.rdb") => Ok(file.to_owned()),
+                _ => Err(io::ErrorKind::NotFound.into()),
+            };
+            let loaded = Config::load(args.split_whitespace().map(OsString::from), env, &read_file);
+            let config = loaded.unwrap().config;
+            let found = (config.save.show(), config.data_dir);
+            assert_eq!(found, (save.into(), directory.map(PathBuf::from)), "{file} {flags}");
+        }
+    }
+
+    #[test]
+    fn flags_after_a_redis_conf_are_honoured_or_rejected() {
+        let flags =
+            ["./more.conf", "--requirepass a", "--keep-databases", "1", "--keep-databases", "2"];
+        let loaded = load(&[&flags[..], &["--supervised", "systemd"]].concat(), &[], None).unwrap();
+        assert_eq!(loaded.config.requirepass.as_deref(), Some("a"));
+        assert_eq!(crate::kept::show_databases(loaded.config.keep_databases), "1,2");
+        assert_eq!(
+            loaded.notices,
+            ["the command line has settings that are ignored: --supervised"]
         );
+        for (flags, expected) in [
+            ("--replicaof a 1", "--replicaof: a node cannot replicate"),
+            ("--colour red", "--colour: unknown setting"),
+            ("--requirepass --hz 10", "--requirepass: expected a value"),
+            ("--tls-replication yes --peers a,b", "--tls-replication: traffic between nodes"),
+        ] {
+            let words: Vec<_> = ["./more.conf"].into_iter().chain(flags.split(' ')).collect();
+            check_rejected(&words, &[], None, &[expected]);
+        }
+    }
+
+    #[test]
+    fn variables_without_the_prefix_are_named_and_apply_only_to_our_own_files() {
+        let env = [("DEFAULT_TTL", "60"), ("MAX_SIZE", "10")];
+        for file in ["timeout 0", "-m 64"] {
+            let Loaded { config, notices, .. } = load(&[], &env, Some(file)).unwrap();
+            assert_eq!((config.default_ttl_ms, config.max_items), (0, None));
+            assert_eq!(
+                notices,
+                ["the environment has settings that are ignored: DEFAULT_TTL, MAX_SIZE"]
+            );
+        }
+        let Loaded { config, notices, .. } = load(&[], &env, Some("timeout = 0")).unwrap();
+        assert_eq!((config.default_ttl_ms, config.max_items), (60_000, Some(10)));
+        assert_eq!(notices[1], "environment DEFAULT_TTL is read as --default-ttl");
+    }
+
+    #[test]
+    fn an_empty_flag_removes_no_password() {
+        for file in ["requirepass a", "requirepass = 'a'"] {
+            let loaded = load(&["--requirepass", ""], &[], Some(file)).unwrap();
+            assert_eq!(loaded.config.requirepass.as_deref(), Some("a"));
+        }
+        let reset = Some("requirepass a\nrequirepass ''");
+        assert_eq!(load(&[], &[], reset).unwrap().config.requirepass, None);
     }
 
     #[test]
@@ -861,6 +1000,10 @@ mod tests {
         ];
         check_rejected(&[], &[], Some(file), &expected);
         check_rejected(&[], &[], Some("shards = \n"), &["node.conf line 1: invalid TOML"]);
+        check_rejected(&[], &[], Some("# Redis\rrequirepass a\r"), &["end with CR alone"]);
+        let utf_16 = String::from_utf8_lossy(b"\xff\xfeh\0z\0 \x001\0");
+        check_rejected(&[], &[], Some(&utf_16), &["it is in UTF-16"]);
+        check_rejected(&[], &[], Some("requirepass caf\u{fffd}"), &["not valid UTF-8"]);
         let missing = [("VELODROME_CONFIG", "missing.toml")];
         check_rejected(&[], &missing, None, &["missing.toml: the file cannot be read"]);
         check_rejected(&["--bind", "0.0.0.0"], &[], None, &["there is no password"]);
@@ -913,7 +1056,6 @@ mod tests {
         let help = load(&["--help"], &[("VELODROME_SHARDS", "none")], None).unwrap();
         assert!(matches!(help.action, Action::Print(text) if text.contains("--max-memory")));
         let password = load(&["--requirepass", "hunter2"], &[], None).unwrap();
-        assert!(password.notices[0].contains("visible"), "{:?}", password.notices);
         assert!(!password.table().contains("hunter2"));
     }
 

@@ -2,19 +2,74 @@
 
 use super::args::with_unit;
 
+/// The long form of each flag.
+const LONG_FORMS: [(&str, char); 33] = [
+    ("auth-file", 'Y'),
+    ("conn-limit", 'c'),
+    ("daemon", 'd'),
+    ("disable-cas", 'C'),
+    ("disable-dumping", 'X'),
+    ("disable-evictions", 'M'),
+    ("disable-flush-all", 'F'),
+    ("disable-watch", 'W'),
+    ("enable-coredumps", 'r'),
+    ("enable-largepages", 'L'),
+    ("enable-sasl", 'S'),
+    ("enable-shutdown", 'A'),
+    ("enable-ssl", 'Z'),
+    ("extended", 'o'),
+    ("listen", 'l'),
+    ("listen-backlog", 'b'),
+    ("lock-memory", 'k'),
+    ("max-item-size", 'I'),
+    ("max-reqs-per-event", 'R'),
+    ("memory-file", 'e'),
+    ("memory-limit", 'm'),
+    ("napi-ids", 'N'),
+    ("pidfile", 'P'),
+    ("port", 'p'),
+    ("protocol", 'B'),
+    ("slab-growth-factor", 'f'),
+    ("slab-min-size", 'n'),
+    ("threads", 't'),
+    ("udp-port", 'U'),
+    ("unix-mask", 'a'),
+    ("unix-socket", 's'),
+    ("user", 'u'),
+    ("verbose", 'v'),
+];
+
+/// The options of `-o` that only tune memcached's hash table, slabs, LRU, logs or `ext_path`.
+const TUNING_OPTIONS: &str = "
+    ext_compact_under ext_drop_under ext_drop_unread ext_io_depth ext_item_age ext_item_size
+    ext_low_ttl ext_max_frag ext_max_sleep ext_page_size ext_recache_rate ext_threads ext_wbuf_size
+    hash_algorithm hashpower hot_lru_pct hot_max_factor inline_ascii_resp lru_crawler
+    lru_crawler_sleep lru_crawler_tocrawl lru_maintainer maxconns_fast modern no_chunked_items
+    no_drop_privileges no_hashexpand no_inline_ascii_resp no_lru_crawler no_lru_maintainer
+    no_maxconns_fast no_modern no_slab_automove no_slab_reassign resp_obj_mem_limit slab_automove
+    slab_automove_freeratio slab_automove_ratio slab_automove_window slab_chunk_max slab_reassign
+    slab_sizes tail_repair_time track_sizes warm_lru_pct warm_max_factor watcher_logbuf_size
+    worker_logbuf_size";
+
+const TLS_ADVICE: &str = "for TLS, set --memcached-tls-port, --tls-cert-file and --tls-key-file";
+
 /// How a memcached flag is translated.
 enum Translation {
     /// Sets the named setting to the flag's value; a bare number has this unit.
     Sets(&'static str, &'static str),
     /// Takes no value, and sets the named setting to this constant.
     Implies(&'static str, &'static str),
+    /// Names the user to run as.
+    User,
+    /// Takes a comma-separated list of options.
+    Options,
     /// Accepted, but has no effect. The field is whether the flag takes a value.
     Ignored(bool),
     /// Accepted only with one of these values (never, if there are none); otherwise this error.
     Restricted(&'static [&'static str], &'static str),
 }
 
-use Translation::{Ignored, Implies, Restricted, Sets};
+use Translation::{Ignored, Implies, Options, Restricted, Sets, User};
 
 fn translation(letter: char) -> Option<Translation> {
     Some(match letter {
@@ -25,8 +80,12 @@ fn translation(letter: char) -> Option<Translation> {
         'l' => Sets("bind", ""),
         'I' => Sets("value-len-max", ""),
         'M' => Implies("eviction", "noeviction"),
+        'u' => User,
+        'o' => Options,
+        // `-X` and `-W` disable commands that a node does not have.
         'v' | 'd' | 'k' | 'r' | 'L' | 'C' | 'A' | 'X' | 'W' => Ignored(false),
-        'u' | 'P' | 'f' | 'n' | 'D' | 'R' | 'b' | 'a' | 'o' | 'N' => Ignored(true),
+        'P' | 'f' | 'n' | 'D' | 'R' | 'b' | 'a' | 'N' => Ignored(true),
+        'e' => Restricted(&[], "to keep the items across restarts, set --data-dir and --save"),
         'U' => Restricted(&["0"], "UDP is not supported: expected 0"),
         'B' => Restricted(
             &["auto", "ascii"],
@@ -39,9 +98,7 @@ fn translation(letter: char) -> Option<Translation> {
         'Y' => Restricted(&[], "define users in --aclfile"),
         'S' => Restricted(&[], "SASL is not supported: define users in --aclfile"),
         'F' => Restricted(&[], "restrict flush_all with ACL rules in --aclfile"),
-        'Z' => {
-            Restricted(&[], "for TLS, set --memcached-tls-port, --tls-cert-file and --tls-key-file")
-        }
+        'Z' => Restricted(&[], TLS_ADVICE),
         _ => return None,
     })
 }
@@ -53,8 +110,58 @@ pub(crate) struct Extracted {
     pub values: Vec<(&'static str, String)>,
     /// Flags that were accepted and ignored.
     pub ignored: Vec<String>,
+    /// The user to run as.
+    pub user: Option<String>,
     /// The remaining arguments.
     pub remaining: Vec<String>,
+}
+
+impl Extracted {
+    /// Adds a value. Several `-l` add up.
+    fn set(&mut self, name: &'static str, text: String) {
+        match self.values.iter_mut().find(|it| it.0 == name && name == "bind") {
+            Some((_, addresses)) => *addresses = format!("{addresses},{text}"),
+            None => self.values.push((name, text)),
+        }
+    }
+
+    /// Adds one option of `-o`.
+    fn add_option(&mut self, option: &str) -> Result<(), String> {
+        let (name, value) = option.split_once('=').unwrap_or((option, ""));
+        let refuse = |advice| Err(format!("-o {name}: {advice}"));
+        match name {
+            "idle_timeout" => self.set("timeout", value.into()),
+            "read_buf_mem_limit" => self.set("client-memory-max", with_unit(value, "mb")),
+            "ext_path" => return refuse("all items are kept in memory: size it with --max-memory"),
+            "temporary_ttl" => {
+                return refuse("to exempt items from eviction, set --keep-databases");
+            }
+            "drop_privileges" => {
+                return refuse("filter system calls as the packaged systemd unit does");
+            }
+            "sock_cookie_id" => return refuse("match the node's ports in the firewall"),
+            _ if name.starts_with("ssl_") => return refuse(TLS_ADVICE),
+            _ if name.starts_with("proxy_") => {
+                return refuse("a cluster needs no proxy: set --peers");
+            }
+            _ if TUNING_OPTIONS.split_whitespace().any(|it| it == name) => {
+                self.ignored.push(format!("-o {name}"))
+            }
+            _ => return refuse("unknown option"),
+        }
+        Ok(())
+    }
+}
+
+/// Turns a flag such as `--threads=4` into `-t4`; leaves any other argument unchanged.
+pub(crate) fn shortened(arg: String) -> String {
+    let (name, value) = arg.split_once('=').unwrap_or((&arg, ""));
+    match LONG_FORMS.iter().find(|(long, _)| name.strip_prefix("--") == Some(long)) {
+        // Its optional level would be read as further flags.
+        Some((_, 'v')) => "-v".into(),
+        Some((_, letter)) => format!("-{letter}{value}"),
+        None => arg,
+    }
 }
 
 /// Extracts memcached's flags. `is_ours` identifies single-dash arguments that are our own flags.
@@ -75,7 +182,7 @@ pub(crate) fn extract(
             let unknown = || format!("unknown flag {flag} in {arg}: see velodrome --help");
             let translation = translation(letter).ok_or_else(unknown)?;
             let has_value = match translation {
-                Sets(..) | Ignored(true) => true,
+                Sets(..) | User | Options | Ignored(true) => true,
                 Restricted(values, _) => !values.is_empty(),
                 Implies(..) | Ignored(false) => false,
             };
@@ -85,11 +192,11 @@ pub(crate) fn extract(
                 value = args.next().ok_or_else(|| format!("{flag} needs a value"))?;
             }
             match translation {
-                Sets(name, _) if letter == 'I' => {
-                    extracted.values.push((name, with_binary_suffix(&value)))
-                }
-                Sets(name, unit) => extracted.values.push((name, with_unit(&value, unit))),
-                Implies(name, text) => extracted.values.push((name, text.into())),
+                Sets(name, _) if letter == 'I' => extracted.set(name, with_binary_suffix(&value)),
+                Sets(name, unit) => extracted.set(name, with_unit(&value, unit)),
+                Implies(name, text) => extracted.set(name, text.into()),
+                User => extracted.user = Some(value),
+                Options => value.split(',').try_for_each(|it| extracted.add_option(it))?,
                 Ignored(_) => extracted.ignored.push(flag),
                 Restricted(values, _) if values.contains(&&*value) => {}
                 Restricted(_, reason) => {
@@ -109,7 +216,8 @@ pub(crate) fn in_file(text: &str) -> Option<Vec<String>> {
     let lines: Vec<&str> =
         lines.filter(|line| !line.is_empty() && !line.starts_with("logfile")).collect();
     let is_flags = !lines.is_empty() && lines.iter().all(|line| line.starts_with('-'));
-    is_flags.then(|| lines.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect())
+    let words = lines.into_iter().flat_map(str::split_whitespace);
+    is_flags.then(|| words.map(|word| shortened(word.into())).collect())
 }
 
 /// Makes a size suffix binary: `2m` means 2 MiB to memcached, but 2 MB to Redis and to us.
@@ -136,8 +244,19 @@ mod tests {
             ("eviction", "noeviction"),
         ];
         assert_eq!(extracted.values, expected.map(|(name, text)| (name, text.to_owned())));
-        assert_eq!(extracted.ignored, ["-d", "-v", "-v", "-u"]);
+        assert_eq!(extracted.ignored, ["-d", "-v", "-v"]);
+        assert_eq!(extracted.user.as_deref(), Some("memcache"));
         assert!(extracted.remaining.is_empty());
+    }
+
+    #[test]
+    fn a_file_may_have_long_forms_and_extended_options() {
+        let text = "--port=1\n--listen ::1\n-l 10.0.0.1\n--verbose=2\n-o modern,idle_timeout=30\n";
+        let extracted = extract(in_file(text).unwrap(), |_| false).unwrap();
+        let expected = [("memcached-port", "1"), ("bind", "::1,10.0.0.1"), ("timeout", "30")];
+        assert_eq!(extracted.values, expected.map(|(name, text)| (name, text.to_owned())));
+        assert_eq!(extracted.ignored, ["-v", "-o modern"]);
+        assert!(LONG_FORMS.iter().all(|(_, letter)| translation(*letter).is_some()));
     }
 
     #[test]
@@ -148,6 +267,9 @@ mod tests {
             ("-U 11211", "-U 11211: UDP is not supported"),
             ("-S", "-S: SASL is not supported"),
             ("-s /run/memcached.sock", "-s: memcached clients must use TCP"),
+            ("-e /dev/shm/items", "-e: to keep the items"),
+            ("-o modern,ssl_verify_mode=2", "-o ssl_verify_mode: for TLS"),
+            ("-o idle_timeuot=1", "-o idle_timeuot: unknown option"),
             ("-m", "-m needs a value"),
             ("-vq", "unknown flag -q"),
         ] {

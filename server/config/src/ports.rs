@@ -36,9 +36,10 @@ pub(crate) fn restrict_unnamed(loaded: &mut Loaded, arguments: &Arguments) {
     let has_protected_resp = config.unix_socket.is_some() || config.tls_port != 0;
     let is_exposed = config.bind != loopback_of(&config.bind);
     let is_unasked = |name| match server {
+        _ if is_mutual && !has_plain_resp => true,
         Some(Server::Redis) => name != "resp-port",
         Some(Server::Memcached) => name != "memcached-port",
-        None => is_mutual && !has_plain_resp,
+        None => false,
     };
     let mut on_loopback = [false; 3];
     for (name, is_on_loopback) in DEFAULT_PORTS.into_iter().zip(&mut on_loopback) {
@@ -62,11 +63,19 @@ pub(crate) fn restrict_unnamed(loaded: &mut Loaded, arguments: &Arguments) {
                 let notice = format!("{name} is on loopback only: set it explicitly to use bind");
                 loaded.notices.push(notice);
             }
+        } else if loaded.replaces.is_some() {
+            // Its clients expect it, so unlike our defaults it must not move aside if it is in use.
+            loaded.origins.insert(name, Origin::DefaultOf(loaded.file.clone()));
         }
     }
     let [resp, memcached, http] = on_loopback;
     let config = &mut loaded.config;
     config.loopback_ports = LoopbackPorts { resp, memcached, http };
+    if is_mutual && config.resp_port == 0 && config.port_per_core && config.core_port.is_none() {
+        let problem = "port-per-core: its ports have no TLS, and would bypass client certificates: \
+                       remove it, or name them with core-ports";
+        loaded.problems.push(problem.into());
+    }
     let has_probes_only = config.http_port != 0 && config.http_port_serves_only_probes();
     if has_probes_only {
         let notice = "http-port serves only health checks and metrics: the API needs http-tls-port";

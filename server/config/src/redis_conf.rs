@@ -1,30 +1,35 @@
 //! Redis configuration directives, from a redis.conf or from the arguments that follow its path.
 //!
-//! `velodrome /etc/redis/redis.conf` applies every directive that has an equivalent. Directives
-//! with no effect are listed in the server log. An unsupported directive that clients or operators
-//! would rely on is a start-up error.
+//! `velodrome /etc/redis/redis.conf` applies every directive that has an equivalent. The others are
+//! judged by `redis_directives`: one without effect is listed in the server log, and any other is a
+//! start-up error.
 
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
+use sha2::{Digest, Sha256};
 use velodrome_protocol::resp::inline_words;
 
 use super::error::{Origin, nearest};
-use super::load::ReadFile;
+use super::load::{Loaded, ReadFile};
+use super::redis_directives::{self, Verdict};
 use super::redis_names::{self, Parameter};
-use super::settings;
+use super::rules::Requirement;
+use super::setting::{Kind, Setting};
+use super::{RedisFiles, settings};
 
 /// How a Redis directive is translated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Translation {
     /// Sets the named setting to this value.
     Sets(&'static str, String),
-    /// Accepted, but has no effect.
-    Ignored,
+    /// Accepted if the configuration meets this requirement, but has no effect.
+    Ignored(Option<Requirement>),
     /// Cannot be honoured, for this reason.
     Rejected(String),
 }
 
-/// One line of a redis.conf.
+/// One line of a redis.conf, or one option in its syntax on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Directive {
     pub name: String,
@@ -40,45 +45,12 @@ pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
 /// Maximum depth of `include` directives.
 pub(crate) const INCLUDES_MAX: usize = 8;
 
-/// Unsupported directives and their alternatives. `no`, `0` and an empty value are always accepted.
-const UNSUPPORTED: &[(&str, &str)] = &[
-    ("replicaof", REPLICAOF_HINT),
-    ("slaveof", REPLICAOF_HINT),
-    (
-        "cluster-enabled",
-        "clustering is configured with a peer list: remove this line and set VELODROME_PEERS",
-    ),
-    ("rename-command", "commands cannot be renamed: restrict them with ACL rules in an aclfile"),
-    (
-        "loadmodule",
-        "modules cannot be loaded, but `MODULE LIST` shows those that are built in: remove this line",
-    ),
-    ("user", "ACL users belong in a separate file: move these lines there and set aclfile"),
-    ("min-replicas-to-write", MIN_REPLICAS_HINT),
-    ("min-slaves-to-write", MIN_REPLICAS_HINT),
-    (
-        "tls-ca-cert-dir",
-        "CA directories are not supported: concatenate the files and set tls-ca-cert-file",
-    ),
-    ("tls-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
-    ("tls-client-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
-    (
-        "sentinel",
-        "a cluster fails over without Sentinels: for their clients, set sentinel-port and sentinel-master",
-    ),
-];
-const REPLICAOF_HINT: &str = "a node cannot replicate from a Redis server: import its keys with \
-                       `velodrome data import`, and set VELODROME_PEERS for replication between \
-                       nodes";
-const MIN_REPLICAS_HINT: &str =
-    "set the number of write acknowledgements with VELODROME_CONSISTENCY";
-
 /// Whether `text` looks like a redis.conf: its first directive is `name value`, without `=`.
 pub(crate) fn is_redis_conf(text: &str) -> bool {
     let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let first = text.trim_start_matches('\u{feff}').lines().map(str::trim).find(is_setting);
     let (name, value) = first.and_then(|line| line.split_once([' ', '\t'])).unwrap_or_default();
-    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     is_name && !name.is_empty() && !value.trim_start().starts_with('=')
 }
 
@@ -149,34 +121,107 @@ fn expand(pattern: &str) -> Vec<String> {
     }
 }
 
-/// Recognises the line that CONFIG REWRITE adds for an unrestricted default user. Returns whether it has a password.
-pub(crate) fn unrestricted_default_user(directive: &Directive) -> Option<bool> {
-    let (name, rules) = directive.words.split_first().filter(|_| directive.name == "user")?;
-    let is_irrelevant = |rule: &&str| {
-        rule.starts_with('#') || ["nopass", "sanitize-payload", "alldbs"].contains(rule)
+/// Applies the directives of a file, or of the command line. Returns the names of those that have
+/// no effect.
+pub(crate) fn apply(loaded: &mut Loaded, directives: &[Directive]) -> Vec<String> {
+    let last_password = directives.iter().rfind(|it| it.name == "requirepass");
+    let password = last_password.map(|it| it.words.join(" ")).unwrap_or_default();
+    let mut ignored = Vec::new();
+    for directive in directives.iter().filter(|it| !repeats_password(it, &password)) {
+        let Directive { name, words, origin } = directive;
+        if let Some(file) = loaded.config.redis_files.by_directive(name) {
+            *file = words.concat();
+            continue;
+        }
+        match translate(name, words) {
+            Translation::Sets(name, text) => {
+                let setting = settings::named(name);
+                let text = added_up(loaded, setting, text, origin);
+                loaded.apply(setting, &text, origin.clone());
+            }
+            Translation::Ignored(requirement) => {
+                loaded.requirements.extend(requirement.map(|it| (origin.clone(), it)));
+                ignored.push(name.clone());
+            }
+            Translation::Rejected(reason) => loaded.problems.push(origin.error_message(&reason)),
+        }
+    }
+    ignored
+}
+
+/// A value with those before it, where they add up. As in Redis, `--save` adds to the file's rules.
+fn added_up(loaded: &Loaded, setting: &Setting, text: String, origin: &Origin) -> String {
+    let Setting { name, kind, .. } = *setting;
+    let adds = match (&loaded.origins[name], origin) {
+        (Origin::File { .. }, Origin::File { .. }) => ACCUMULATING.contains(&name),
+        (Origin::File { .. }, Origin::Flag(_)) => name == "save",
+        (Origin::Flag(_), Origin::Flag(_)) => {
+            name == "save" || kind == Kind::List && name != "bind"
+        }
+        _ => false,
     };
-    let permissions: Vec<&str> =
-        rules.iter().map(String::as_str).filter(|rule| !is_irrelevant(rule)).collect();
-    let passwords = rules.iter().filter(|rule| rule.starts_with('#')).count();
-    let has_one_way_in = passwords + usize::from(rules.iter().any(|rule| rule == "nopass")) == 1;
-    (name == "default" && permissions == ["on", "~*", "&*", "+@all"] && has_one_way_in)
-        .then_some(passwords == 1)
+    let earlier = (setting.show)(&loaded.config);
+    match &*text.to_ascii_lowercase() {
+        "" | "none" if ACCUMULATING.contains(&name) => String::new(),
+        _ if !adds || earlier.is_empty() => text,
+        _ => format!("{earlier}{}{text}", if kind == Kind::List { ',' } else { ' ' }),
+    }
+}
+
+/// Makes a node persist as Redis would, once all sources are applied: with snapshots unless `save` is
+/// set, and in the working directory unless another is named.
+pub(crate) fn apply_persistence_defaults(loaded: &mut Loaded, read_file: ReadFile<'_>) {
+    let origin = Origin::DefaultOf(loaded.file.clone());
+    if loaded.origins["save"] == Origin::Default {
+        loaded.apply(settings::named("save"), SAVE_DEFAULT, origin.clone());
+    }
+    let config = &loaded.config;
+    // Redis loads its snapshot even with `save ""`. Without one, a cache needs no writable directory.
+    let exists = |path: &PathBuf| {
+        read_file(path).err().is_none_or(|error| error.kind() == ErrorKind::IsADirectory)
+    };
+    let has_redis_data = || {
+        let files = config.redis_files.candidates(Path::new("."), false);
+        !config.is_clustered() && files.iter().any(exists)
+    };
+    let is_persisted = config.appendonly || !config.save.0.is_empty();
+    if config.data_dir.is_none() && (is_persisted || has_redis_data()) {
+        loaded.apply(settings::named("data-dir"), ".", origin);
+    }
+}
+
+/// Whether this is the line that Redis's CONFIG REWRITE adds for an unrestricted default user, and it
+/// says no more than `requirepass` does.
+fn repeats_password(Directive { name, words, .. }: &Directive, password: &str) -> bool {
+    let hash = Sha256::digest(password).into_iter().map(|byte| format!("{byte:02x}"));
+    let way_in = match password {
+        "" => "nopass".to_owned(),
+        _ => format!("#{}", hash.collect::<String>()),
+    };
+    let rules = words.iter().filter(|it| !["sanitize-payload", "alldbs"].contains(&it.as_str()));
+    name == "user" && rules.eq(["default", "on", &way_in, "~*", "&*", "+@all"])
 }
 
 /// Whether `name` is a Redis directive that this crate recognises.
 pub(crate) fn is_known(name: &str) -> bool {
     redis_names::find(name).is_some()
-        || UNSUPPORTED.iter().any(|(unsupported, _)| *unsupported == name)
+        || redis_directives::names().any(|it| it == name)
+        || RedisFiles::default().by_directive(name).is_some()
 }
 
 /// Maps a redis.conf directive to a Velodrome setting, or ignores or rejects it.
 pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
-    let text = words.join(" ");
-    let is_off = ["", "0", "no", "no one"].contains(&&*text.to_ascii_lowercase());
-    if let Some((_, reason)) = UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name) {
-        return if is_off { Translation::Ignored } else { Translation::Rejected((*reason).into()) };
+    match redis_directives::verdict(name, words) {
+        Some(Verdict::Harmless(requirement)) => return Translation::Ignored(requirement),
+        Some(Verdict::Unsupported(advice)) => return Translation::Rejected(advice.into()),
+        None => {}
     }
+    let text = words.join(" ");
     match name {
+        // A template leaves such a line where its variable is not set.
+        _ if words.is_empty() && name != "save" && is_known(name) => {
+            Translation::Rejected("expected a value".into())
+        }
         // A `-` before an address means that it need not exist, and `::*` is all of IPv6.
         "bind" => {
             let addresses = words.iter().map(|word| match word.trim_start_matches('-') {
@@ -185,36 +230,38 @@ pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
             });
             Translation::Sets("bind", addresses.collect::<Vec<_>>().join(","))
         }
-        "protected-mode" => Translation::Sets("insecure", if is_off { "yes" } else { "no" }.into()),
+        "protected-mode" => match settings::parse_bool(&text) {
+            Ok(is_on) => Translation::Sets("insecure", settings::show_bool(!is_on)),
+            Err(reason) => Translation::Rejected(reason),
+        },
         "loglevel" => match redis_names::parse_level(&text) {
             Ok(level) => Translation::Sets("log-level", level.name().into()),
             Err(reason) => Translation::Rejected(reason),
         },
-        // `io-threads` corresponds to `shards`, but the shard count is better derived from the
-        // host. The others only resemble our settings by name.
-        "io-threads" | "cluster-port" | "pidfile" | "rdbcompression" => Translation::Ignored,
+        // Valkey's other formats.
+        "log-format" if ["legacy", "logfmt"].contains(&&*text) => Translation::Ignored(None),
+        "availability-zone" => Translation::Sets("zone", text),
         _ => match redis_names::find(name) {
             Some(Parameter::Mutable(setting) | Parameter::Immutable(setting)) => {
                 Translation::Sets(setting, text)
             }
-            Some(Parameter::Fixed(_)) => Translation::Ignored,
-            None => translate_unknown(name, text),
+            Some(Parameter::Fixed(_)) => Translation::Ignored(None),
+            None => translate_unknown(name, &text),
         },
     }
 }
 
-/// Translates an unrecognised name: one of our own settings, a typo of a Redis directive, or a
-/// Redis directive that has no effect here.
-fn translate_unknown(name: &str, text: String) -> Translation {
+/// Translates a name that is not Redis's: one of our own settings, or a mistake.
+fn translate_unknown(name: &str, text: &str) -> Translation {
     if let Some((setting, unit)) = settings::find(name) {
-        return Translation::Sets(setting.name, super::args::with_unit(&text, unit));
+        return Translation::Sets(setting.name, super::args::with_unit(text, unit));
     }
-    match nearest(name, redis_names::settings()) {
-        Some(suggestion) => {
-            Translation::Rejected(format!("unknown setting: did you mean {suggestion}?"))
-        }
-        None => Translation::Ignored,
-    }
+    let own = settings::all().map(|(_, setting)| setting.name);
+    let known = redis_names::settings().chain(own).chain(redis_directives::names());
+    Translation::Rejected(match nearest(name, known) {
+        Some(suggestion) => format!("unknown setting: did you mean {suggestion}?"),
+        None => "unknown setting: expected one of Redis 8.8, Valkey 9.1 or velodrome --help".into(),
+    })
 }
 
 #[cfg(test)]
@@ -244,15 +291,29 @@ mod tests {
             sets("client-output-buffer-limit", "pubsub 0 0 0"),
         );
         check("http-port 0", sets("http-port", "0"));
-        check("daemonize yes", Translation::Ignored);
-        check("replicaof no one", Translation::Ignored);
-        check("cluster-enabled no", Translation::Ignored);
+        check("daemonize yes", Translation::Ignored(None));
+        check("replicaof no one", Translation::Ignored(None));
+        check("cluster-enabled no", Translation::Ignored(None));
         check(
             "maxmemroy 1gb",
             Translation::Rejected("unknown setting: did you mean maxmemory?".into()),
         );
-        for line in ["replicaof 10.0.0.1 6379", "rename-command FLUSHALL x", "cluster-enabled yes"]
-        {
+        check("availability-zone a", sets("zone", "a"));
+        check("log-format legacy", Translation::Ignored(None));
+        check("tls-replication yes", Translation::Ignored(Some(Requirement::ClusterTls)));
+        for line in [
+            "replicaof 10.0.0.1 6379",
+            "rename-command FLUSHALL x",
+            "cluster-enabled yes",
+            "acl-pubsub-default allchannels",
+            "shutdown-on-sigterm save",
+            "tls-ciphers HIGH",
+            "tls-key-file-pass 0",
+            "protected-mode maybe",
+            "requirepass",
+            "sentinel",
+            "ip-allow-list 10.0.0.1",
+        ] {
             let name = line.split(' ').next().unwrap();
             let words: Vec<_> = line.split(' ').skip(1).map(str::to_owned).collect();
             assert!(matches!(translate(name, &words), Translation::Rejected(_)), "{line}");
@@ -260,41 +321,31 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unrestricted_default_user_is_recognised() {
-        for (line, expected) in [
-            ("user default on nopass sanitize-payload ~* &* +@all", Some(false)),
-            ("user default on sanitize-payload #5e88 ~* &* +@all", Some(true)),
-            ("user default on nopass ~* &* +@all -flushall", None),
-            ("user default on ~* &* +@all", None),
-            ("user ann on nopass ~* &* +@all", None),
+    fn the_default_user_may_only_repeat_requirepass() {
+        let hash = "#5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
+        for (line, password, expected) in [
+            ("user default on nopass sanitize-payload ~* &* +@all", "", true),
+            ("user default on nopass ~* &* +@all", "password", false),
+            ("user default on sanitize-payload HASH ~* &* alldbs +@all", "password", true),
+            ("user default on HASH ~* &* +@all", "an earlier password", false),
+            ("user default on HASH ~* &* +@all", "", false),
+            ("user default on nopass ~* &* +@all -flushall", "", false),
+            ("user default on ~* &* +@all", "", false),
+            ("user ann on nopass ~* &* +@all", "", false),
         ] {
+            let line = line.replace("HASH", hash);
             let directives =
-                read("redis.conf", line, &|_| Ok(String::new()), INCLUDES_MAX, &mut Vec::new());
-            assert_eq!(unrestricted_default_user(&directives[0]), expected, "{line}");
+                read("redis.conf", &line, &|_| Ok(String::new()), INCLUDES_MAX, &mut Vec::new());
+            assert_eq!(repeats_password(&directives[0], password), expected, "{line}");
         }
     }
 
     #[test]
-    fn real_redis_directives_are_not_reported_as_typos() {
-        let names = "tcp-backlog pidfile always-show-logo set-proc-title proc-title-template \
-            rdbcompression rdbchecksum rdb-del-sync-files \
-            replica-serve-stale-data repl-diskless-sync repl-diskless-sync-delay repl-diskless-load \
-            repl-disable-tcp-nodelay replica-priority acllog-max-len lazyfree-lazy-eviction \
-            lazyfree-lazy-expire lazyfree-lazy-server-del replica-lazy-flush oom-score-adj \
-            oom-score-adj-values disable-thp appendfilename appenddirname no-appendfsync-on-rewrite \
-            auto-aof-rewrite-percentage auto-aof-rewrite-min-size aof-load-truncated \
-            aof-use-rdb-preamble aof-timestamp-enabled hash-max-listpack-entries \
-            hash-max-ziplist-value list-max-listpack-size list-compress-depth set-max-intset-entries \
-            zset-max-listpack-entries hll-sparse-max-bytes stream-node-max-bytes activerehashing \
-            dynamic-hz jemalloc-bg-thread active-expire-effort \
-            active-defrag-threshold-lower lfu-decay-time \
-            lfu-log-factor masterauth masteruser maxmemory-eviction-tenacity repl-backlog-size \
-            repl-timeout syslog-enabled syslog-ident socket-mark-id shutdown-timeout latency-tracking \
-            cluster-node-timeout cluster-config-file cluster-announce-ip tls-ciphers tls-replication \
-            tls-session-caching client-query-buffer-limit server_cpulist crash-log-enabled \
-            enable-debug-command propagation-error-behavior ignore-warnings locale-collate";
-        for name in names.split_whitespace() {
-            assert_eq!(translate(name, &["1".into()]), Translation::Ignored, "{name}");
+    fn no_directive_is_listed_twice_or_hides_a_setting() {
+        let names: Vec<_> = redis_directives::names().collect();
+        for (index, name) in names.iter().enumerate() {
+            assert!(!names[..index].contains(name), "{name}");
+            assert_eq!(settings::find(name).is_some(), *name == "cluster-port", "{name}");
         }
     }
 

@@ -9,6 +9,56 @@ use super::{CertificateUser, ClientCertificates, CompressionChoice, Config, kept
 /// How long a node may take to acknowledge a health check. The check interval must be longer.
 pub const HEALTH_REPLY_MS_MAX: u64 = 100;
 
+/// What a line that was written for another server needs of the whole configuration, so that ignoring
+/// it leaves nothing unprotected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requirement {
+    Password,
+    TlsPort,
+    ClientCertificates,
+    ClusterTls,
+    Announce,
+    /// In a cluster, this is the error.
+    Standalone(&'static str),
+    /// No setting can meet it, and this is the error.
+    Unsupported(&'static str),
+}
+
+impl Requirement {
+    /// What to do, unless `config` meets it.
+    pub(crate) fn violation(self, config: &Config) -> Option<&'static str> {
+        let is_standalone = !config.is_clustered();
+        let (is_met, advice) = match self {
+            Self::Password => (
+                config.requirepass.is_some() || config.acl_file.is_some(),
+                "this asks for authentication, but there is no password: set requirepass, or define \
+                 users in an aclfile",
+            ),
+            Self::TlsPort => (
+                config.has_tls_port(),
+                "this asks for TLS, but no port has it: set tls-port or http-tls-port, with \
+                 tls-cert-file and tls-key-file, and set the plaintext ports to 0",
+            ),
+            Self::ClientCertificates => (
+                config.requires_client_certificates(),
+                "this asks for client certificates, but no port requires them: set tls-port or \
+                 http-tls-port, and tls-ca-cert-file",
+            ),
+            Self::ClusterTls => (
+                is_standalone || config.tls_cluster,
+                "traffic between nodes would not be encrypted: set tls-cluster to yes",
+            ),
+            Self::Announce => (
+                is_standalone || config.announce.is_some(),
+                "clients would be given another address: set announce to HOST or HOST:PORT",
+            ),
+            Self::Standalone(advice) => (is_standalone, advice),
+            Self::Unsupported(advice) => (false, advice),
+        };
+        (!is_met).then_some(advice)
+    }
+}
+
 /// Binding a non-loopback address requires a password or `--insecure`.
 pub fn exposed_without_password(
     bind: &[IpAddr],
@@ -142,6 +192,15 @@ pub fn missing_certificate(config: &Config) -> Option<String> {
     })
 }
 
+/// A rule for client certificates protects nothing without a TLS port.
+fn client_certificates_without_tls_port(config: &Config) -> Option<String> {
+    let tls = &config.tls;
+    let is_required =
+        tls.auth_clients == Some(ClientCertificates::Yes) && tls.ca_certificates.is_some();
+    let advice = Requirement::TlsPort.violation(config).filter(|_| is_required)?;
+    Some(format!("tls-auth-clients: {advice}"))
+}
+
 /// Clients can be logged in by their certificates only if they are asked for them.
 pub(crate) fn certificate_user_without_certificates(config: &Config) -> Option<String> {
     let asks = config.has_tls_port() && config.tls.client_certificates() != ClientCertificates::No;
@@ -195,6 +254,7 @@ pub fn violations(config: &Config) -> Vec<String> {
         no_listener(config),
         sentinel_without_redis_port(config),
         missing_certificate(config),
+        client_certificates_without_tls_port(config),
         certificate_user_without_certificates(config),
         invalid_compression_level(config),
         kept::invalid_databases(config),

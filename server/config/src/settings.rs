@@ -228,8 +228,8 @@ const CLIENTS: [Setting; 22] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
-        "Password of the default user. Command lines are visible to other users of the host, so \
-         prefer the configuration file or VELODROME_REQUIREPASS",
+        "Password of the default user. Prefer the configuration file or VELODROME_REQUIREPASS: the \
+         process list shows a flag for an instant, before the node hides it",
         field!(requirepass, password, show_optional),
     )
     .kind(Kind::Secret),
@@ -560,7 +560,8 @@ const CLUSTER: [Setting; 20] = [
     Setting::new(
         "node-id",
         "NAME",
-        "Name of this node; generated if not set",
+        "Name of this node. In a cluster, the default follows from its peer address, and is kept \
+         in its data directory",
         field!(node_id, |text| parse_name(text).map(Some), show_optional),
     )
     .env(&[plain("NODE_ID")]),
@@ -584,8 +585,8 @@ const CLUSTER: [Setting; 20] = [
         "unclean-failover",
         "MODE",
         "yes serves keys again 30 s after most of their replicas went down, even if that loses \
-         acknowledged writes; no waits until these return or are forgotten; auto is yes with fewer \
-         than three replicas and no persistence",
+         acknowledged writes; no waits until these return or are forgotten; auto is yes with \
+         --replicas 1 and no persistence",
         field!(unclean_failover, UncleanFailover::parse),
     ),
     Setting::new(
@@ -875,7 +876,7 @@ fn auto_or<T>(
     if text.trim().eq_ignore_ascii_case("auto") { Ok(None) } else { parse(text).map(Some) }
 }
 
-fn parse_bool(text: &str) -> Result<bool, String> {
+pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Ok(true),
         "no" | "false" | "off" | "0" => Ok(false),
@@ -887,6 +888,10 @@ fn parse_bool(text: &str) -> Result<bool, String> {
 pub(super) fn password(text: &str) -> Result<Option<String>, String> {
     if text.len() > PASSWORD_LEN_MAX {
         return Err(format!("the password is longer than {PASSWORD_LEN_MAX} bytes"));
+    }
+    // Bytes that are not UTF-8 have all become this character, so no client could send the password.
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("the password is not valid UTF-8".into());
     }
     Ok(Some(text.to_string()).filter(|text| !text.is_empty()))
 }
@@ -927,7 +932,7 @@ fn path(text: &str) -> Result<Option<std::path::PathBuf>, String> {
     Ok(Some(std::path::PathBuf::from(text)).filter(|path| !path.as_os_str().is_empty()))
 }
 
-fn show_bool(is_on: bool) -> String {
+pub(super) fn show_bool(is_on: bool) -> String {
     if is_on { "yes" } else { "no" }.into()
 }
 

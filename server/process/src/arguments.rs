@@ -53,7 +53,7 @@ fn secrets(words: &[&[u8]]) -> Vec<(usize, Range<usize>)> {
     };
     let range_in = |index: usize| {
         let word = words[index];
-        match word.iter().position(|byte| *byte == b'=') {
+        match word.iter().position(|byte| b"= ".contains(byte)) {
             _ if is_secret_flag(words[index - 1]) => Some(0..word.len()),
             Some(end) if is_secret_flag(&word[..end]) => Some(end + 1..word.len()),
             _ => {

@@ -8,6 +8,7 @@ mod escapes;
 pub mod failure;
 pub mod logging;
 mod output;
+pub mod privileges;
 pub mod resolver;
 pub mod signals;
 pub mod usage;

@@ -74,6 +74,30 @@ fn check_config_shows_values_and_their_sources() {
 }
 
 #[test]
+fn check_config_reads_the_files_and_lists_what_is_ignored() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = write_file(dir.path(), "redis.conf", "daemonize yes\n");
+    let table = stdout_of(&[&path, "--check-config"], &[("DEFAULT_TTL", "60")]);
+    assert!(
+        table.contains("ignored: daemonize") && table.contains("ignored: DEFAULT_TTL"),
+        "{table}"
+    );
+    let open = write_file(dir.path(), "open.acl", "user ann on >secret ~* +@all\n");
+    let invalid = write_file(dir.path(), "invalid.acl", "user ann on +nosuchcommand\n");
+    for (flags, part) in [
+        (&["--aclfile", "/no/such/users.acl"][..], "/no/such/users.acl"),
+        (&["--aclfile", &invalid], "invalid.acl"),
+        (&["--aclfile", &open, "--bind", "0.0.0.0"], "there is no password"),
+        (
+            &["--tls-port=1", "--tls-cert-file=/no/such.pem", "--tls-key-file=/no/such.pem"],
+            "/no/such.pem",
+        ),
+    ] {
+        assert_rejected(&[flags, &["--check-config"]].concat(), &[], &[part]);
+    }
+}
+
+#[test]
 fn invalid_settings_fail_startup_with_one_line_each() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let text = "shard = 2\nresp_port = 'many'\n";

@@ -19,6 +19,7 @@ mod memcached;
 mod metrics;
 mod mutations;
 mod pressure;
+mod protections;
 mod resident;
 mod seeds;
 mod snapshots;

@@ -38,7 +38,7 @@ E0HQlFoK0cKkAiEArmgCkpw2llniYj8GSGG3nqbJ/wQFKz7TUUYbD7fZMBo=
 
 /// A certificate authority, and a directory with its certificate (`ca.pem`) and those that it has
 /// signed.
-struct TestCa {
+pub(crate) struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -46,7 +46,7 @@ struct TestCa {
 
 impl TestCa {
     /// Also signs a certificate `node` for this machine.
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -60,7 +60,7 @@ impl TestCa {
 
     /// Writes `NAME.pem` and `NAME.key`, and returns the certificate. Its common name is `NAME`, and
     /// it has the URI `spiffe://test/NAME`.
-    fn sign(&self, name: &str) -> CertificateDer<'static> {
+    pub(crate) fn sign(&self, name: &str) -> CertificateDer<'static> {
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(names).unwrap();
@@ -90,7 +90,7 @@ impl TestCa {
         std::fs::metadata(self.path(&format!("{name}.pem"))).unwrap().modified().unwrap()
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -134,7 +134,7 @@ impl TestCa {
 
     /// The same with these versions, and with the certificate `client_cert`, if given.
     #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
-    fn try_stream(
+    pub(crate) fn try_stream(
         &self,
         port: u16,
         versions: &[&'static SupportedProtocolVersion],

@@ -107,16 +107,25 @@ impl Node {
         Node::launch(command, tempfile::tempdir().expect("a temporary directory"), 0)
     }
 
+    /// The same with only these variables, so that no port is disabled.
+    pub fn spawn_with_env(args: &[String], env: &[(String, String)]) -> Node {
+        let mut command = binary();
+        command.args(args).env_clear().envs(env.iter().cloned());
+        Node::capture(command, tempfile::tempdir().expect("a temporary directory"), 0)
+    }
+
     fn launch(mut command: Command, dir: TempDir, port: u16) -> Node {
         // A test that needs one of these ports passes the flag, which overrides the variable.
         command
             .env_clear()
             .env("TMPDIR", dir.path())
             .env("VELODROME_HTTP_PORT", "0")
-            .env("VELODROME_MEMCACHED_PORT", "0")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+            .env("VELODROME_MEMCACHED_PORT", "0");
+        Node::capture(command, dir, port)
+    }
+
+    fn capture(mut command: Command, dir: TempDir, port: u16) -> Node {
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary starts");
         let stdout = Output::collect(child.stdout.take().expect("piped"));
         let stderr = Output::collect(child.stderr.take().expect("piped"));
@@ -190,6 +199,27 @@ impl Node {
     pub fn open_fd_count(&self) -> usize {
         let dir = format!("/proc/{}/fd", self.child.id());
         std::fs::read_dir(dir).expect("the node runs").count()
+    }
+
+    /// The IPv4 TCP ports on which the node listens.
+    pub fn listening_ports(&self) -> Vec<u16> {
+        let fds =
+            std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).expect("the node runs");
+        let open: Vec<_> = fds.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok()).collect();
+        let port_of = |line: &str| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            let (address, state, inode) = (fields[1], fields[3], fields[9]);
+            let is_own = state == "0A" && open.contains(&format!("socket:[{inode}]").into());
+            u16::from_str_radix(address.split_once(':')?.1, 16).ok().filter(|_| is_own)
+        };
+        let sockets = std::fs::read_to_string("/proc/net/tcp").expect("the table of sockets");
+        sockets.lines().skip(1).filter_map(port_of).collect()
+    }
+
+    /// The command line, as the process list shows it.
+    pub fn command_line(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/cmdline", self.child.id()))
+            .expect("the node runs")
     }
 
     fn pid(&self) -> Pid {
