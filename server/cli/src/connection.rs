@@ -183,7 +183,9 @@ pub(crate) struct Connection {
     /// The socket under `stream`; `None` within a node, where nothing times out.
     socket: Option<TcpStream>,
     stream: Box<dyn Stream>,
+    /// The bytes before `at` have been parsed.
     received: Vec<u8>,
+    at: usize,
 }
 
 /// The prefix of ACL permission errors.
@@ -251,13 +253,13 @@ impl Connection {
             Some(trust) => trust.wrap_stream(address, stream).map_err(io_error)?,
         };
         let (address, received) = (address.to_owned(), Vec::new());
-        Ok(Self { address, is_local, socket: Some(socket), stream, received })
+        Ok(Self { address, is_local, socket: Some(socket), stream, received, at: 0 })
     }
 
     /// A connection of a node to one of its own shards.
     pub(crate) fn in_process(socket: UnixStream) -> Self {
         let (address, stream) = ("this node".into(), Box::new(socket));
-        Self { address, is_local: true, socket: None, stream, received: Vec::new() }
+        Self { address, is_local: true, socket: None, stream, received: Vec::new(), at: 0 }
     }
 
     pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<(), RequestError> {
@@ -266,8 +268,8 @@ impl Connection {
     }
 
     /// Returns the stream and the bytes that were received but not yet parsed.
-    pub(crate) fn into_parts(self) -> (Box<dyn Stream>, Vec<u8>) {
-        (self.stream, self.received)
+    pub(crate) fn into_parts(mut self) -> (Box<dyn Stream>, Vec<u8>) {
+        (self.stream, self.received.split_off(self.at))
     }
 
     /// Sends a request and returns the text of the reply.
@@ -306,9 +308,8 @@ impl Connection {
     ) -> Result<T, RequestError> {
         let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
         let mut parser = ReplyParser::new();
-        let mut chunk = [0; 16 << 10];
         let error = loop {
-            let Ok(reply) = parser.next(&self.received) else {
+            let Ok(reply) = parser.next(&self.received[self.at..]) else {
                 break invalid("the reply is not valid RESP");
             };
             if let Some((len, value)) = reply {
@@ -316,9 +317,11 @@ impl Connection {
                     Value::Error(error) => Err(RequestError::Rejected(lossy_string(error))),
                     other => parse(other).ok_or_else(|| self.io_error(invalid("unexpected reply"))),
                 };
-                self.received.drain(..len);
+                self.at += len;
                 return reply;
             }
+            self.received.drain(..std::mem::take(&mut self.at));
+            let mut chunk = [0; 16 << 10];
             match self.stream.read(&mut chunk) {
                 Ok(0) => break io::ErrorKind::UnexpectedEof.into(),
                 Ok(len) => self.received.extend_from_slice(&chunk[..len]),

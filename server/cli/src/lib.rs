@@ -29,10 +29,14 @@ use velodrome_process::failure::{Failure, UNUSABLE};
 
 pub use crate::data::backup::BACKUP_FILE;
 pub use crate::data::backup::recognise::check_data_dir;
+pub use crate::data::files::newest::DataFile;
 pub use crate::data::in_process::{export_rdb, import_files};
+use crate::table::{has_colour, with_colours_only, without_escapes};
 
 /// The exit code for invalid arguments and for an unreachable node.
 const EXIT_USAGE: u8 = 2;
+/// The sub-commands that colour their output on a terminal.
+const COLOURED: [&str; 2] = ["velodrome doctor", "velodrome tune"];
 /// The variable in which `velodrome local` passes its PID to the nodes, which must not outlive it.
 const PARENT_PID_VAR: &str = "VELODROME_LOCAL_PARENT";
 
@@ -62,7 +66,7 @@ pub fn run_subcommand(args: impl IntoIterator<Item = OsString>) -> Option<ExitCo
         _ => return None,
     };
     Some(outcome.unwrap_or_else(|Failure { code, text }| {
-        eprintln!("velodrome {name}: {text}");
+        eprintln!("velodrome {name}: {}", without_escapes(&text));
         print_json_error(&args, &text, code);
         code.into()
     }))
@@ -89,11 +93,16 @@ fn parse_and_run<A: Parser, O: Into<Output>>(
         command = command.arg(flag.help("Print JSON"));
     }
     let wraps = is_text && wants_json(args);
+    let is_coloured = COLOURED.iter().any(|name| args[0] == *name) && has_colour();
     let matches = command.try_get_matches_from(args);
     let code = match matches.and_then(|matches| A::from_arg_matches(&matches)) {
         Ok(args) => {
             let Output(text, is_ok) = run(&args)?.into();
-            print(&if wraps { json_done(&text) } else { text });
+            let text = if wraps { json_done(&text) } else { text };
+            match is_coloured {
+                true => _ = io::stdout().write_all(with_colours_only(&text).as_bytes()),
+                false => print(&text),
+            }
             u8::from(!is_ok)
         }
         Err(error) => {
@@ -154,7 +163,8 @@ fn unusable(name: impl Display) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::new(UNUSABLE, format!("{name}: {error}"))
 }
 
-/// Prints to standard output. A closed pipe is not an error.
+/// Prints to standard output, where no key or other text of a client may control the terminal. A closed pipe is not an
+/// error.
 fn print(text: &str) {
-    let _ = io::stdout().write_all(text.as_bytes());
+    let _ = io::stdout().write_all(without_escapes(text).as_bytes());
 }

@@ -4,7 +4,8 @@
 //! killed.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -19,6 +20,7 @@ use velodrome_tuning::Host;
 use crate::connection::{Connection, RequestError, connect_tcp, password};
 use crate::{Failure, PARENT_PID_VAR, print};
 
+const PORT_DEFAULT: u16 = 6379;
 const NODES_MAX: i64 = 16;
 /// How long the nodes may take to form a cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,8 +42,8 @@ pub(crate) struct Local {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
     nodes: u16,
-    /// RESP port of the first node. Ports that are in use are skipped
-    #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
+    /// RESP port of the first node, which must be free. The others take the next free ports
+    #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
     /// Print the nodes as JSON once they are ready
     #[arg(long)]
@@ -67,6 +69,8 @@ struct Nodes(Vec<Node>);
 pub(crate) fn run(local: &Local) -> Result<String, Failure> {
     let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD, SIGUSR1]);
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
+    // The manual's examples name the default ports of all nodes.
+    require_free(local.port, if local.port == PORT_DEFAULT { local.nodes } else { 1 })?;
     let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
     fs::create_dir(&log_dir).map_err(|error| format!("{}: {error}", log_dir.display()))?;
     let all_ok = supervise(start(local, &log_dir)?, &log_dir, &mut signals, local.json)?;
@@ -183,6 +187,23 @@ fn with_own_data_dir(flags: &[String], name: &str) -> Vec<String> {
         if dir.is_empty() { flag.clone() } else { format!("{flag}/{name}") }
     };
     flags.iter().enumerate().map(rewrite).collect()
+}
+
+/// The nodes must not move aside for another server, which would then receive the commands that are meant for them.
+fn require_free(first: u16, count: u16) -> Result<(), String> {
+    // `localhost` may resolve to either.
+    let hosts: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let is_taken = |port: &u16| {
+        let errors = hosts.map(|host| TcpListener::bind((host, *port)).err());
+        errors.iter().flatten().any(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    match (first..=first + (count - 1)).find(is_taken) {
+        None => Ok(()),
+        Some(port) => Err(format!(
+            "port {port} is in use, perhaps by a Redis server or another node, so no node was started. Stop that \
+             server, or pass --resp-port PORT and give that port to every client, as in redis-cli -p PORT"
+        )),
+    }
 }
 
 /// Returns `count` free ports, starting at `first`. A node also binds its RESP port + 10000.
@@ -383,9 +404,11 @@ mod tests {
     }
 
     #[test]
-    fn ports_in_use_are_skipped() {
+    fn a_port_in_use_is_skipped_unless_clients_rely_on_it() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         assert!(free_ports(port, 1).is_ok_and(|ports| ports[0] > port));
+        assert!(require_free(port, 1).unwrap_err().starts_with(&format!("port {port} is in use")));
+        assert!(require_free(port - 1, 2).is_err());
     }
 }

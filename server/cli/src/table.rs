@@ -82,6 +82,26 @@ pub(crate) fn sanitise(text: &str) -> String {
     sanitise
 }
 
+/// Spells out control characters other than line breaks and tabs, in a form that is valid in a JSON string too.
+pub(crate) fn without_escapes(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter.is_control() && !matches!(letter, '\n' | '\t') {
+            true => safe += &format!("\\u{:04x}", u32::from(letter)),
+            false => safe.push(letter),
+        }
+    }
+    safe
+}
+
+/// [`without_escapes`], except for the sequences that set a colour or brightness, or reset them.
+pub(crate) fn with_colours_only(text: &str) -> String {
+    let codes = (0..=2).chain(30..=37);
+    codes.fold(without_escapes(text), |text, code| {
+        text.replace(&format!("\\u001b[{code}m"), &format!("\x1b[{code}m"))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,6 +123,16 @@ mod tests {
         assert_eq!(times, ["0 s", "999 ms", "1 s", "90 s", "2 h", "2 d"]);
         assert_eq!(sanitise("a\x1b[31m\nb"), "a?[31m?b");
         assert_eq!(sanitise(&"ä".repeat(90)), format!("{}…", "ä".repeat(80)));
+    }
+
+    #[test]
+    fn text_cannot_control_the_terminal() {
+        let text = "\x1b[31mä\x1b[0m\x1b]0;title\x07\u{9b}2J\r\n";
+        let rest = "\\u001b]0;title\\u0007\\u009b2J\\u000d\n";
+        assert_eq!(without_escapes(text), format!("\\u001b[31mä\\u001b[0m{rest}"));
+        assert_eq!(with_colours_only(text), format!("\x1b[31mä\x1b[0m{rest}"));
+        let json = without_escapes(&serde_json::to_string(text).unwrap());
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
     }
 
     #[test]

@@ -31,11 +31,13 @@ impl RedisFiles {
         }
     }
 
-    /// The paths to try, in order. As in Redis, `appendonly` decides whether the snapshot or the append-only file
-    /// comes first.
+    /// The paths that can have data, in the order in which Redis tries them. A multi-part append-only file with
+    /// another name is given by its directory.
     pub fn candidates(&self, directory: &Path, appendonly: bool) -> [PathBuf; 3] {
-        let manifest = directory.join(&self.aof_directory).join(format!("{}.manifest", self.aof));
-        let mut paths = [manifest, directory.join(&self.aof), directory.join(&self.snapshot)];
+        let parts = directory.join(&self.aof_directory);
+        let manifest = parts.join(format!("{}.manifest", self.aof));
+        let multi_part = if manifest.exists() { manifest } else { parts };
+        let mut paths = [multi_part, directory.join(&self.aof), directory.join(&self.snapshot)];
         paths.rotate_right(usize::from(!appendonly));
         paths
     }

@@ -163,7 +163,8 @@ impl Node {
         let recovered = recovered.transpose().inspect_err(|_| remove_socket(config))?;
         let has_own_data =
             recovered.as_ref().is_some_and(|it| it.snapshot_bytes + it.aof_bytes > 0);
-        let redis_file = redis_data::find(config, has_own_data);
+        let redis_file =
+            redis_data::find(config, has_own_data).inspect_err(|_| remove_socket(config))?;
         loading.is_importing.store(redis_file.is_some(), Ordering::Release);
         let mut threads = Vec::new();
         for (thread, ready) in starting {

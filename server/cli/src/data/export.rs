@@ -122,6 +122,8 @@ pub(super) fn execute(export: &Export) -> Result<String, Failure> {
     eprint!("{}", incompatible.warning());
     let text = written.summary(&name, started);
     match written.hashes_made_persistent {
+        // Such a file can lack keys that were renamed meanwhile.
+        0 if matches!(written.timing, Timing::Aborted(_)) => Err(format!("{text}Export again").into()),
         0 if is_stream => {
             eprint!("{text}");
             Ok(String::new())

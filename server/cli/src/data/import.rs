@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use clap::Args;
 use percent_encoding::percent_decode_str;
@@ -24,10 +24,13 @@ use super::verify::Verifier;
 use crate::connection::NodeOptions;
 use crate::{Failure, unreadable, usage_error};
 
+const URL_VAR: &str = "VELODROME_IMPORT_URL";
+
 const AFTER_HELP: &str = "\
 Examples:
   velodrome data import redis://10.0.0.5
-  velodrome data import redis://:password@10.0.0.5/0 --pattern 'session:*' --rate 20000
+  VELODROME_IMPORT_URL=redis://:password@10.0.0.5 velodrome data import
+  velodrome data import redis://10.0.0.5/0 --pattern 'session:*' --rate 20000
   velodrome data import redis://10.0.0.5 --resume import.json
   velodrome data import redis://10.0.0.5 --follow
   velodrome data import memcached://10.0.0.6:11211 --keep
@@ -38,7 +41,8 @@ Examples:
 TTLs are preserved. The source can stay in use, but writes to a key that has already been copied
 are missed unless you pass --follow. For a Redis Cluster, import from every primary.
 
-The exit code is 0 only if no key was skipped, rejected or evicted.";
+The exit code is 0 only if no key was skipped, rejected or evicted, and with --follow, if no key was
+written on both sides.";
 
 /// Import keys from a running Redis or memcached, or from an RDB or append-only file, into a node
 #[derive(Args)]
@@ -46,8 +50,9 @@ The exit code is 0 only if no key was skipped, rejected or evicted.";
 pub(super) struct Import {
     /// redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], memcached://HOST[:PORT], or the path of a
     /// dump.rdb, an append-only file, or a directory with them; rediss:// needs --cacert
+    /// [default: the variable VELODROME_IMPORT_URL, which keeps a password off the command line]
     #[arg(value_name = "URL|FILE")]
-    from: String,
+    from: Option<String>,
     /// Import only keys that match this glob pattern, such as 'user:*'
     #[arg(long, value_name = "PATTERN")]
     pattern: Option<String>,
@@ -57,8 +62,8 @@ pub(super) struct Import {
     /// Do not overwrite keys that already exist on the node
     #[arg(long)]
     keep: bool,
-    /// Keep replicating writes from the source Redis until interrupted, so that you can switch your
-    /// applications to the node in the meantime
+    /// Keep replicating writes from the source Redis until interrupted. Keys that another client has
+    /// written on the node stay as they are
     #[arg(long, conflicts_with_all = ["pattern", "rate", "keep", "resume"])]
     follow: bool,
     /// Checkpoint progress in this file, and resume from it if it exists. Redis only; a restart of the
@@ -114,7 +119,11 @@ struct Checkpoint {
 
 /// Runs the import and returns its summary.
 pub(super) fn execute(import: &Import) -> Result<String, Failure> {
-    let url = Url::parse(&import.from);
+    let from = import.from.clone().or_else(|| env::var(URL_VAR).ok().filter(|it| !it.is_empty()));
+    let from = from.ok_or_else(|| {
+        usage_error(format!("specify the source's URL or file, or set {URL_VAR}"))
+    })?;
+    let url = Url::parse(from.trim());
     if import.follow {
         return match &url {
             Some(url) if url.is_redis && url.database.is_none() => follow(url, &import.node),
@@ -143,9 +152,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             ));
         }
         Some(url) => Box::new(Memcached::open(&url.address)?),
-        None if Path::new(&import.from).exists() => {
-            files::open(Path::new(&import.from), import.pattern.clone())?
-        }
+        None if Path::new(&from).exists() => files::open(Path::new(&from), import.pattern.clone())?,
         // Do not echo the argument: it may contain a password.
         None => {
             return Err(usage_error(

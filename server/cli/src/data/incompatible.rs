@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use velodrome_data::file::{Dialect, module_type};
 use velodrome_monitoring::names::printable;
 
-use super::keyspace::library_name;
+use super::keyspace::{library_name, shown_key};
 use crate::table::number;
 
 /// Names that are shown of each kind.
@@ -42,11 +42,10 @@ impl Incompatible {
     /// Whether the key is to be written.
     pub(super) fn admit_key(&mut self, database: u64, name: &[u8], payload: &[u8]) -> bool {
         let Some(module) = module_type(payload) else { return true };
-        let name = match database {
-            0 => printable(name),
-            _ => format!("{} (database {database})", printable(name)),
-        };
-        self.admit(format!("keys that need a module for the type {module}"), name)
+        self.admit(
+            format!("keys that need a module for the type {module}"),
+            shown_key(database, name),
+        )
     }
 
     /// Empty if there are none.

@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use velodrome_data::parse_functions;
+use velodrome_monitoring::names::printable;
 use velodrome_protocol::resp::Value;
 
 use crate::connection::{Connection, RequestError, strings_of, text_of};
@@ -46,6 +47,14 @@ pub(super) fn libraries(connection: &mut Connection) -> Result<Vec<Vec<u8>>, Req
 pub(super) fn library_name(source: &[u8]) -> &[u8] {
     let mut words = source.split(u8::is_ascii_whitespace);
     words.find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default()
+}
+
+/// A key as messages name it.
+pub(super) fn shown_key(database: u64, name: &[u8]) -> String {
+    match database {
+        0 => printable(name),
+        _ => format!("{} (database {database})", printable(name)),
+    }
 }
 
 /// Stands for a key in a set of all keys. With 128 bits, two keys do not collide in practice.

@@ -5,7 +5,7 @@ mod destination;
 mod directory;
 mod export;
 mod failover;
-mod files;
+pub(crate) mod files;
 mod follow;
 mod import;
 pub(crate) mod in_process;

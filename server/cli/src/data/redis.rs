@@ -11,7 +11,7 @@ use super::import::{Source, Url};
 use super::indexes::Index;
 use super::keyspace::{libraries, scan};
 use super::sink::Sink;
-use crate::connection::{Connection, RequestError, TlsOptions, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, TlsOptions, text_of};
 use crate::{Failure, usage_error};
 
 const PORT: u16 = 6379;
@@ -82,6 +82,8 @@ impl Redis {
         let known = connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], has_entry);
         let has_field_expiry = match known {
             Err(failure @ RequestError::Io { .. }) => return Err(source_error(failure)),
+            // Without DUMP, fields would lose their TTLs unnoticed.
+            Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => true,
             // Old and third-party servers may lack COMMAND INFO.
             known => known.unwrap_or(false),
         };
@@ -100,6 +102,12 @@ impl Redis {
     fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
         match libraries(&mut self.connection) {
             Ok(texts) => texts.iter().try_for_each(|text| target.library(text)),
+            Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => {
+                eprintln!(
+                    "This user may not run FUNCTION DUMP, so function libraries are left out."
+                );
+                Ok(())
+            }
             // Only Redis 7.0 and later support functions.
             Err(RequestError::Rejected(_)) => Ok(()),
             Err(failure) => Err(source_error(failure)),
@@ -249,7 +257,7 @@ pub(super) fn source_error(failure: RequestError) -> Failure {
         RequestError::Rejected(text)
             if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") =>
         {
-            "the source requires a valid password: use redis://:PASSWORD@HOST".into()
+            "the source requires a valid password: set VELODROME_IMPORT_URL to redis://:PASSWORD@HOST".into()
         }
         RequestError::Rejected(text) => format!("the source rejected a command: {text}").into(),
     }

@@ -20,7 +20,7 @@ use crate::table::number;
 /// The pipeline is flushed when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Compressed strings from this length on can exceed the limit of a node.
-const LONG_STRING_BYTES: usize = 4 << 10;
+pub(super) const LONG_STRING_BYTES: usize = 4 << 10;
 
 /// A pipelined connection to the target node, with the results so far.
 pub(super) struct Target {
@@ -31,7 +31,7 @@ pub(super) struct Target {
     /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
     /// The longest value that the node accepts; `None` if the user may not ask.
-    value_len_max: Option<usize>,
+    pub(super) value_len_max: Option<usize>,
     /// The evictions in the cluster before the first write; `None` if the user may not ask.
     evictions_before: Option<u64>,
     pub(super) tally: Tally,
@@ -42,7 +42,7 @@ pub(super) struct Target {
 /// Import results, counted by outcome.
 #[derive(Default)]
 pub(super) struct Tally {
-    copied: u64,
+    pub(super) copied: u64,
     /// Function libraries loaded.
     libraries: u64,
     pub(super) indexes: IndexTally,
@@ -98,9 +98,10 @@ impl Target {
     /// Fails if any node has evicted keys since the first write.
     pub(super) fn check_evictions(&mut self) -> Result<(), Failure> {
         self.flush()?;
+        // Asking again would fill the node's audit log with denials.
+        let Some(before) = self.evictions_before else { return Ok(()) };
         let now = evictions(&mut self.connection).map_err(|error| self.failure(error))?;
-        let counts = now.zip(self.evictions_before);
-        match counts.map_or(0, |(now, before)| now.saturating_sub(before)) {
+        match now.map_or(0, |now| now.saturating_sub(before)) {
             0 => Ok(()),
             evicted => Err(format!(
                 "the data does not fit: {} keys were evicted while it was copied. Raise --max-memory or add \
@@ -111,13 +112,20 @@ impl Target {
         }
     }
 
-    fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
+    /// Writes a temporary key or the start of a value, which is no copied key yet. Returns whether it has arrived.
+    pub(super) fn write_uncounted(
+        &mut self,
+        write: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
         self.flush()?;
-        Ok(self.connection.call_with(&[b"EXISTS", key], |reply| reply.as_count())? == 1)
+        let before = self.tally.copied;
+        let sent = write(self).and_then(|()| self.flush());
+        let after = std::mem::replace(&mut self.tally.copied, before);
+        sent.map(|()| after > before)
     }
 
     /// Queues the requests for one key.
-    pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
+    fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
         requests.iter().for_each(|args| encode_command(&mut self.requests, args));
         self.replies_due.push(requests.len());
         if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.flush() }
@@ -195,13 +203,22 @@ impl Sink for Target {
         if !payloads.iter().all(|payload| self.accepts(payload.len())) {
             return Ok(());
         }
-        if self.keep && self.exists(key)? {
-            self.tally.kept += 1;
-            return Ok(());
-        }
         let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
         let requests: Vec<_> = restore_requests(key, &expires_at_ms, &payloads).collect();
-        self.send(&requests.iter().map(<[_; 6]>::as_slice).collect::<Vec<_>>())
+        let mut requests: Vec<&[&[u8]]> = requests.iter().map(<[_; 6]>::as_slice).collect();
+        let if_absent;
+        if self.keep {
+            if_absent = [&requests[0][..4], &[b"ABSTTL"]].concat();
+            requests[0] = &if_absent;
+        }
+        if self.keep && requests.len() > 1 {
+            // Further chunks must not be appended to a key that was there before.
+            if !self.write_uncounted(|it| it.send(&requests[..1]))? {
+                return Ok(());
+            }
+            requests.remove(0);
+        }
+        self.send(&requests)
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
@@ -214,7 +231,7 @@ impl Sink for Target {
             Ok(()) => self.tally.libraries += 1,
             Err(error) if is_transient(&error) => return Err(self.failure(error)),
             Err(RequestError::Rejected(text)) if self.keep && text.ends_with("already exists") => {}
-            Err(RequestError::Rejected(text)) => self.tally.record_rejection(text),
+            Err(RequestError::Rejected(text)) => self.tally.record_rejection(&text),
             Err(failure) => return Err(failure.into()),
         }
         Ok(())
@@ -246,6 +263,9 @@ impl Sink for Target {
             for _ in 0..replies {
                 match self.connection.receive(|reply| Some(*reply != Value::Null)) {
                     Ok(done) => is_new &= done,
+                    Err(RequestError::Rejected(text)) if text.starts_with("BUSYKEY") => {
+                        is_new = false
+                    }
                     // Such an error affects only this key, so the import continues.
                     Err(RequestError::Rejected(text)) if text.starts_with("ERR ") => {
                         rejection = Some(text)
@@ -257,7 +277,7 @@ impl Sink for Target {
                 }
             }
             match rejection {
-                Some(text) => self.tally.record_rejection(text),
+                Some(text) => self.tally.record_rejection(&text),
                 None if is_new => self.tally.copied += 1,
                 None => self.tally.kept += 1,
             }
@@ -290,7 +310,7 @@ fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
 }
 
 impl Tally {
-    fn record_rejection(&mut self, text: String) {
+    pub(super) fn record_rejection(&mut self, text: &str) {
         if self.rejected == 0 {
             self.first_rejection = printable(text.as_bytes());
         }

@@ -8,7 +8,7 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::indexes::{Index, index_names};
-use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
+use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan, shown_key};
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::Connection;
@@ -36,7 +36,7 @@ pub(super) struct Verifier {
     horizon_ms: u64,
 }
 
-struct Expected {
+pub(super) struct Expected {
     digest: Option<u128>,
     expires_at_ms: Option<u64>,
     /// 0 if the source has none.
@@ -74,10 +74,7 @@ impl Verifier {
         let (count, examples) = self.differences.entry(difference.into()).or_default();
         *count += 1;
         if let Some(key) = key.filter(|_| examples.len() < EXAMPLES_MAX) {
-            examples.push(match self.database {
-                0 => key.escape_ascii().to_string(),
-                database => format!("{} (database {database})", key.escape_ascii()),
-            });
+            examples.push(shown_key(self.database, key));
         }
     }
 
@@ -113,8 +110,17 @@ impl Verifier {
 }
 
 impl Expected {
+    /// A value in the RDB format, without the hash fields that expire by `horizon_ms`.
+    pub(super) fn object(
+        (kind, object): (u8, &[u8]),
+        expires_at_ms: Option<u64>,
+        horizon_ms: u64,
+    ) -> Self {
+        Self { digest: digest(kind, object, horizon_ms), expires_at_ms, client_flags: 0 }
+    }
+
     /// How the node's reply to DUMPITEM differs, if it does.
-    fn difference(&self, reply: &Value<'_>, horizon_ms: u64) -> Option<&'static str> {
+    pub(super) fn difference(&self, reply: &Value<'_>, horizon_ms: u64) -> Option<&'static str> {
         let [Value::Bulk(payload), expiry, flags] = reply.items() else {
             let has_expired = self.digest == Some(0)
                 || self.expires_at_ms.is_some_and(|at_ms| at_ms <= wall_ms() + EXPIRY_TOLERANCE_MS);
@@ -159,11 +165,10 @@ impl Sink for Verifier {
     fn object(
         &mut self,
         key: &[u8],
-        (kind, object): (u8, &[u8]),
+        value: (u8, &[u8]),
         expires_at_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        let digest = digest(kind, object, self.horizon_ms);
-        self.expect(key, Expected { digest, expires_at_ms, client_flags: 0 })
+        self.expect(key, Expected::object(value, expires_at_ms, self.horizon_ms))
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {

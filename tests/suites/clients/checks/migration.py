@@ -96,6 +96,7 @@ def write_at_random(server, rng, count):
             f"XREADGROUP GROUP g bob COUNT 1 CLAIM 0 STREAMS x{a} >", f"XDELEX x{a} DELREF IDS 1 1-{b}",
             f"INCREX s{a} UBOUND 15 SATURATE EX 1000", f"HSETEX h{a} XX EX 1000 FIELDS 1 {b} 1", f"SPOP set{a}",
             f"HGETEX h{a} PERSIST FIELDS 1 {b}", f"PFADD p{a} {b}", f"GEOADD z{a} {a} {b} {b}", f"COPY l{a} l{b} DB 1",
+            f"PUBLISH news {b}",
             f"MULTI;INCR s{a};SELECT 1;INCR s{b};SELECT 0;EXEC", f"XADD x{a} MAXLEN ~ 2 LIMIT 200 * f {b}",
         ])  # fmt: skip
         for line in lines.split(";"):
@@ -121,9 +122,8 @@ def follow_across_lost_links(node, redis, rng):
     source.set("doomed", 1)
     with following(node, redis) as follower:
         eventually(lambda: node.client().get("doomed"), WAIT_MAX_S, "the snapshot arrives")
-        # The node rejects the next write, so the key needs a repair.
-        node.client().set("conflict", "text")
-        source.rpush("conflict", "element")
+        # The patterns of SORT may name any key, so its result is repaired.
+        source.pipeline().rpush("unsorted", 2, 1).sort("unsorted", store="sorted").execute()
         write_at_random(redis, rng, 1000)
         eventually(lambda: source.wait(1, 100), WAIT_MAX_S, "the follower acknowledges")
         source.client_kill_filter(_type="replica")
@@ -133,7 +133,7 @@ def follow_across_lost_links(node, redis, rng):
         follower.send_signal(signal.SIGSTOP)
         source.client_kill_filter(_type="replica")
         source.delete("doomed")
-        source.set("large", "x" * 500_000)
+        source.set("large", "x" * 2_000_000, ex=1000)
         write_at_random(redis, rng, 1000)
         follower.send_signal(signal.SIGCONT)
         eventually(lambda: source.info()["sync_full"] == 2, WAIT_MAX_S, "it synchronises again")
@@ -153,16 +153,14 @@ def follow_keeps_keys_that_are_renewed_during_the_snapshot(node):
 
 
 @check
-def follow_swaps_the_keys_that_await_repair(node):
+def follow_moves_keys_between_databases(node):
     with redis_8(node) as redis:
         source = redis.client()
         source.set("moved", 1)
         with following(node, redis):
             eventually(lambda: node.client().get("moved"), WAIT_MAX_S, "the snapshot arrives")
-            node.client().set("conflict", "text")
-            source.pipeline(transaction=False).rpush("conflict", 1).move("moved", 1).swapdb(0, 1).execute()
+            source.pipeline(transaction=False).rpush("list", 1).move("moved", 1).swapdb(0, 1).execute()
             source.pipeline().move("moved", 1).swapdb(0, 1).swapdb(1, 0).execute()
-        equal(source.info()["sync_full"], 1)
 
 
 @check
@@ -287,28 +285,80 @@ def import_append_only_files(node):
 
 
 @check
-def start_loads_the_files_of_redis_once(node):
-    for appendonly in ("yes", "no"):
-        with redis_8(node, "--appendonly", "yes", "--appendfsync", "always") as redis:
+def start_loads_the_newest_files_of_redis_once(node):
+    for name, newest in (("REDIS_8", "AOF"), ("VALKEY", "single AOF"), ("VALKEY", "snapshot")):
+        with peer(node, name, "--appendonly", "yes", "--appendfsync", "always") as redis:
+            source = redis.client()
             write_append_only_file(redis, random.Random(3))
-            redis.client().save()
-            saved = contents(redis)
-            redis.client().set("only in the AOF", 1)
-            expected = contents(redis) if appendonly == "yes" else saved
+            source.save()
+            if newest == "snapshot":
+                source.config_set("appendonly", "no")
+            source.set("only in the newest", 1)
+            if newest == "snapshot":
+                # File times advance in ticks of up to 10 ms.
+                time.sleep(0.02)
+                source.save()
             before = (redis.directory / "dump.rdb").read_bytes()
-            with Node(node.config, ["--appendonly", appendonly]) as loaded:
-                # Its directory has no data of its own yet.
-                loaded.process.kill()
-                shutil.copy(redis.directory / "dump.rdb", loaded.directory)
-                shutil.copytree(redis.directory / "appendonlydir", loaded.directory / "appendonlydir")
-                for _ in range(2):
+            for appendonly in ("yes", "no"):
+                with Node(node.config, ["--appendonly", appendonly]) as loaded:
+                    loaded.process.kill()
+                    for own in loaded.directory.glob("0*"):
+                        own.unlink()
+                    shutil.copytree(redis.directory / "appendonlydir", loaded.directory / "appendonlydir")
+                    shutil.copy2(redis.directory / "dump.rdb", loaded.directory)
+                    if newest == "single AOF":
+                        # As before Redis 7, and with a torn last write.
+                        directory = loaded.directory / "appendonlydir"
+                        parts = [*directory.glob("*.base.*"), *directory.glob("*.incr.aof")]
+                        (loaded.directory / "appendonly.aof").write_bytes(b"".join(it.read_bytes() for it in parts) + b"*2\r\n$3")
+                        shutil.rmtree(directory)
                     loaded.restart()
-                    equal(contents(loaded), expected)
-                loaded.client().flushall()
-                loaded.client().save()
-                loaded.restart()
-                equal(loaded.client().dbsize(), 0)
-                equal((loaded.directory / "dump.rdb").read_bytes(), before)
+                    equal(contents(loaded), contents(redis), f"{newest}, appendonly {appendonly}")
+                    loaded.client().flushall()
+                    loaded.client().save()
+                    loaded.restart()
+                    equal(loaded.client().dbsize(), 0)
+                    equal((loaded.directory / "dump.rdb").read_bytes(), before)
+            if newest == "snapshot":
+                succeeds(node, "import", redis.directory)
+                equal(contents(node), contents(redis))
+
+
+@check
+def start_refuses_data_that_redis_has_since_replaced(node):
+    with redis_8(node) as redis, Node(node.config) as own:
+        own.client().pipeline(transaction=False).set("side", "node").save().execute()
+        own.process.terminate()
+        time.sleep(0.02)
+        redis.client().set("side", "redis")
+        redis.client().save()
+        shutil.copy2(redis.directory / "dump.rdb", own.directory)
+        command = [node.config.velodrome, f"--data-dir={own.directory}", f"--resp-port={own.port}"]
+        command += ["--memcached-port=0", "--http-port=0", "--shards=1"]
+        for _ in range(2):
+            done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=WAIT_MAX_S)
+            assert done.returncode == 5 and "Redis has written" in done.stderr, done.stderr
+        for file in own.directory.glob("0*"):
+            file.unlink()
+        own.restart()
+        equal(own.client().get("side"), b"redis")
+
+
+@check
+def keep_adds_only_missing_keys(node):
+    with redis_8(node) as redis:
+        source, target = redis.client(), node.client()
+        for key in ("long", "long and there"):
+            source.rpush(key, *["x" * 2000] * 5000)
+        source.pipeline().rpush("short", 1).rpush("short and there", 1).execute()
+        target.pipeline().rpush("long and there", 2).rpush("short and there", 2).execute()
+        # The variable keeps the password off the command line.
+        source.config_set("requirepass", "secret")
+        env = os.environ | {"VELODROME_IMPORT_URL": f"redis://:secret@{redis.host}:{redis.port}"}
+        output = subprocess.run(data_command(node, "import", "--keep"), check=True, capture_output=True, text=True, env=env).stdout
+        assert "2 keys copied" in output and "2 not overwritten" in output, output
+        equal([target.lrange(key, 0, -1) for key in ("long and there", "short and there", "short")], [[b"2"], [b"2"], [b"1"]])
+        equal(target.llen("long"), 5000)
 
 
 @check

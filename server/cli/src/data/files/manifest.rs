@@ -1,16 +1,15 @@
 //! Finds the files behind a path. Since Redis 7, an append-only file is a directory whose manifest lists its parts.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use velodrome_config::RedisFiles;
 use velodrome_protocol::resp::inline_words;
 
+use super::newest::DataFile;
 use crate::connection::lossy_string;
 use crate::data::backup::recognise::backup_at;
 use crate::{Failure, usage_error};
-
-/// What Redis's directory can contain. As in Redis, an append-only file takes precedence.
-const DEFAULT_NAMES: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
 
 /// The files to read for `path`, in order.
 pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
@@ -23,13 +22,10 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     if !path.is_dir() {
         return Ok(vec![path.into()]);
     }
-    let entries = fs::read_dir(path).map_err(|error| invalid(error.to_string()))?;
-    let manifests: Vec<PathBuf> =
-        entries.flatten().map(|entry| entry.path()).filter(|it| is_manifest(it)).collect();
-    let by_name = DEFAULT_NAMES.iter().map(|name| path.join(name)).find(|it| it.exists());
-    match (&manifests[..], by_name) {
+    let manifests = manifests_in(path).map_err(|error| invalid(error.to_string()))?;
+    match (&manifests[..], DataFile::newest(path, &RedisFiles::default(), true)?) {
         ([manifest], _) => files(manifest),
-        ([], Some(found)) => files(&found),
+        ([], Some(newest)) => files(&newest.path),
         ([], None) if let Some(backup) = backup_at(path) => {
             let shown = backup.display();
             eprintln!("{shown} is a backup. Its users and scripts need velodrome cluster restore.");
@@ -40,6 +36,16 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
         )),
         _ => Err(invalid("has several manifests: specify one of them".into())),
     }
+}
+
+/// Whether it is a directory with an append-only file in it, or one that cannot be searched for it.
+pub(super) fn has_manifest(path: &Path) -> bool {
+    path.is_dir() && !manifests_in(path).is_ok_and(|it| it.is_empty())
+}
+
+fn manifests_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+    Ok(paths.filter(|it| is_manifest(it)).collect())
 }
 
 fn is_manifest(path: &Path) -> bool {

@@ -5,6 +5,7 @@
 
 mod commands;
 mod manifest;
+pub(crate) mod newest;
 mod replay;
 
 use std::collections::VecDeque;

@@ -16,6 +16,9 @@ use crate::{Failure, usage_error};
 
 /// Interval between REPLCONF ACKs. After a diskless transfer, Redis sends no writes until it gets one.
 const ACK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the follower collects writes for a batch, and so how long a read may block. At 200 transactions a second,
+/// a cluster would stop spreading its primaries.
+pub(super) const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// The source pings every ten seconds, and sends keepalives while it writes the RDB file.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 64 << 10;
@@ -68,7 +71,7 @@ impl Link {
                 reply => _ = reply.map_err(source_error)?,
             }
         }
-        connection.set_read_timeout(ACK_INTERVAL).map_err(source_error)?;
+        connection.set_read_timeout(BATCH_INTERVAL).map_err(source_error)?;
         let (stream, received) = connection.into_parts();
         let mut link = Self {
             stream,

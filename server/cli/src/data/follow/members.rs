@@ -55,7 +55,7 @@ impl<'a> Members<'a> {
                 return Ok(connection);
             }
         }
-        let text = "the cluster does not recover, so writes are missing. Run this command again";
+        let text = "the cluster does not recover, so writes are missing. Empty it, and run this command again";
         Err(format!("{text}. The last error was: {}", cause.text).into())
     }
 }

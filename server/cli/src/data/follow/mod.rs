@@ -3,13 +3,20 @@
 //! A forwarded write can go wrong: the target may reject it, or may already have expired its key. Such a key is repaired.
 //! It is read from the source together with the replication offset, and written when the stream reaches that offset.
 //! So are the keys of writes whose outcome a failover of the target has left unknown.
+//!
+//! No write reaches a key that another client has written on the target (`guard.rs`). So a flush becomes the deletion of
+//! the keys that came from the source, and SWAPDB a full resynchronisation.
 
+mod conflicts;
 mod copied;
+mod guard;
 mod link;
 mod members;
+mod round;
 mod source;
+mod write;
+mod writer;
 
-use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,20 +28,21 @@ use signal_hook::flag;
 use velodrome_data::file::{RdbRecord, split_payload};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::command::{find, keys_of};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Value, encode_command};
+use velodrome_protocol::resp::ArgumentBuffer;
 
 use self::copied::CopiedKeys;
-use self::link::{Command, Link, Position};
-use self::members::Members;
+use self::link::{BATCH_INTERVAL, Command, Link, Position};
 use self::source::{Copies, Key, KeyCopy, Source};
+use self::write::{Item, Kind, Write};
+use self::writer::{BATCH_KEYS_MAX, Writer};
 use super::failover::is_transient;
 use super::import::{Source as _, Url};
-use super::keyspace::scan;
+use super::keyspace::{scan, shown_key};
 use super::progress::Progress;
 use super::rdb::Rdb;
 use super::redis::copy_indexes;
 use super::replication::{is_repeated_message, without_trim_limit};
-use super::sink::{self, RecordLoader, Sink};
+use super::sink::{self, Sink, UNSUPPORTED_TYPE};
 use super::target::Target;
 use crate::connection::{NodeOptions, RequestError};
 use crate::table::number;
@@ -54,21 +62,13 @@ const REPAIR_KEYS_MAX: usize = 500;
 const REPAIR_PAUSE_FACTOR: u32 = 4;
 /// How long keys may keep needing repair after the signal to stop.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// Commands without keys that change data. If one fails, only a snapshot helps.
-const GLOBAL_COMMANDS: [&[u8]; 4] = [b"FLUSHALL", b"FLUSHDB", b"SWAPDB", b"FUNCTION"];
 
 struct Follower<'a> {
     source: Source<'a>,
-    target: Target,
-    members: Members<'a>,
+    writer: Writer<'a>,
     copied: CopiedKeys,
     /// The database that the stream has selected.
     database: u64,
-    /// Changes that have not been sent.
-    requests: Vec<u8>,
-    replies_due: VecDeque<SentChange>,
-    /// Keys that need repair.
-    doubtful: BTreeSet<Key>,
     /// Repairs that wait for their offset.
     repairs: Option<Copies>,
     next_repair: Instant,
@@ -78,26 +78,13 @@ struct Follower<'a> {
     is_stopped: Arc<AtomicBool>,
 }
 
-/// A command or transaction whose replies are due.
-struct SentChange {
-    commands: usize,
-    keys: Vec<Key>,
-    /// It has one of the `GLOBAL_COMMANDS`.
-    is_global: bool,
-}
-
 /// Imports a snapshot, then forwards writes until a signal arrives. Succeeds only if the target then has them all.
 pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
-    let (members, connection) = Members::connect(node)?;
     let mut follower = Follower {
         source: Source::new(url, &node.trust),
-        target: Target::new(connection, false)?,
-        members,
+        writer: Writer::connect(node)?,
         copied: CopiedKeys::default(),
         database: 0,
-        requests: Vec::new(),
-        replies_due: VecDeque::new(),
-        doubtful: BTreeSet::new(),
         repairs: None,
         next_repair: Instant::now(),
         position: None,
@@ -105,8 +92,9 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
         is_stopped: Arc::default(),
     };
     let mut source = follower.source.connect()?;
-    copy_indexes(&mut source, &mut follower.target)?;
-    eprint!("{}", std::mem::take(&mut follower.target.tally.indexes));
+    copy_indexes(&mut source, &mut follower.writer.target)?;
+    let indexes = std::mem::take(&mut follower.writer.target.tally.indexes);
+    eprint!("{indexes}");
     let mut link = Link::open(source, None)?;
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         // The second signal ends the process at once.
@@ -119,21 +107,29 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
     while unstable_links < UNSTABLE_LINKS_MAX {
         let opened = Instant::now();
         if follower.follow_link(&mut link)? {
-            follower.on_target(|it| it.target.check_evictions())?;
+            follower.writer.retrying(Target::check_evictions)?;
+            follower.writer.conflicts.check()?;
+            if indexes.has_failure() {
+                return Err(format!(
+                    "the node has every write, but not every search index.\n{indexes}"
+                )
+                .trim_end()
+                .into());
+            }
             let changes = number(follower.changes);
             return Ok(format!(
                 "Stopped after {changes} changes. The node has every write so far.\n"
             ));
         }
-        unstable_links = if opened.elapsed() < STABLE_AFTER { unstable_links + 1 } else { 0 };
         if link.is_lost {
+            unstable_links = if opened.elapsed() < STABLE_AFTER { unstable_links + 1 } else { 0 };
             eprintln!("The replication link was lost. Reconnecting.");
         }
         drop(link);
         link = follower.reconnect()?;
     }
     Err("the source keeps disconnecting this replica, so writes are missing. Raise its limit, for example with \
-         CONFIG SET client-output-buffer-limit 'replica 0 0 0', and run this command again"
+         CONFIG SET client-output-buffer-limit 'replica 0 0 0', empty the node, and run this command again"
         .into())
 }
 
@@ -155,47 +151,57 @@ impl Follower<'_> {
     /// Returns true if it was stopped and has caught up, and false if it needs a new link.
     fn follow_link(&mut self, link: &mut Link) -> Result<bool, Failure> {
         if link.has_snapshot() {
-            match self.on_target(|it| it.load_snapshot(link)) {
-                Ok(Some(summary)) => eprintln!(
-                    "{summary}Now following: writes are replicated until you stop this command."
+            match self.load_snapshot(link) {
+                Ok(summary) => eprintln!(
+                    "{summary}Now following. To switch, hold the writers, stop this command, and then point them at the node."
                 ),
-                Err(failure) if !link.is_lost => return Err(failure),
-                _ => return Ok(false),
+                Err(_) if link.is_lost => return Ok(false),
+                Err(failure) => return Err(failure),
             }
             self.position = Some(link.position.clone());
         }
         let is_terminal = io::stderr().is_terminal();
-        let (mut reported, mut checked, mut stopped) =
-            (Instant::now(), Instant::now(), None::<Instant>);
+        let (mut reported, mut checked, mut flushed, mut stopped) =
+            (Instant::now(), Instant::now(), Instant::now(), None::<Instant>);
         loop {
-            while let Some(change) = link.next_change()? {
+            while self.position.is_some()
+                && let Some(change) = link.next_change()?
+            {
                 self.queue(&change)?;
                 self.repair_if_due(link.position.offset)?;
             }
-            self.flush()?;
+            if self.writer.has_batch() {
+                if flushed.elapsed() < BATCH_INTERVAL && !link.is_lost {
+                    link.receive();
+                    continue;
+                }
+                self.writer.flush()?;
+                flushed = Instant::now();
+            }
             let Some(position) = &mut self.position else { return Ok(false) };
             position.clone_from(&link.position);
             link.acknowledge();
             if link.is_lost {
                 return Ok(false);
             }
+            let has_doubts = !self.writer.doubtful.is_empty();
             match stopped {
                 // Even without keys, a repair waits for the source's current offset.
                 None if self.is_stopped.load(Ordering::Relaxed) && self.repairs.is_none() => {
                     stopped = Some(Instant::now());
                     self.begin_repair()?;
                 }
-                Some(_) if self.doubtful.is_empty() && self.repairs.is_none() => return Ok(true),
+                Some(_) if !has_doubts && self.repairs.is_none() => return Ok(true),
                 Some(at) if at.elapsed() > STOP_MAX => {
                     return Err("the source is still being written, and some keys may differ: stop its clients first".into());
                 }
-                _ if self.repairs.is_none() && !self.doubtful.is_empty() => self.begin_repair()?,
+                _ if self.repairs.is_none() && has_doubts => self.begin_repair()?,
                 _ => link.receive(),
             }
             self.repair_if_due(link.position.offset)?;
             if checked.elapsed() >= EVICTION_CHECK_INTERVAL {
                 checked = Instant::now();
-                self.on_target(|it| it.target.check_evictions())?;
+                self.writer.on_target(Target::check_evictions)?;
             }
             if reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
                 reported = Instant::now();
@@ -205,238 +211,186 @@ impl Follower<'_> {
         }
     }
 
-    /// Runs a step that uses the target. If a failover interrupts it, reconnects and returns `None`.
-    fn on_target<T>(
-        &mut self,
-        step: impl FnOnce(&mut Self) -> Result<T, Failure>,
-    ) -> Result<Option<T>, Failure> {
-        let mut cause = match step(self) {
-            Ok(result) => return Ok(Some(result)),
-            Err(cause) => cause,
-        };
-        while self.target.is_interrupted {
-            self.target.resume(self.members.reconnect(cause)?);
-            match self.target.select(self.database) {
-                Ok(()) => return Ok(None),
-                Err(next) => cause = next,
-            }
-        }
-        Err(cause)
-    }
-
     /// Returns the summary.
     fn load_snapshot(&mut self, link: &mut Link) -> Result<String, Failure> {
-        let unwritten = self.repairs.take().into_iter().flat_map(|it| it.keys).map(|it| it.key);
-        self.copied.begin_snapshot(unwritten.chain(std::mem::take(&mut self.doubtful)));
-        (self.position, self.database) = (None, 0);
-        self.target.flush()?;
-        self.target.tally = Default::default();
+        self.writer.flush()?;
+        self.writer.doubtful.append(&mut self.writer.in_repair);
+        let unrepaired = std::mem::take(&mut self.writer.doubtful);
+        unrepaired.iter().for_each(|key| self.copied.record_unrepaired(key));
+        self.copied.mark_stale(None);
+        (self.position, self.repairs, self.database) = (None, None, 0);
+        self.writer.target.tally = Default::default();
         let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
         let (mut progress, mut database) = (Progress::new(rdb.count()), 0);
-        let mut loader = RecordLoader::default();
-        while rdb.read_page(|record| {
-            match record {
-                RdbRecord::Database(number) => database = *number,
-                // A source that is itself a replica does not begin its stream with SELECT.
-                RdbRecord::Field { name, value } if name == b"repl-stream-db" => {
-                    self.database = sink::number(value, "repl-stream-db")?;
-                }
-                _ => self.copied.record_copy(database, record),
-            }
-            loader.load(record, &mut self.target)
-        })? {
-            progress.report_if_due(self.target.handled());
+        while rdb.read_page(|record| self.load(record, &mut database))? {
+            progress.report_if_due(self.writer.target.handled());
         }
-        let summary = self.target.finish(progress.started.elapsed())?;
         self.delete_stale_keys()?;
-        self.target.select(self.database)?;
-        Ok(summary)
+        self.writer.guard.adopts_equal_keys = false;
+        self.writer.retrying(|target| target.finish(progress.started.elapsed()))
     }
 
-    /// Deletes what the source deleted while the link was down. Keys that only applications wrote to the target stay.
+    fn load(&mut self, record: &RdbRecord<'_>, database: &mut u64) -> Result<(), Failure> {
+        match record {
+            RdbRecord::Database(number) => *database = *number,
+            // A source that is itself a replica does not begin its stream with SELECT.
+            RdbRecord::Field { name, value } if name == b"repl-stream-db" => {
+                self.database = sink::number(value, "repl-stream-db")?;
+            }
+            RdbRecord::Function(text) => self.writer.retrying(|target| target.library(text))?,
+            RdbRecord::Key { object: None, .. } => self.writer.target.skip(UNSUPPORTED_TYPE.into()),
+            RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } => {
+                let item =
+                    Item { kind: *kind, object: object.to_vec(), expires_at_ms: *expires_at_ms };
+                let write = self.copied.record_copy((*database, name.to_vec()), item);
+                if expires_at_ms.is_none_or(|at_ms| at_ms > wall_ms()) {
+                    return self.writer.queue_copy(write);
+                }
+                self.writer.target.skip_expired();
+                self.writer.queue(Write::deletion(*database, name, false))?;
+            }
+            RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
+        }
+        Ok(())
+    }
+
+    /// Deletes what the source has flushed, or has deleted while the link was down.
     fn delete_stale_keys(&mut self) -> Result<(), Failure> {
+        self.writer.flush()?;
         for database in self.copied.databases_with_stale_keys() {
-            self.target.select(database)?;
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
-                let page = scan(&mut self.target.connection, &from, "*");
-                let (next, names) = page.map_err(|error| self.target.failure(error))?;
-                for name in names.iter().filter(|name| self.copied.is_stale(database, name)) {
-                    self.target.send(&[&[b"UNLINK", name]])?;
-                }
-                self.target.flush()?;
+                let (next, names) = self.writer.retrying(|target| {
+                    target.select(database)?;
+                    scan(&mut target.connection, &from, "*").map_err(|error| target.failure(error))
+                })?;
+                let deletion = |name: &Vec<u8>| self.copied.deletion(database, name, wall_ms());
+                names.iter().filter_map(deletion).try_for_each(|it| self.writer.queue(it))?;
                 cursor = (next != "0").then_some(next);
             }
         }
         self.copied.forget_stale_keys();
-        Ok(())
+        self.writer.flush()
     }
 
-    /// Adds a command or transaction to the pipeline.
+    /// Adds a command or transaction to the batch.
     fn queue(&mut self, change: &[Command]) -> Result<(), Failure> {
-        let (database_before, mut all_keys) = (self.database, Vec::new());
-        let mut commands = 0;
-        for command in change {
-            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            let mut request = ArgumentBuffer::default();
-            request.push(args.iter().copied());
-            if is_repeated_message(request.all()) {
-                continue;
-            }
-            commands += 1;
-            let exact = without_trim_limit(request.all());
-            let sent: Vec<&[u8]> = exact.as_ref().unwrap_or(&request).all().iter().collect();
-            encode_command(&mut self.requests, &sent);
-            let names = match find(args[0]) {
-                Some(_) => names_of_keys(request.all()),
-                None => self.source.keys_of(command)?,
-            };
-            let parse = |number: &[u8]| sink::number::<u64>(number, "database numbers");
-            match args[..] {
-                [b"SELECT", database] => self.database = parse(database)?,
-                // The repair notes the key in its new database.
-                [b"MOVE", name, database] => {
-                    _ = self.doubtful.insert((parse(database)?, name.into()))
-                }
-                [b"SWAPDB", one, other] => {
-                    self.swap_databases([parse(one)?, parse(other)?], &mut all_keys)
-                }
-                [b"COPY", _, name, ref options @ ..] => {
-                    for option in options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB"))
-                    {
-                        self.doubtful.insert((parse(option[1])?, name.into()));
-                    }
-                }
-                _ => {}
-            }
-            let is_doubtful = self.copied.record_write(self.database, command, &names, wall_ms());
-            let keys: Vec<Key> = names.into_iter().map(|name| (self.database, name)).collect();
-            // A value that is derived from a wrong one is wrong.
-            let is_derived = keys.len() > 1 && keys.iter().any(|key| self.needs_repair(key));
-            if is_doubtful || is_derived {
-                self.doubtful.extend(keys.iter().cloned());
-            }
-            all_keys.extend(keys);
-        }
         self.changes += u64::from(change.first().is_some_and(|it| it[0] != b"SELECT"));
-        let is_global = change.iter().any(|it| GLOBAL_COMMANDS.contains(&it[0].as_slice()));
-        self.replies_due.push_back(SentChange { commands, keys: all_keys, is_global });
-        // An aborted transaction would not select its database.
-        if change.len() > 1 && self.database != database_before {
-            self.queue(&[vec![b"SELECT".to_vec(), self.database.to_string().into_bytes()]])?;
+        for (at, command) in change.iter().enumerate() {
+            match (command[0].as_slice(), &command[1..]) {
+                (b"MULTI" | b"EXEC", _) => {}
+                (b"SELECT", [database]) => self.database = database_of(database)?,
+                (name @ (b"FLUSHALL" | b"FLUSHDB"), _) => {
+                    self.copied.mark_stale((name == b"FLUSHDB").then_some(self.database));
+                    self.delete_stale_keys()?;
+                }
+                (b"SWAPDB", _) => {
+                    eprintln!("The source has swapped two databases. Synchronising again.");
+                    self.position = None;
+                    break;
+                }
+                // The last command of a transaction is EXEC.
+                _ => self.queue_command(command, at + 2 < change.len())?,
+            }
         }
         Ok(())
     }
 
-    /// Follows SWAPDB with the keys that may be wrong: those of `this_change`, and earlier ones.
-    fn swap_databases(&mut self, [one, other]: [u64; 2], this_change: &mut [Key]) {
-        let swap = |(database, _): &mut Key| match *database {
-            it if it == one => *database = other,
-            it if it == other => *database = one,
-            _ => {}
-        };
-        let unwritten = self.repairs.iter().flat_map(|it| &it.keys).map(|it| it.key.clone());
-        let mut doubtful: Vec<Key> = unwritten.chain(std::mem::take(&mut self.doubtful)).collect();
-        let sent = self.replies_due.iter_mut().flat_map(|it| &mut it.keys);
-        sent.chain(this_change).chain(&mut doubtful).for_each(swap);
-        self.doubtful.extend(doubtful);
-    }
-
-    /// Sends the pipeline, and notes the changes that the target may lack.
-    fn flush(&mut self) -> Result<(), Failure> {
-        self.on_target(Self::exchange)?;
-        // These were under way when the connection was lost.
-        std::mem::take(&mut self.replies_due).into_iter().for_each(|change| self.doubt(change));
-        if self.position.is_some() {
-            self.copied.confirm();
+    fn queue_command(&mut self, command: &Command, joins_next: bool) -> Result<(), Failure> {
+        let mut request = ArgumentBuffer::default();
+        request.push(command.iter().map(Vec::as_slice));
+        if is_repeated_message(request.all()) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn exchange(&mut self) -> Result<(), Failure> {
-        let sent = self.target.connection.send(&std::mem::take(&mut self.requests));
-        sent.map_err(|error| self.target.failure(error))?;
-        let mut has_rejection = false;
-        while let Some(SentChange { commands, keys, .. }) = self.replies_due.front() {
-            // Later changes may have read what a rejected one should have written.
-            let mut is_doubtful = has_rejection
-                && keys.len() > 1
-                && keys.iter().any(|key| self.doubtful.contains(key));
-            for _ in 0..*commands {
-                let is_error = |item: &Value<'_>| matches!(item, Value::Error(_));
-                match self.target.connection.receive(|it| Some(it.items().iter().any(is_error))) {
-                    Ok(has_error) => is_doubtful |= has_error,
-                    Err(error @ RequestError::Io { .. }) => return Err(self.target.failure(error)),
-                    Err(error) if is_transient(&error) || !keys.is_empty() => is_doubtful = true,
-                    Err(RequestError::Rejected(text)) => {
-                        return Err(format!("the node rejected a change: {text}").into());
-                    }
+        let mut write = Write { joins_next, ..Write::new(self.database, Vec::new(), Kind::Update) };
+        let is_known = find(&command[0]).is_some();
+        for (name, flags) in keys_of(request.all()).into_iter().flatten() {
+            let keys = if flags.contains(&"RO") { &mut write.read } else { &mut write.written };
+            keys.push((self.database, name.to_vec()));
+        }
+        if !is_known {
+            let names = self.source.keys_of(command)?;
+            write.written.extend(names.into_iter().map(|name| (self.database, name)));
+        }
+        match (command[0].as_slice(), &command[1..]) {
+            (b"MOVE", [name, database]) => {
+                write.written.push((database_of(database)?, name.clone()))
+            }
+            (b"COPY", [_, name, options @ ..]) => {
+                for option in options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB")) {
+                    write.written = vec![(database_of(&option[1])?, name.clone())];
                 }
             }
-            if let Some(change) = self.replies_due.pop_front().filter(|_| is_doubtful) {
-                has_rejection = true;
-                self.doubt(change);
-            }
+            (b"PUBLISH" | b"SPUBLISH", _) => {}
+            _ if write.written.is_empty() => return self.send_keyless(command),
+            _ => {}
         }
+        self.copied.record_write(command, &mut write, wall_ms());
+        // The keys of a write that is not sent are repaired.
+        let len_max = self.writer.target.value_len_max.unwrap_or(usize::MAX);
+        let fits =
+            write.keys().count() <= BATCH_KEYS_MAX && command.iter().all(|it| it.len() <= len_max);
+        if is_known && fits {
+            let exact = without_trim_limit(request.all());
+            write.push(&exact.as_ref().unwrap_or(&request).all().iter().collect::<Vec<_>>());
+        }
+        self.writer.queue(write)
+    }
+
+    /// Sends a command that writes no key, such as FUNCTION LOAD.
+    fn send_keyless(&mut self, command: &Command) -> Result<(), Failure> {
+        self.writer.flush()?;
+        let sent = self.writer.on_target(|target| {
+            target.select(self.database)?;
+            target.connection.call_with(command, |_| Some(())).map_err(|error| match error {
+                RequestError::Rejected(ref text) if !is_transient(&error) => {
+                    format!("the node rejected a change: {text}").into()
+                }
+                error => target.failure(error),
+            })
+        })?;
+        // Only a snapshot has the libraries.
+        self.position.take_if(|_| sent.is_none() && command[0] == b"FUNCTION");
         Ok(())
-    }
-
-    fn doubt(&mut self, change: SentChange) {
-        self.doubtful.extend(change.keys);
-        self.position.take_if(|_| change.is_global);
-    }
-
-    fn needs_repair(&self, key: &Key) -> bool {
-        self.doubtful.contains(key)
-            || self.repairs.iter().flat_map(|it| &it.keys).any(|copy| copy.key == *key)
     }
 
     fn begin_repair(&mut self) -> Result<(), Failure> {
         thread::sleep(self.next_repair.saturating_duration_since(Instant::now()));
-        let keys: Vec<Key> =
-            std::iter::from_fn(|| self.doubtful.pop_first()).take(REPAIR_KEYS_MAX).collect();
-        let started = Instant::now();
+        let doubtful = std::iter::from_fn(|| self.writer.doubtful.pop_first());
+        let (keys, started): (Vec<Key>, _) =
+            (doubtful.take(REPAIR_KEYS_MAX).collect(), Instant::now());
         self.repairs = Some(self.source.copy(&keys)?);
+        self.writer.in_repair.extend(keys);
         self.next_repair = Instant::now() + started.elapsed() * REPAIR_PAUSE_FACTOR;
         Ok(())
     }
 
     fn repair_if_due(&mut self, offset: u64) -> Result<(), Failure> {
         let Some(repairs) = self.repairs.take_if(|it| it.offset <= offset) else { return Ok(()) };
-        self.flush()?;
-        let keys: Vec<Key> = repairs.keys.iter().map(|it| it.key.clone()).collect();
-        if self.on_target(|it| it.repair(repairs))?.is_none() {
-            self.doubtful.extend(keys);
-        }
-        Ok(())
-    }
-
-    fn repair(&mut self, repairs: Copies) -> Result<(), Failure> {
-        let mut selected = self.database;
+        self.writer.flush()?;
+        self.writer.in_repair.clear();
         for KeyCopy { key, payload, expires_at_ms } in repairs.keys {
-            self.doubtful.remove(&key);
-            let (database, name) = key;
-            if std::mem::replace(&mut selected, database) != database {
-                self.target.select(database)?;
-            }
+            self.writer.doubtful.remove(&key);
             let Some(payload) = payload else {
-                self.target.send(&[&[b"UNLINK", &name]])?;
+                self.copied.remove(&key);
+                self.writer.queue(Write::deletion(key.0, &key.1, true))?;
                 continue;
             };
-            let invalid = || {
-                usage_error(format!("the source sent an invalid DUMP of {}", name.escape_ascii()))
-            };
-            let (kind, object) = split_payload(&payload).ok_or_else(invalid)?;
-            self.target.object(&name, (kind, object), expires_at_ms)?;
-            let record = RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) };
-            self.copied.record_copy(database, &record);
+            let (kind, object) = split_payload(&payload).ok_or_else(|| {
+                usage_error(format!(
+                    "the source sent an invalid DUMP of {}",
+                    shown_key(key.0, &key.1)
+                ))
+            })?;
+            let write =
+                self.copied.record_copy(key, Item { kind, object: object.into(), expires_at_ms });
+            self.writer.queue_copy(Write { is_requested: true, ..write })?;
         }
-        self.target.select(self.database)?;
-        self.target.finish(Duration::ZERO).map(drop)
+        self.writer.flush()?;
+        self.writer.retrying(|target| target.finish(Duration::ZERO)).map(drop)
     }
 }
 
-/// The keys of a command that Velodrome knows.
-fn names_of_keys(args: Args<'_>) -> Vec<Vec<u8>> {
-    keys_of(args).into_iter().flatten().map(|(name, _)| name.to_vec()).collect()
+fn database_of(number: &[u8]) -> Result<u64, Failure> {
+    sink::number(number, "database numbers")
 }
