@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::circle::Circle;
 use crate::colocation::{Colocation, MoveEnd, Relocated};
 use crate::databases::Databases;
-use crate::flags::{Flags, NodeFlags};
+use crate::flags::{COMPLETE_AOF, Flags, NodeFlags};
 use crate::growth::{Candidate, Growth, drop_standbys};
 use crate::indexes::{IndexDefinitions, IndexEdit};
 use crate::limits::{
@@ -24,14 +24,14 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal, Version};
-use crate::settings::{COLOCATE_DATABASES, Settings, SettingsEdit, UNCLEAN_FAILOVER};
+use crate::settings::{COLOCATE_DATABASES, REPLICAS, Settings, SettingsEdit};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 use crate::weights::Weights;
 
 /// What a node advertises when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// `--node-id`, or a random name.
+    /// `--node-id`, or a generated name.
     pub name: String,
     /// Its id and current incarnation.
     pub member: Member,
@@ -375,7 +375,7 @@ impl Cluster {
             Change::Replicas(replicas) if (1..=COPIES_MAX).contains(&replicas) => {
                 self.layout.copies = replicas;
                 // As a setting too, so that it replaces each node's `--replicas`.
-                let value = [("replicas".to_owned(), replicas.to_string())];
+                let value = [(REPLICAS.to_owned(), replicas.to_string())];
                 self.apply_change(Change::Settings(SettingsEdit::Set(value.into())));
                 self.update_placement()
             }
@@ -539,19 +539,20 @@ impl Cluster {
         (self.is_together() && !state.is_down).then_some(&state.info)
     }
 
-    /// Whether groups go on without this node's replicas once it has been down for long, even if that
-    /// loses acknowledged writes. Only then must the node stop serving when it is cut off. By default
-    /// that holds for a pure cache: fewer than three replicas, and no persistence.
+    /// A fact that a node has reported last, in any incarnation (`crate::flags`).
     #[must_use]
-    pub fn allows_unclean_failover(&self, node: NodeId) -> bool {
-        match self.settings.as_ref().and_then(|it| it.get(UNCLEAN_FAILOVER)) {
-            Some("yes") => true,
-            Some("auto") | None => {
-                self.layout.copies < 3
-                    && self.nodes.get(&node).is_some_and(|it| !it.info.is_durable)
-            }
-            Some(_) => false,
-        }
+    pub fn reported(&self, node: NodeId, fact: &str) -> Option<&String> {
+        self.flags.as_ref()?.last_of(node)?.own.get(fact)
+    }
+
+    /// Whether a replica's successor has every write that the replica has acknowledged. A snapshot
+    /// may be hours old, and a reboot loses what was not synced.
+    pub(crate) fn has_all_writes(&self, heir: Member, replica: Member) -> bool {
+        let since = || {
+            let fact = self.flags.as_ref()?.of(heir)?.own.get(COMPLETE_AOF)?;
+            fact.split(' ').next()?.parse::<u64>().ok()
+        };
+        heir == replica || since().is_some_and(|since| since <= replica.incarnation)
     }
 
     /// Whether no group has had replicas yet.

@@ -4,6 +4,9 @@
 //! - It begins with the value of the first member that reports one.
 //! - It changes once all members are up and agree.
 //! - A database is kept as soon as one member asks for that, because eviction cannot be undone.
+//!
+//! A member also reports *facts* about itself here, whose names begin with `@`. Every release stores
+//! them, so they need no feature.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +17,20 @@ use crate::node::NodeId;
 use crate::replication::Member;
 use crate::settings::{KEEP_DATABASES, Settings, SettingsEdit, Values};
 
+/// A fact: the member's shards know that unclean failovers are on, and so stop when they are cut off.
+/// The value is `Cluster::unclean_failover_since`.
+pub const UNCLEAN_CONFIRMED: &str = "@unclean-failover";
+/// A fact: the member's append-only log has every write that it has acknowledged, from the incarnation
+/// in the first word on.
+pub const COMPLETE_AOF: &str = "@complete-aof";
+
 /// The cluster-wide settings in a node's flags, environment and file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFlags {
     /// Those that all nodes must share, including defaults.
     pub shared: Values,
-    /// The others, without defaults. They apply to the node while the cluster has no value.
+    /// The others, without defaults. They apply to the node while the cluster has no value. The
+    /// node's facts are here too.
     pub own: Values,
 }
 
@@ -38,6 +49,11 @@ impl Flags {
     #[must_use]
     pub fn of(&self, member: Member) -> Option<&NodeFlags> {
         self.nodes.get(&member.node).filter(|(it, _)| *it == member).map(|(_, flags)| flags)
+    }
+
+    /// The flags that any incarnation of a node has reported last.
+    pub(crate) fn last_of(&self, node: NodeId) -> Option<&NodeFlags> {
+        self.nodes.get(&node).map(|(_, flags)| flags)
     }
 
     /// Whether the cluster's value of a setting follows the flags.

@@ -24,6 +24,7 @@
 pub mod planner;
 // Which replicas are in sync.
 #[doc(hidden)]
+mod unclean;
 pub mod vitals;
 // Moves a sole primary to its clients.
 #[doc(hidden)]

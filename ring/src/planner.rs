@@ -12,8 +12,8 @@
 //! 6. A surplus replica is removed.
 //!
 //! **Silence is not death.** A node that is down may be serving behind a partition, or rebooting with
-//! its disk. A group that has lost its majority therefore waits until a majority of its replicas has
-//! reported data, or until every missing one has returned empty or is forgotten. Only
+//! its disk. A group that has lost its majority therefore waits until a majority of its replicas is
+//! back with all writes that they acknowledged, or until every missing one has returned empty or is forgotten. Only
 //! `Cluster::allows_unclean_failover` lets it go on without a silent replica.
 //!
 //! Every proposal names the revision that it was planned for, so duplicates are harmless.
@@ -278,7 +278,10 @@ impl Planner {
             return is_late.then_some(Proposal::Seal { revision });
         }
         let recovered = view.recovered()?;
-        let is_complete = recovered.len() >= configuration.reports_needed();
+        let is_complete = match replicas.iter().any(|it| view.is_silent(*it)) {
+            true => view.is_conclusive(&recovered),
+            false => recovered.len() >= configuration.reports_needed(),
+        };
         let replicas = match recovered.is_empty() {
             true => Some(view.live_targets()).filter(|it| !it.is_empty())?,
             false => view.replica_set_of(&recovered),
@@ -348,7 +351,7 @@ impl<'a> GroupView<'a> {
         let (mut all, mut has_silent) = (Vec::new(), false);
         for &former in &self.configuration.copies {
             let Some(current) = self.cluster.heir(former) else { continue };
-            // Until then even a majority waits, because its disks may have lost their last writes.
+            // Until then even a majority waits, because it may lack writes at level `One`.
             if self.cluster.nodes[&current.node].is_replaced {
                 has_silent |= !self.is_given_up(current.node);
                 continue;
@@ -364,7 +367,18 @@ impl<'a> GroupView<'a> {
         all.sort_unstable_by_key(|it| Reverse((it.position, is_target(it), it.current, it.former)));
         // Two replicas may be earlier incarnations of the same node.
         all.dedup_by_key(|it| it.current);
-        (!has_silent || all.len() >= self.configuration.reports_needed()).then_some(all)
+        (!has_silent || self.is_conclusive(&all)).then_some(all)
+    }
+
+    /// Whether a replica's data may still exist, on a node that has been down for long.
+    fn is_silent(&self, replica: Member) -> bool {
+        self.cluster.heir(replica).is_some_and(|it| self.cluster.nodes[&it.node].is_replaced)
+    }
+
+    /// Whether one of these has every acknowledged write, whatever the other replicas have.
+    fn is_conclusive(&self, recovered: &[Recovered]) -> bool {
+        let is_whole = |it: &&Recovered| self.cluster.has_all_writes(it.current, it.former);
+        recovered.iter().filter(is_whole).count() >= self.configuration.reports_needed()
     }
 
     /// A disk may have lost acknowledged writes, so the replicas that lag should be enough to complete

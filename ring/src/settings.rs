@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 pub const KEEP_DATABASES: &str = "keep-databases";
 /// The databases whose keys share a slot, in the same form.
 pub const COLOCATE_DATABASES: &str = "colocate-databases";
-/// `yes`, `no` or `auto`; see `Cluster::allows_unclean_failover`.
+/// The replication factor, once it has been changed.
+pub(crate) const REPLICAS: &str = "replicas";
+/// `yes`, `no` or `auto`; see `crate::unclean`.
 pub const UNCLEAN_FAILOVER: &str = "unclean-failover";
 
 /// Values as text, by the name of their setting.
@@ -57,6 +59,11 @@ impl Settings {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|entry| entry.value.as_str())
+    }
+
+    /// The cluster revision that set a setting; 0 if it has no value.
+    pub(crate) fn revision_of(&self, name: &str) -> u64 {
+        self.0.get(name).map_or(0, |entry| entry.revision)
     }
 
     /// All values.

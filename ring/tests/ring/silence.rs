@@ -2,11 +2,12 @@
 
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
+use velodrome_ring::flags::{COMPLETE_AOF, NodeFlags, UNCLEAN_CONFIRMED};
 use velodrome_ring::planner::{Planner, REPLACE_AFTER_MS};
 use velodrome_ring::replication::{Member, Proposal, Version};
 use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER};
 
-use self::Fate::{Empty, Forgotten, Rebooted, Running, Silent};
+use self::Fate::{Empty, Forgotten, Outdated, Rebooted, Running, Silent, Unaware};
 use self::Outcome::{Clean, Unclean, Waits};
 
 /// What has become of a replica's node.
@@ -15,8 +16,12 @@ enum Fate {
     Running,
     /// Down for longer than any timeout.
     Silent,
-    /// It has returned with its data.
+    /// The same, and it was cut off before it heard of the setting.
+    Unaware,
+    /// It has returned with all that it has acknowledged.
     Rebooted,
+    /// It has returned with a snapshot, or with a log whose end a reboot may have lost.
+    Outdated,
     /// It has returned without.
     Empty,
     Forgotten,
@@ -41,6 +46,16 @@ fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
     let values = [(UNCLEAN_FAILOVER.to_owned(), setting.to_owned())];
     cluster.apply(Change::Settings(SettingsEdit::Set(values.into())));
     (0..7).for_each(|node| _ = cluster.apply(join(member(node, 1))));
+    let report = |cluster: &mut Cluster, member, complete_since: u64| {
+        let mut flags = NodeFlags::default();
+        flags.own.insert(COMPLETE_AOF.into(), format!("{complete_since} any"));
+        let since = cluster.unclean_failover_since();
+        flags.own.extend(since.map(|it| (UNCLEAN_CONFIRMED.into(), it.to_string())));
+        cluster.apply(Change::Flags(member, flags));
+    };
+    for node in (0..7).filter(|node| fates.get(*node) != Some(&Unaware)) {
+        report(&mut cluster, member(node, 1), 1);
+    }
     let copies = (0..fates.len()).map(|node| member(node, 1)).collect();
     cluster.apply(Change::Groups(vec![(0, Proposal::Appoint { revision: 1, copies })]));
     let mut reports = Vec::new();
@@ -48,9 +63,10 @@ fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
         let (former, next) = (member(node, 1), member(node, 2));
         match fate {
             Running => reports.push((former, Version::new(2, 9))),
-            Silent => _ = cluster.apply(Change::Down { member: former, is_down: true }),
-            Rebooted | Empty => {
+            Silent | Unaware => _ = cluster.apply(Change::Down { member: former, is_down: true }),
+            Rebooted | Outdated | Empty => {
                 cluster.apply(join(next));
+                report(&mut cluster, next, if *fate == Outdated { 2 } else { 1 });
                 reports.push((next, if *fate == Empty { Version(0) } else { Version::new(2, 9) }));
             }
             Forgotten => _ = cluster.apply(Change::Forget(former.node)),
@@ -75,7 +91,7 @@ fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
 #[test]
 fn silent_replicas_are_waited_for_unless_unclean_failovers_are_allowed() {
     // The outcomes by default, and with the setting on.
-    let cases: [(&[Fate], bool, [Outcome; 2]); 17] = [
+    let cases: [(&[Fate], bool, [Outcome; 2]); 24] = [
         (&[Silent, Running, Running], false, [Clean, Clean]),
         (&[Silent, Silent, Running], false, [Waits, Unclean]),
         (&[Silent, Silent, Silent], true, [Waits, Unclean]),
@@ -92,8 +108,15 @@ fn silent_replicas_are_waited_for_unless_unclean_failovers_are_allowed() {
         (&[Silent, Silent, Silent, Running, Running], false, [Waits, Unclean]),
         (&[Silent, Running], true, [Clean, Clean]),
         (&[Silent], true, [Waits, Unclean]),
+        (&[Silent, Outdated, Outdated], true, [Waits, Unclean]),
+        (&[Silent, Outdated, Running], true, [Waits, Unclean]),
+        (&[Outdated, Outdated, Outdated], true, [Clean, Clean]),
+        (&[Unaware, Silent, Running], false, [Waits, Waits]),
+        (&[Unaware], false, [Waits, Waits]),
+        (&[Silent, Running], false, [Clean, Clean]),
+        (&[Running, Silent], false, [Clean, Clean]),
+        (&[Silent, Silent], false, [Waits, Unclean]),
         // A pure cache.
-        (&[Silent, Silent], false, [Unclean, Unclean]),
         (&[Silent], false, [Unclean, Unclean]),
     ];
     for (fates, is_durable, expected) in cases {

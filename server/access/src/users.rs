@@ -6,7 +6,7 @@
 //! In a cluster all nodes share one list: the control thread commits each new list through Raft and
 //! installs it here. Until the first change, each node uses the users of its own configuration.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -99,21 +99,46 @@ impl Users {
     /// if the file does not define it.
     fn replace(&mut self, text: &str) -> Result<(), String> {
         self.users.retain(|name, _| &**name == DEFAULT);
-        let mut seen = HashSet::new();
-        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-            let mut words = line.split_whitespace();
-            let added = match (words.next(), words.next()) {
-                (None, _) => continue,
-                (Some(word), _) if word.starts_with('#') => continue,
-                (Some("user"), Some(name)) if !seen.insert(name) => {
-                    Err(format!("user '{name}' is defined twice: remove one of the lines"))
-                }
-                (Some("user"), Some(name)) => self.set(name, std::iter::once("reset").chain(words)),
-                _ => Err("expected `user NAME RULES`, as ACL LIST shows it".to_owned()),
-            };
-            added.map_err(|error| format!("line {}: {error}", index + 1))?;
+        crate::acl_file::parse(text)?.into_iter().for_each(|user| self.put(user));
+        Ok(())
+    }
+
+    /// Loads an ACL file. With `keeps_password`, the file cannot remove the default user's password:
+    /// ACL SAVE writes `nopass` on a node that has none yet.
+    ///
+    /// # Errors
+    /// As for [`Users::edit`].
+    pub fn load(&mut self, file: &str, keeps_password: bool) -> Result<(), String> {
+        let before = self.default_user().clone();
+        self.edit(&Edit::Load, file)?;
+        if keeps_password && !before.is_nopass && self.anonymous_user().is_some() {
+            self.copy_login(&before);
         }
         Ok(())
+    }
+
+    /// If the default user is open here and not in `other`, it logs in as there. If it then cannot,
+    /// the users that only `other` has are added, so that clients are not locked out.
+    pub fn protect_like(&mut self, other: &Users) {
+        if self.anonymous_user().is_some() && other.anonymous_user().is_none() {
+            self.copy_login(other.default_user());
+            let default = other.default_user();
+            let is_locked = !default.is_enabled || default.passwords().len() == 0;
+            for (name, user) in other.users.iter().filter(|_| is_locked) {
+                self.users.entry(name.clone()).or_insert_with(|| user.clone());
+            }
+        }
+    }
+
+    /// Gives the default user the passwords of another, and turns it off if that one is.
+    fn copy_login(&mut self, from: &User) {
+        let mut rules = vec!["resetpass".to_owned()];
+        rules.extend(from.flags().map(str::to_owned));
+        rules.extend(from.passwords().map(|hash| format!("#{hash}")));
+        let mut user = User::clone(self.default_user());
+        // It fails only past the size limit, when all rules have been applied.
+        let _ = user.apply_rules(rules.iter().map(String::as_str));
+        self.put(user);
     }
 
     /// Builds the users from the cluster's list. A user whose rules this version cannot parse gets
@@ -249,12 +274,54 @@ impl Users {
     }
 }
 
+/// The settings that define a node's users.
+#[derive(Clone, Default)]
+pub struct UserSettings {
+    /// `requirepass`.
+    pub password: Option<String>,
+    /// The content of `aclfile`, as last loaded or saved.
+    pub file: Option<String>,
+}
+
+impl UserSettings {
+    /// The users of a standalone node that starts with them.
+    pub fn users(&self) -> Users {
+        let mut users = Users::with_password(self.password.as_deref());
+        if let Some(file) = &self.file
+            && let Err(error) = self.edit(&mut users, &Edit::Load, file)
+        {
+            tracing::error!(error, "the ACL file cannot be applied");
+        }
+        users
+    }
+
+    /// Whether they leave no access without a password.
+    pub fn protects_default(&self) -> bool {
+        self.users().anonymous_user().is_none()
+    }
+
+    /// Like [`Users::edit`], but a file does not undo `requirepass`.
+    pub fn edit(&self, users: &mut Users, edit: &Edit, file: &str) -> Result<SimpleReply, String> {
+        match edit {
+            Edit::Load => users.load(file, self.password.is_some()).map(|()| SimpleReply::Ok),
+            _ => users.edit(edit, file),
+        }
+    }
+}
+
+impl std::fmt::Debug for UserSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("UserSettings").finish_non_exhaustive()
+    }
+}
+
 /// The current user list, shared by all threads.
 #[derive(Debug, Default)]
 pub struct LatestUsers {
     users: Mutex<Arc<Users>>,
     version: AtomicU64,
     file: Option<PathBuf>,
+    settings: Mutex<UserSettings>,
     denials: AtomicU64,
 }
 
@@ -264,12 +331,25 @@ impl LatestUsers {
     /// # Errors
     /// If the ACL file is unreadable or invalid.
     pub fn load(password: Option<&str>, file: Option<PathBuf>) -> Result<Self, String> {
-        let users = Mutex::new(Users::with_password(password).into());
-        let latest = Self { users, file, ..Self::default() };
+        let latest = Self { file, ..Self::default() };
+        latest.set_password(password);
         if latest.file.is_some() {
             latest.edit(&Edit::Load)?;
         }
+        if password.is_some_and(|it| latest.get().authenticate(DEFAULT, it).is_none()) {
+            tracing::warn!("requirepass has no effect: the ACL file defines the user {DEFAULT}");
+        }
         Ok(latest)
+    }
+
+    /// The settings that this node's users came from. In a cluster, others may be in force.
+    pub fn settings(&self) -> UserSettings {
+        self.lock_settings().clone()
+    }
+
+    /// Records the content of the ACL file, which has been loaded or saved.
+    pub fn remember_file(&self, text: String) {
+        self.lock_settings().file = Some(text);
     }
 
     /// Whether this list is the latest.
@@ -291,8 +371,11 @@ impl LatestUsers {
         let file = self.read_file_for(edit)?;
         let mut latest = self.lock();
         let mut users = Users::clone(&latest);
-        let reply = users.edit(edit, &file)?;
+        let reply = self.settings().edit(&mut users, edit, &file)?;
         self.put(&mut latest, users);
+        if *edit == Edit::Load {
+            self.remember_file(file);
+        }
         Ok(reply)
     }
 
@@ -302,7 +385,7 @@ impl LatestUsers {
             return Ok(String::new());
         }
         let path = self.file.as_deref().ok_or(NO_FILE)?;
-        std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
+        crate::acl_file::read(path)
     }
 
     /// Writes the ACL file atomically.
@@ -320,9 +403,11 @@ impl LatestUsers {
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             std::fs::rename(&temporary_path, path)?;
-            io::Result::Ok(SimpleReply::Ok)
+            io::Result::Ok(())
         };
-        write_file().map_err(|error| format!("{}: {error}", path.display()))
+        write_file().map_err(|error| format!("{}: {error}", path.display()))?;
+        self.remember_file(text);
+        Ok(SimpleReply::Ok)
     }
 
     /// Sets the default user's password, for CONFIG SET requirepass.
@@ -331,22 +416,14 @@ impl LatestUsers {
         let mut users = Users::clone(&latest);
         users.set_password(password);
         self.put(&mut latest, users);
+        self.lock_settings().password = password.map(str::to_owned);
     }
 
     /// Installs the cluster's user list, once it has one.
     pub fn apply_cluster_list(&self, list: &UserList) {
         let mut latest = self.lock();
         if list.revision != 0 && list.revision != latest.revision {
-            let users = Users::from_cluster(list);
-            if !latest.is_cluster_wide()
-                && !users.default_user().has_passwords_of(latest.default_user())
-            {
-                tracing::warn!(
-                    "the cluster's default user has a different password from this node's \
-                     configuration: change it with ACL SETUSER default"
-                );
-            }
-            self.put(&mut latest, users);
+            self.put(&mut latest, Users::from_cluster(list));
         }
     }
 
@@ -372,6 +449,10 @@ impl LatestUsers {
 
     fn lock(&self) -> MutexGuard<'_, Arc<Users>> {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_settings(&self) -> MutexGuard<'_, UserSettings> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -469,6 +550,21 @@ mod tests {
         let error = again.edit(&Edit::Load).unwrap_err();
         assert!(error.contains("line 2: Error in ACL SETUSER modifier '+nope'"), "{error}");
         assert!(again.get().get("bob").is_none(), "all or nothing");
+    }
+
+    #[test]
+    fn a_file_that_was_saved_without_a_password_does_not_undo_requirepass() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("users.acl");
+        std::fs::write(&path, "").unwrap();
+        LatestUsers::load(None, Some(path.clone())).unwrap().save().unwrap();
+        let latest = LatestUsers::load(Some("secret"), Some(path)).unwrap();
+        for _ in 0..2 {
+            let users = latest.get();
+            assert!(users.anonymous_user().is_none());
+            assert!(users.authenticate(DEFAULT, "secret").is_some());
+            latest.edit(&Edit::Load).unwrap();
+        }
     }
 
     #[test]

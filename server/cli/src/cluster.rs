@@ -13,7 +13,7 @@ use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::create::Backup;
 use crate::data::backup::restore::Restore;
 use crate::rollout::{PreStop, Scale};
-use crate::table::{percent, table};
+use crate::table::{percent, sanitise, table};
 use crate::{Failure, Output, json_done, print, settings};
 
 /// A cluster notices a failure within this many polls of its status.
@@ -297,17 +297,17 @@ fn status(status: &Status) -> String {
             percent(groups)
         ),
     });
-    if status.leader.is_none() && status.nodes.len() > 1 {
-        text.push_str(
-            "The cluster has no Raft leader. If this persists, start the nodes that are down, \
-             or run velodrome cluster forget for each one that is known to be stopped for good.\n",
-        );
-    } else if status.groups_unserved > 0 && status.nodes.iter().any(|node| node.state == "down") {
-        text.push_str(
-            "Keep all data directories: restarted nodes wait 30 s for those that are down. If this \
-             persists, start the nodes that are down, or run velodrome cluster forget for \
-             each one that is known to be stopped for good.\n",
-        );
+    let lacks_leader = status.leader.is_none() && status.nodes.len() > 1;
+    if lacks_leader {
+        text.push_str("The cluster has no Raft leader. Keep all data directories.\n");
+    }
+    let is_waiting = lacks_leader || status.groups_unserved > 0;
+    for NodeStatus { name, .. } in status.nodes.iter().filter(|it| is_waiting && it.state == "down")
+    {
+        text.push_str(&format!(
+            "The cluster waits for node {name}, which may have acknowledged writes. Start it or, if it is \
+             known to be stopped for good, run: velodrome cluster forget {name}\n"
+        ));
     }
     if status.groups_misplaced > 0 {
         let misplaced = percent(status.groups_misplaced);
@@ -335,7 +335,7 @@ fn location(location: &Location) -> String {
             replica.core.map_or("-".to_owned(), |core| core.to_string()),
         ]);
     }
-    format!("{} is in slot {}.\n\n{}", location.key, location.slot, table(&rows, 0))
+    format!("{} is in slot {}.\n\n{}", sanitise(&location.key), location.slot, table(&rows, 0))
 }
 
 #[cfg(test)]

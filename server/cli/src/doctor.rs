@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Parser;
 use serde::Serialize;
 use velodrome_config::{Config, redis_names};
+use velodrome_control::settings::SettingsReport;
 use velodrome_control::status::{Status, WAITING};
 use velodrome_monitoring::alerts::kinds::KINDS;
 use velodrome_monitoring::alerts::{self, Alert, NOT_JOINED};
@@ -105,7 +106,9 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let mut connection = node.open()?;
     let node_info = NodeInfo::query(&mut connection)?;
     let mut findings = diagnose(&node_info);
-    findings.extend(crate::settings::mismatches(&mut connection).into_iter().map(|it| {
+    let settings = crate::settings::query(&mut connection);
+    findings.extend(unapplied_users(&settings));
+    findings.extend(settings.differences().iter().map(crate::settings::mismatch).map(|it| {
         finding(
             if it.is_harmful { Severity::Serious } else { Severity::Slight },
             it.problem,
@@ -140,6 +143,8 @@ fn host_findings() -> Result<Vec<Finding>, Failure> {
 struct NodeInfo {
     info: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
+    /// The default user needs no password, as far as this user may know.
+    is_open: bool,
     /// `None` if the CLUSTER command is unavailable.
     cluster: Option<Status>,
     /// The node has not joined its cluster yet.
@@ -196,7 +201,13 @@ impl NodeInfo {
             true => permitted(HotTransaction::query(connection), "HOTKEYS", &mut denied)?,
             false => None,
         };
+        let is_open = connection.call_with(&["ACL", "LIST"], |reply| {
+            let Value::Array(users) = reply else { return None };
+            let mut users = users.iter().filter_map(Value::as_bytes);
+            Some(users.any(|rules| rules.starts_with(b"user default on nopass")))
+        });
         Ok(Self {
+            is_open: is_open.unwrap_or(false),
             lacks_alerts: matches!(diagnosis, Some(None)),
             diagnosis: diagnosis.flatten(),
             hot_transactions: hot_transactions.unwrap_or_default(),
@@ -392,9 +403,7 @@ fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     let addresses = node_info.setting("bind").split([' ', ',']).filter(|word| !word.is_empty());
     let is_open = |address: &str| !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let open: Vec<&str> = addresses.filter(|address| is_open(address)).collect();
-    let has_password =
-        ["requirepass", "aclfile"].iter().any(|name| !node_info.setting(name).is_empty());
-    (!open.is_empty() && !has_password).then(|| {
+    (!open.is_empty() && node_info.is_open).then(|| {
         finding(
             Severity::Serious,
             format!(
@@ -404,6 +413,23 @@ fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
             "Set VELODROME_REQUIREPASS, or bind to 127.0.0.1.",
         )
     })
+}
+
+/// Reports the nodes whose `requirepass` or `aclfile` is not what the cluster goes by.
+fn unapplied_users(settings: &SettingsReport) -> Vec<Finding> {
+    let mut nodes = BTreeMap::<_, Vec<&str>>::new();
+    for (node, it) in &settings.unapplied {
+        nodes.entry((&it.differences, it.is_superseded)).or_default().push(node);
+    }
+    let describe = |((differences, is_superseded), nodes): ((&String, bool), Vec<&str>)| {
+        finding(
+            if is_superseded { Severity::Note } else { Severity::Serious },
+            format!("The users differ from the settings of {}: {differences}.", nodes.join(", ")),
+            "To keep the users, run ACL SAVE or update requirepass. To apply the settings, run ACL \
+             LOAD or ACL SETUSER default resetpass >PASSWORD.",
+        )
+    };
+    nodes.into_iter().map(describe).collect()
 }
 
 /// Reports that the node fell back from io_uring to epoll.
@@ -559,18 +585,19 @@ mod tests {
             (&busy, &[], "95 of 100 connections"),
             (&[], &[("bind", "127.0.0.1 ::1")], ""),
             (&[], &[("bind", "127.0.0.1,10.0.0.1")], "any client that reaches 10.0.0.1"),
-            (&[], &[("bind", "10.0.0.1"), ("requirepass", "x")], ""),
+            (&[], &[("bind", "10.0.0.1"), ("requirepass", "x")], "No password"),
             (&epoll, &[], "epoll"),
             (&missed, &[("alert-hit-ratio", "0.9")], "only 41.7 %"),
             (&missed, &[("alert-hit-ratio", "0")], ""),
         ];
         for (info, settings, expected) in cases {
-            let found = diagnose(&node_info(info, settings));
+            let found = diagnose(&NodeInfo { is_open: true, ..node_info(info, settings) });
             match expected {
                 "" => assert_eq!(found, []),
                 part => assert!(found.len() == 1 && found[0].problem.contains(part), "{found:?}"),
             }
         }
+        assert_eq!(diagnose(&node_info(&[], &[("bind", "10.0.0.1")])), [], "it has a password");
     }
 
     #[test]

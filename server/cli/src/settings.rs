@@ -18,14 +18,13 @@ pub(crate) struct Mismatch {
     pub(crate) fix: String,
 }
 
-/// Compares the settings of all nodes. Finds nothing if the user or the release cannot read them.
-pub(crate) fn mismatches(connection: &mut Connection) -> Vec<Mismatch> {
+/// The settings of all nodes. Empty if the user or the release cannot read them.
+pub(crate) fn query(connection: &mut Connection) -> SettingsReport {
     let reply = connection.call(&["CLUSTER", "SETTINGS"]).ok();
-    let report: Option<SettingsReport> = reply.and_then(|it| serde_json::from_str(&it).ok());
-    report.iter().flat_map(SettingsReport::differences).map(|it| mismatch(&it)).collect()
+    reply.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default()
 }
 
-fn mismatch(Difference { name, values }: &Difference<'_>) -> Mismatch {
+pub(crate) fn mismatch(Difference { name, values }: &Difference<'_>) -> Mismatch {
     let values = values.iter().map(|(value, nodes)| format!("'{value}' on {}", nodes.join(", ")));
     let values = values.collect::<Vec<_>>().join("; ");
     let is_harmful = cluster_wide::sharing(name).is_some();
@@ -67,6 +66,9 @@ pub(crate) fn show(report: &SettingsReport) -> String {
         text += "The nodes agree.\n";
     }
     text.extend(report.overridden.iter().map(|flag| format!("{flag}\n")));
+    for (node, unapplied) in &report.unapplied {
+        text += &format!("On node {node}, {}.\n", unapplied.differences);
+    }
     if !report.missing.is_empty() {
         text += &format!(
             "Down or on an older release, and not compared: {}.\n",

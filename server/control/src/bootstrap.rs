@@ -2,7 +2,8 @@
 //!
 //! Nodes that start together must never form two clusters. A cluster is therefore created only when
 //! *all* expected peers report that they belong to none, and only by the node with the smallest id.
-//! The others wait until a peer belongs to a cluster, and join it.
+//! The others wait until a peer belongs to a cluster, and join it. The peers may all have lost their
+//! state while other members have not, so a founder also gives those the time to call (`calls.rs`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,26 +11,31 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
-use velodrome_ring::cluster::{Change, Primaries};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use velodrome_ring::cluster::{Change, Cluster, Primaries};
 use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::replication::Member;
 use velodrome_ring::settings::SettingsEdit;
 
+use super::calls::{self, CALL_WAIT, Caller};
 use super::handshake::{Hello, Purpose};
-use super::local::{LocalNode, RaftContext, random};
+use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
-use super::peer::connect;
+use super::peer::{Peer, connect};
 use super::raft_log::{Owner, RaftLog};
-use super::state_machine::{Proposal, RaftNode, StateMachine};
-use super::{election, raft, recovery};
+use super::state_machine::{self, Proposal, RaftNode, StateMachine};
+use super::{election, raft, recovery, users};
 use crate::features::Features;
 
 /// The interval between probes of the peers.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a restarting node probes its peers before it tries to rejoin.
 const FIRST_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for its configured peers, before it joins a caller instead. That may be of
+/// another cluster, whose dead member had this address.
+const PEERS_FIRST: Duration = Duration::from_secs(2);
 /// How long the leader may take to admit this node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The Raft id of the node that creates the cluster. Other nodes get the index of their join entry,
@@ -57,30 +63,42 @@ pub(crate) async fn join_or_create(
     {
         return Ok(context);
     }
-    let mut last_logged = String::new();
+    let callers_from = Instant::now() + PEERS_FIRST;
     loop {
-        let state = match probe_peers(local, addresses).await? {
+        let mut discovery = probe_peers(local, addresses).await?;
+        let may_follow_callers = match discovery {
+            Discovery::Cluster(_) => false,
+            Discovery::Waiting(Some(_)) => Instant::now() >= callers_from,
+            _ => may_create || Instant::now() >= callers_from,
+        };
+        if may_follow_callers && let Some(found) = probe_callers(local).await {
+            discovery = found;
+        }
+        let state = match discovery {
             Discovery::Cluster(members) => {
-                let mut error = None;
+                let mut error = String::new();
                 for (address, member) in members {
                     match join(local, &address, &member).await? {
                         Ok(context) => return Ok(context),
-                        Err(reason) => error = Some(reason),
+                        Err(reason) => error = reason,
                     }
                 }
-                error.map(|reason| format!("the cluster has not admitted this node yet: {reason}"))
+                format!("the cluster has not admitted this node yet: {error}")
             }
             Discovery::NoCluster { others } if may_create => {
-                return create_cluster(local, &others).await;
+                if local.started_at.elapsed() >= CALL_WAIT {
+                    return create_cluster(local, &others).await;
+                }
+                sleep_until(local.started_at + CALL_WAIT).await;
+                continue;
             }
-            Discovery::Waiting(Some(problem)) => Some(problem),
-            _ => Some(format!("waiting for other nodes: {}", addresses.join(", "))),
+            Discovery::Waiting(Some(problem)) => problem,
+            _ => format!("waiting for other nodes: {}", addresses.join(", ")),
         };
-        if let Some(state) = state.filter(|state| *state != last_logged) {
+        if lock(&local.waits_for).replace(state.clone()).as_ref() != Some(&state) {
             tracing::warn!("{state}");
-            last_logged = state;
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
@@ -98,7 +116,7 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
     let probe = |address: &String| {
         let (local, address) = (local.clone(), address.clone());
         tokio::spawn(async move {
-            let response = connect(&local, &address, Purpose::Control).await;
+            let response = connect(&local, &address, local.hello(Purpose::Control)).await;
             (address, response.map(|(_, hello)| hello))
         })
     };
@@ -152,6 +170,31 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
     Ok(Discovery::Cluster(members))
 }
 
+/// Queries the members that have called this node. `None` if there are none.
+async fn probe_callers(local: &Arc<LocalNode>) -> Option<Discovery> {
+    let callers = calls::callers(local);
+    let name = callers.first()?.name.clone();
+    let needs_proof = local.config.users.settings().protects_default();
+    let probe = |Caller { address, .. }| {
+        let local = local.clone();
+        async move {
+            let (_, hello) = connect(&local, &address, local.hello(Purpose::Control)).await.ok()?;
+            (hello.cluster != 0 && (hello.knows_password || !needs_proof))
+                .then_some((address, hello))
+        }
+    };
+    let mut probes: JoinSet<_> = callers.into_iter().map(probe).collect();
+    while let Some(ended) = probes.join_next().await {
+        if let Ok(Some(member)) = ended {
+            return Some(Discovery::Cluster(vec![member]));
+        }
+    }
+    Some(Discovery::Waiting(Some(format!(
+        "the cluster of node {name} has a member at this address: restart this node with --join and \
+         the address of {name}, or run velodrome cluster forget there"
+    ))))
+}
+
 /// Joins the cluster of another node. The inner error is transient; the outer one is fatal.
 async fn join(
     local: &Arc<LocalNode>,
@@ -162,6 +205,13 @@ async fn join(
     let call = |command| {
         peer.clone().call_within(JOIN_TIMEOUT, Request::ToLeader { command, forwarded: false })
     };
+    let settings = local.config.users.settings();
+    if settings.protects_default() && member.features.contains(Features::VITALS) {
+        let Some(cluster) = current_state(&peer, local).await else {
+            return Ok(Err(NO_LEADER.to_owned()));
+        };
+        users::check_new_member(&settings, &local.advertised_info(), &cluster)?;
+    }
     let (cluster, member, raft_id) = match call(join_command(local, None)).await {
         Some(Response::Joined { cluster, member, raft_id }) => (cluster, member, raft_id),
         Some(Response::NameTaken) => return Err(NAME_TAKEN.to_owned()),
@@ -181,6 +231,17 @@ async fn join(
     }
     tracing::info!("joined the cluster of {address}");
     start_raft(local, cluster, raft_id, member, raft_log).await.map(Ok)
+}
+
+/// The cluster state of a member that has a leader.
+async fn current_state(peer: &Peer, local: &LocalNode) -> Option<Arc<Cluster>> {
+    let call = |request| peer.clone().call_within(JOIN_TIMEOUT, request);
+    let state = call(Request::State { requester: local.info.member }).await?;
+    let Response::State { has_leader: true, .. } = state else { return None };
+    let Response::Committed(snapshot) = call(Request::Committed { after: 0 }).await? else {
+        return None;
+    };
+    state_machine::decode(&snapshot?).ok()
 }
 
 fn join_command(local: &LocalNode, raft_id: Option<u64>) -> LeaderCommand {
@@ -207,7 +268,7 @@ async fn create_cluster(
     local: &Arc<LocalNode>,
     others: &[Features],
 ) -> Result<RaftContext, String> {
-    let cluster = u128::from(random()?) << 64 | u128::from(random()?.max(1));
+    let cluster = calls::new_cluster_id()?;
     let raft_log = create_raft_log(local, cluster, FOUNDER)?;
     let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
     context.nodes_expected = others.len() + 1;
@@ -253,6 +314,7 @@ async fn create_cluster(
         let create = IndexEdit::Create(name.to_vec(), definition.clone());
         context.write(local, Change::Indexes(create).into()).await.map_err(failed)?;
     }
+    local.set_last_cluster(&context.machine.cluster());
     tracing::info!("created a new cluster");
     Ok(context)
 }
@@ -310,7 +372,9 @@ pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String
         RaftLog::load(local.node(), directory).map_err(|error| data_dir_error(local, &error))?;
     if let Some((owner, raft_log)) = &recovered {
         local.set_cluster_id(owner.cluster);
-        local.config.users.assume_cluster_list(&restore(local, raft_log)?.latest().users);
+        let latest = restore(local, raft_log)?.latest();
+        local.set_last_cluster(&latest);
+        users::assume(local, &latest);
     }
     Ok(recovered)
 }
@@ -330,6 +394,7 @@ async fn resume(
         context.member = own.info.member;
     }
     context.is_rejoining = true;
+    local.call_members(&latest);
     if recovery::was_forgotten(local, &context, &latest).await {
         tracing::warn!("this node was removed from the cluster: rejoining as a new member");
         forget_cluster(local, &context).await;
@@ -365,7 +430,7 @@ async fn discover(local: &Arc<LocalNode>, addresses: &[String]) -> String {
         if let Err(reason) = probe_peers(local, addresses).await {
             return reason;
         }
-        tokio::time::sleep(DISCOVERY_INTERVAL).await;
+        sleep(DISCOVERY_INTERVAL).await;
     }
 }
 
@@ -386,6 +451,6 @@ async fn rejoin(local: &Arc<LocalNode>, raft_id: u64) -> Result<Member, String> 
             Response::NameTaken => return Err(NAME_TAKEN.to_owned()),
             other => tracing::debug!(?other, "rejoin failed; retrying"),
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }

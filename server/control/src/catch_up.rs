@@ -39,7 +39,9 @@ pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
     let applied = async {
         context.machine.wait_until(|cluster| cluster.revision >= revision).await;
         let cluster = context.machine.cluster();
-        local.adopt_registries(&cluster);
+        if local.shards_cluster().is_some() {
+            local.adopt_registries(&cluster);
+        }
         // Each shard must apply settings itself, and an idle one lends its store with the old ones.
         let (open, mut closed) = mpsc::channel(1);
         for shard in 0..local.shards.count() {

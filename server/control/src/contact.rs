@@ -31,7 +31,7 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(250);
 /// Sends the confirmations, for as long as the setting is in effect.
 pub(crate) async fn confirm(local: Arc<LocalNode>, context: RaftContext) {
     loop {
-        context.machine.wait_until(|it| it.allows_unclean_failover(local.node())).await;
+        context.machine.wait_until(|it| it.requires_contact(local.node())).await;
         let (next, at_ns) = (Instant::now() + INTERVAL, boot_ns());
         if knows_all_commits(&local, &context).await
             && let latest = context.machine.latest()

@@ -70,8 +70,12 @@ impl Features {
     pub const READS: Features = Features(1 << 39);
     /// The answer to a `Message::Read` may give the age of its values.
     pub const READ_AGES: Features = Features(1 << 40);
+    /// Without a cluster secret, the handshake proves passwords.
+    pub const PASSWORDS: Features = Features(1 << 41);
+    /// A `Hello` may have a `Call`.
+    pub const CALLS: Features = Features(1 << 42);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 41) - 1);
+    pub const SUPPORTED: Features = Features((1 << 43) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

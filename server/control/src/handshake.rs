@@ -5,12 +5,15 @@
 //!   initiator                      responder
 //!     Hello (with a nonce)  ──────►
 //!                           ◄──────  Hello (with a nonce), MAC
-//!     MAC                   ──────►
-//!                           ◄──────  status
+//!     MAC, proofs           ──────►
+//!                           ◄──────  proof, status
 //! ```
 //!
 //! Each MAC is an HMAC over both `Hello`s, so it cannot be replayed on another connection. No byte
 //! after the status is read here: those belong to the connection's next owner.
+//!
+//! The proofs are MACs under passwords, and are sent only without a cluster secret (`passwords.rs`).
+//! The responder returns one only for a password that the initiator has proved.
 //!
 //! New fields follow the `Hello`, where earlier releases ignore them.
 
@@ -18,15 +21,18 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
-use velodrome_config::ClusterSecrets;
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, session_binding};
 
+use crate::calls::Call;
 use crate::features::Features;
+use crate::local::{LocalNode, lock};
 use crate::message::write;
+use crate::passwords::PROOFS_MAX;
 use crate::secrets::Keys;
 use crate::status::Build;
+use crate::users;
 
 /// Nodes with different versions reject each other, so this never changes. Releases negotiate
 /// through `features` instead.
@@ -35,6 +41,8 @@ const MAGIC: [u8; 4] = *b"VELO";
 /// Maximum size of a `Hello`. Larger ones are rejected before they are read.
 const HELLO_BYTES_MAX: usize = 1024;
 const MAC_BYTES: usize = 32;
+/// What the initiator and the responder sign, so that neither MAC can be reflected.
+const ROLES: [&[u8]; 2] = [b"caller", b"answerer"];
 /// TLS record types: the first byte that a node with TLS sends to one without.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;
@@ -61,6 +69,12 @@ pub(crate) struct Hello {
     /// Encoded after the features. Releases before 0.2.0 send none.
     #[serde(skip)]
     pub(crate) build: Option<Build>,
+    /// Encoded after the build, with [`Features::CALLS`].
+    #[serde(skip)]
+    pub(crate) call: Option<Call>,
+    /// Not sent: the handshake has shown that both nodes know the same secret or password.
+    #[serde(skip)]
+    pub(crate) knows_password: bool,
 }
 
 /// Identifies a process. One that started later compares greater.
@@ -100,17 +114,23 @@ pub(crate) enum HandshakeError {
         "it runs a release older than 9101214, which cannot share a cluster with this one: upgrade all nodes to 9101214 first"
     )]
     Outdated,
+    #[error(
+        "the cluster has a password and no cluster secret, and the two nodes share no password: give \
+         the node one that the cluster accepts, or all nodes a cluster secret"
+    )]
+    Password,
     #[error("{0}")]
     Transport(String),
 }
 
 impl HandshakeError {
-    const CODES: [HandshakeError; 5] = [
+    const CODES: [HandshakeError; 6] = [
         HandshakeError::Secret,
         HandshakeError::Version,
         HandshakeError::ClockSkew,
         HandshakeError::Cluster,
         HandshakeError::UnknownMember,
+        HandshakeError::Password,
     ];
 
     /// Whether the error persists until an operator intervenes.
@@ -145,47 +165,120 @@ impl From<io::Error> for HandshakeError {
 /// Performs the initiator's side of the handshake. Returns the peer's `Hello`.
 pub(crate) async fn initiate(
     stream: &mut PeerStream,
-    secrets: &ClusterSecrets,
+    local: &LocalNode,
     own: &Hello,
 ) -> Result<Hello, HandshakeError> {
-    let keys = Keys::new(secrets, &session_binding(stream)?);
+    let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
     let hello_bytes = encode(own)?;
     write(stream, &hello_bytes).await?;
-    let (other, reply) = receive(stream).await?;
+    let (mut other, reply) = receive(stream).await?;
+    let [ours, theirs] = ROLES.map(|role| transcript(role, &hello_bytes, &reply));
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
     // Send our MAC even if the peer's is wrong, so that both sides detect the mismatch.
-    write(stream, &keys.sign(&[&transcript(b"caller", &hello_bytes, &reply)])).await?;
-    if !keys.verify(&[&transcript(b"answerer", &hello_bytes, &reply)], &mac) {
+    write(stream, &keys.sign(&[&ours])).await?;
+    if !keys.verify(&[&theirs], &mac) {
         return Err(HandshakeError::Secret);
     }
-    HandshakeError::of_code(stream.read_u8().await?)?;
-    check(own, &other)?;
-    Ok(other)
+    other.knows_password = local.has_secret();
+    if let Some(passwords) = password_keys(stream, local, &other)? {
+        send_proofs(stream, passwords.iter(), &ours).await?;
+        let proofs = receive_proofs(stream).await?;
+        other.knows_password = proved(&passwords, &theirs, &proofs).is_some();
+    }
+    let status = HandshakeError::of_code(stream.read_u8().await?);
+    match status.and_then(|()| check(own, &other)).and_then(|()| check_password(local, &other)) {
+        // It stops if it has founded that cluster by mistake (`calls.rs`), and this node must not.
+        Err(HandshakeError::Cluster) if local.is_member(other.node) => {
+            Err(HandshakeError::Transport("it is in another cluster now".to_owned()))
+        }
+        status => status.map(|()| other),
+    }
 }
 
-/// Performs the responder's side of the handshake. `authorise` may reject the peer.
+/// Performs the responder's side of the handshake. `authorise` sees every authenticated peer, even
+/// one of another cluster, and may reject it.
 pub(crate) async fn reply(
     stream: &mut PeerStream,
-    secrets: &ClusterSecrets,
+    local: &LocalNode,
     own: &Hello,
     authorise: impl FnOnce(&Hello) -> Result<(), HandshakeError>,
 ) -> Result<Hello, HandshakeError> {
-    let keys = Keys::new(secrets, &session_binding(stream)?);
+    let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
     let received = receive(stream).await;
     let reply = encode(own)?;
     write(stream, &reply).await?;
     // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
-    let (other, hello_bytes) = received?;
-    write(stream, &keys.sign(&[&transcript(b"answerer", &hello_bytes, &reply)])).await?;
+    let (mut other, hello_bytes) = received?;
+    let [theirs, ours] = ROLES.map(|role| transcript(role, &hello_bytes, &reply));
+    write(stream, &keys.sign(&[&ours])).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
-    let status = match keys.verify(&[&transcript(b"caller", &hello_bytes, &reply)], &mac) {
-        true => check(own, &other).and_then(|()| authorise(&other)),
-        false => Err(HandshakeError::Secret),
-    };
+    let mut status = Err(HandshakeError::Secret);
+    if keys.verify(&[&theirs], &mac) {
+        other.knows_password = local.has_secret();
+        if let Some(passwords) = password_keys(stream, local, &other)? {
+            let shared = proved(&passwords, &theirs, &receive_proofs(stream).await?);
+            send_proofs(stream, shared.into_iter(), &ours).await?;
+            other.knows_password = shared.is_some();
+        }
+        let authorised = check_password(local, &other).map(|()| authorise(&other));
+        status = authorised.and_then(|authorised| check(own, &other).and(authorised));
+    }
     write(stream, &[status.as_ref().map_or_else(HandshakeError::code, |()| 0)]).await?;
     status.map(|()| other)
+}
+
+/// The keys of the passwords that this node knows, if the handshake with this peer has proofs.
+fn password_keys(
+    stream: &PeerStream,
+    local: &LocalNode,
+    other: &Hello,
+) -> io::Result<Option<Vec<Keys>>> {
+    if local.has_secret() || !other.features.contains(Features::PASSWORDS) {
+        return Ok(None);
+    }
+    let is_member = local.is_member(other.node);
+    let (hashes, binding) = (lock(&local.passwords).keys(is_member), session_binding(stream)?);
+    Ok(Some(hashes.iter().map(|hash| Keys::of(hash, &binding)).collect()))
+}
+
+async fn send_proofs(
+    stream: &mut PeerStream,
+    keys: impl ExactSizeIterator<Item = &Keys>,
+    transcript: &[u8],
+) -> io::Result<()> {
+    let mut bytes = vec![keys.len() as u8];
+    bytes.extend(keys.flat_map(|key| key.sign(&[transcript])));
+    write(stream, &bytes).await
+}
+
+async fn receive_proofs(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
+    let count = usize::from(stream.read_u8().await?);
+    if count > PROOFS_MAX {
+        return Err(io::Error::other("its handshake is too long"));
+    }
+    let mut proofs = vec![0; count * MAC_BYTES];
+    stream.read_exact(&mut proofs).await.map(|_| proofs)
+}
+
+/// The key under which one of the proofs was made.
+fn proved<'a>(keys: &'a [Keys], transcript: &[u8], proofs: &[u8]) -> Option<&'a Keys> {
+    keys.iter().find(|key| proofs.chunks(MAC_BYTES).any(|mac| key.verify(&[transcript], mac)))
+}
+
+/// Rejects a peer that knows neither a secret nor a password, while the cluster has a password. A
+/// member that has yet to be upgraded cannot prove one.
+pub(crate) fn check_password(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
+    let is_older_member = || {
+        !other.features.contains(Features::PASSWORDS)
+            && local.last_cluster().is_some_and(|cluster| {
+                cluster.nodes.contains_key(&other.node)
+                    && !users::has_reported(&cluster, other.node)
+            })
+    };
+    let is_required = !other.knows_password && lock(&local.passwords).are_required();
+    if is_required && !is_older_member() { Err(HandshakeError::Password) } else { Ok(()) }
 }
 
 /// Checks that two nodes may connect: the peer's release is supported, and they belong to the same
@@ -208,7 +301,7 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
     let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
     let body = body.and_then(|body| match &hello.build {
-        Some(build) => postcard::to_extend(build, body),
+        Some(build) => postcard::to_extend(&(build, &hello.call), body),
         None => Ok(body),
     });
     let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
@@ -246,12 +339,17 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeE
 fn decode(body: &[u8]) -> postcard::Result<Hello> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
     let (features, rest) = Features::read(rest)?;
-    let build = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest)?) };
-    Ok(Hello { features, build, ..hello })
+    let (build, call) = match rest {
+        [] => (None, None),
+        _ if features.contains(Features::CALLS) => {
+            postcard::from_bytes(rest).map(|(build, call)| (Some(build), call))?
+        }
+        _ => (Some(postcard::from_bytes(rest)?), None),
+    };
+    Ok(Hello { features, build, call, ..hello })
 }
 
-/// What each side signs to prove that it knows the cluster secret. `role` differs between the two,
-/// which prevents reflection.
+/// What each side signs to prove that it knows the cluster secret.
 fn transcript(role: &[u8], hello_bytes: &[u8], reply: &[u8]) -> Vec<u8> {
     let framed = |part: &[u8]| [&(part.len() as u64).to_le_bytes(), part].concat();
     [role, hello_bytes, reply].map(framed).concat()
@@ -274,6 +372,8 @@ mod tests {
             nonce: [11; 16],
             features: Features::UNKNOWN,
             build: None,
+            call: None,
+            knows_password: false,
         };
         let previous_release =
             [b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02", &[11; 16][..]].concat();

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use velodrome_process::write_timer::WriteTimer;
 
-const FILE: &str = "cluster.log";
+pub(crate) const FILE: &str = "cluster.log";
 const HEADER_BYTES: usize = 12;
 /// Disk space preallocated beyond the content of a new file.
 const RESERVE_BYTES: u64 = 4 << 20;

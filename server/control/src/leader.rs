@@ -38,6 +38,11 @@ pub(crate) async fn execute(
     context: &RaftContext,
     command: LeaderCommand,
 ) -> Response {
+    // Each attempt would leave an entry for a forced quorum to commit, and the survivors compare their
+    // Raft logs to decide which of them forces one.
+    if !local.has_leader(context, recovery::LEADER_TIMEOUT) {
+        return Response::Failed(NO_LEADER.to_owned());
+    }
     match command {
         LeaderCommand::Join { info, process, raft_id } => {
             join(local, context, info, process, raft_id).await
@@ -79,10 +84,6 @@ async fn join(
     process: Process,
     raft_id: Option<u64>,
 ) -> Response {
-    // The node retries, and every attempt would leave an entry for a forced quorum to commit.
-    if !local.has_leader(context, recovery::LEADER_TIMEOUT) {
-        return Response::Failed(NO_LEADER.to_owned());
-    }
     if context.machine.has_left(info.member.node) {
         return Response::Failed(format!(
             "{HAS_LEFT}; `velodrome cluster stay {}` takes it back",
@@ -111,7 +112,8 @@ async fn process_of(local: &LocalNode, context: &RaftContext, node: NodeId) -> O
     if node == local.node() {
         return Some(local.process);
     }
-    let connected = timeout(NAME_CHECK_TIMEOUT, connect(local, &address, Purpose::Control)).await;
+    let connected =
+        timeout(NAME_CHECK_TIMEOUT, connect(local, &address, local.hello(Purpose::Control))).await;
     let (_, hello) = connected.ok()?.ok()?;
     (hello.node == node).then_some(hello.process)
 }
@@ -220,7 +222,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
     }
 }
 
-/// The changes for nodes that went down, came back, or were abandoned by the operator.
+/// The changes for nodes that went down, came back, or will never return.
 fn health_changes(local: &LocalNode, cluster: &Cluster, since: Instant) -> Vec<Change> {
     let mut changes = Vec::new();
     for node in cluster.nodes.values() {
@@ -237,7 +239,17 @@ fn health_changes(local: &LocalNode, cluster: &Cluster, since: Instant) -> Vec<C
             tracing::warn!("node {} {state}", node.info.name);
             changes.push(Change::Down { member, is_down });
         }
-        if node.is_down && local.is_abandoned(member.node) {
+        // Its process has ended, and its keys with it. Up to release 0.3.0, each start without
+        // `--node-id` made a new member.
+        let has_successor = || {
+            let mut others = cluster.peers(member.node).filter(|it| !it.is_down).map(|it| &it.info);
+            !node.info.is_durable
+                && others.any(|it| {
+                    it.peer_address == node.info.peer_address
+                        && it.member.incarnation > member.incarnation
+                })
+        };
+        if node.is_down && (local.is_abandoned(member.node) || has_successor()) {
             changes.push(Change::Forget(member.node));
         }
     }

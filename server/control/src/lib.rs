@@ -5,6 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `bootstrap` | discovers or creates the cluster |
+//! | `calls` | keeps a member without state from founding a second cluster |
 //! | `raft`, `state_machine`, `raft_log`, `journal` | replicate the cluster state |
 //! | `election` | triggers heartbeats and elections |
 //! | `voters` | chooses the Raft voters |
@@ -16,6 +17,7 @@
 //! | `vitals` | exchanges sickness and lag, and takes a sick node out of the way |
 //! | `recovery` | recovers from the loss of a Raft quorum |
 //! | `contact`, `unclean` | stop a node before an unclean failover replaces it, and count those failovers |
+//! | `name` | names a member that has no `--node-id` |
 //! | `gossip` | detects unresponsive nodes |
 //! | `probes` | measures the network paths to the other nodes |
 //! | `links` | opens connections for the shards |
@@ -23,7 +25,9 @@
 //! | `reach`, `relay` | connect to a node that is unreachable at its last address |
 //! | `operate`, `capacity`, `catch_up` | execute administrative operations |
 //! | `settings` | changes cluster-wide settings, and compares those of the nodes |
-//! | `secrets` | signs with the cluster secret, and reloads it |
+//! | `users` | changes the ACL users, also when a node restarts with other settings |
+//! | `flags` | reports what this node was started with |
+//! | `secrets`, `passwords` | sign with the cluster secret and reload it, or stand in for it |
 //! | `local` | state shared by this thread's tasks |
 //! | `registry` | stores function libraries, scripts and the definitions of search indexes |
 //! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
@@ -36,12 +40,14 @@
 
 mod balance;
 mod bootstrap;
+mod calls;
 mod capacity;
 mod catch_up;
 mod contact;
 mod election;
 mod event;
 pub mod features;
+mod flags;
 mod gossip;
 mod growth;
 mod handshake;
@@ -51,7 +57,9 @@ mod links;
 mod local;
 mod message;
 mod metrics;
+mod name;
 mod operate;
+mod passwords;
 mod peer;
 mod port;
 mod probes;
@@ -71,13 +79,14 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 mod unclean;
+mod users;
 mod vitals;
 mod voters;
 mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc as blocking};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -99,14 +108,17 @@ use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
 pub use self::event::{ControlEvent, ControlRequest, Operation, Receipt};
+pub use self::flags::Durability;
 use self::links::Links;
 use self::local::{LocalNode, RaftContext, lock};
 use self::message::LeaderCommand;
+pub use self::name::default_name;
 use self::probes::Now;
 pub use self::probes::PathQuality;
 use self::raft_log::{Owner, RaftLog};
 use self::recovery::RecoveryAction;
 use self::registry::{IndexRegistry, ScriptStore};
+pub use self::users::Unapplied;
 
 /// Capacity of the queue of requests from shards. Further ones are dropped.
 const REQUESTS_MAX: usize = 1024;
@@ -200,6 +212,9 @@ pub trait Shards: Send + Sync {
     /// The requests that a node has received from its clients, according to its latest metrics.
     fn requests_of(&self, node: NodeId) -> Option<u64>;
 
+    /// What a crash would leave of the acknowledged writes, under the current settings.
+    fn durability(&self) -> Durability;
+
     /// Empties the script cache, for a `SCRIPT FLUSH` on another node.
     fn flush_scripts(&self);
 
@@ -287,6 +302,12 @@ impl ControlHandle {
         let local = self.local.clone();
         self.runtime.spawn(async move { on_done(operate::run(&local, operation).await) });
     }
+}
+
+/// Whether a data directory is that of a cluster's member.
+#[must_use]
+pub fn has_raft_log(data_dir: &Path) -> bool {
+    data_dir.join(journal::FILE).exists()
 }
 
 /// Starts the control thread. Returns once the peer port is listening.
@@ -404,14 +425,20 @@ async fn run(
     for listener in ports.listeners {
         tasks.spawn(port::serve(local.clone(), listener));
     }
-    tokio::select! {
-        () = stop.notified() => {}
-        outcome = participate(&local, &ports.gossip, recovered, requests) => {
-            local.shards.on_exit(outcome);
-            stop.notified().await;
-        }
+    let mut second_cluster = local.second_cluster.subscribe();
+    let outcome = tokio::select! {
+        () = stop.notified() => None,
+        outcome = participate(&local, &ports.gossip, recovered, requests) => Some(outcome),
+        Ok(error) = second_cluster.wait_for(Option::is_some) => error.clone().map(Err),
+    };
+    let context = local.context();
+    if let Some(outcome) = outcome {
+        // There is nothing to hand over.
+        local.set_context(None);
+        local.shards.on_exit(outcome);
+        stop.notified().await;
     }
-    if let Some(context) = local.context() {
+    if let Some(context) = context {
         // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
         // runtime stops Raft anyway.
         let _ = timeout(SHUTDOWN_TIMEOUT, context.raft.shutdown()).await;
@@ -468,7 +495,6 @@ async fn serve(
     tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
     tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
     tasks.spawn(vitals::report(local.clone(), context.clone()));
-    tasks.spawn(settings::report_flags(local.clone(), context.clone()));
     tasks.spawn(contact::confirm(local.clone(), context.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
     tasks.spawn(proposals::commit(local.clone(), proposed));
@@ -477,9 +503,16 @@ async fn serve(
     changes.mark_changed();
     let recovery = recovery::wait_until_needed(local, context);
     tokio::pin!(recovery);
-    let (mut has_caught_up, mut is_leaving) = (false, false);
+    let settings = users::apply_settings(local, context);
+    tokio::pin!(settings);
+    let (mut has_applied_settings, mut is_leaving) = (false, false);
     loop {
         tokio::select! {
+            () = &mut settings, if !has_applied_settings => {
+                has_applied_settings = true;
+                tasks.spawn(flags::maintain(local.clone(), context.clone()));
+                changes.mark_changed();
+            }
             action = &mut recovery => match action {
                 RecoveryAction::Rejoin if is_leaving => return None,
                 action => return Some(action),
@@ -497,11 +530,15 @@ async fn serve(
                     None if is_leaving => return None,
                     None => {}
                 }
-                // A state from before this node joined may have users that were revoked since.
-                has_caught_up |= cluster.is_member(context.member);
-                if !has_caught_up {
+                if cluster.is_member(context.member) {
+                    local.set_last_cluster(&cluster);
+                    local.call_members(&cluster);
+                }
+                // An earlier state may have users that were revoked since, or lack this node's password.
+                if !has_applied_settings {
                     continue;
                 }
+                local.set_shards_cluster(&cluster);
                 local.adopt_registries(&cluster);
                 for shard in 0..local.shards.count() {
                     local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });

@@ -115,7 +115,7 @@ async fn keep_open(
                 }
                 () = tokio::time::sleep(DIRECT_RETRY_INTERVAL), if !relayed.is_empty() => {
                     let address = &peer.peer_address;
-                    if connect(&local, address, Purpose::Control).await.is_ok() {
+                    if connect(&local, address, local.hello(Purpose::Control)).await.is_ok() {
                         // The shards detect the shutdown and request new links.
                         relayed.drain(..).for_each(|link| _ = SockRef::from(&link).shutdown(Shutdown::Both));
                     }

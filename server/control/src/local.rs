@@ -7,17 +7,21 @@ use std::time::{Duration, SystemTime};
 
 use hashbrown::HashMap;
 use openraft::Raft;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_config::ClusterSecrets;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
+use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::ClusterVitals;
 
+use super::calls::Caller;
+use super::flags::{Durability, boot_id};
 use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
+use super::passwords::PeerPasswords;
 use super::peer::Peer;
 use super::probes::Probes;
 use super::raft_log::RaftLog;
@@ -58,6 +62,25 @@ pub(crate) struct LocalNode {
     /// reporting 0 never votes again under its old Raft id, so this is set before the peer port is
     /// served.
     cluster: Mutex<u128>,
+    /// The latest state that has this node, or that of its Raft log after a restart.
+    last_cluster: Mutex<Option<Arc<Cluster>>>,
+    /// The state that the shards were sent last.
+    shards_cluster: Mutex<Option<Arc<Cluster>>>,
+    /// When the peer port was opened.
+    pub(crate) started_at: Instant,
+    pub(crate) callers: Mutex<Vec<Caller>>,
+    /// Why this node has not joined or created a cluster yet.
+    pub(crate) waits_for: Mutex<Option<String>>,
+    /// The error with which this node stops, once it knows that its cluster is a second one.
+    pub(crate) second_cluster: watch::Sender<Option<String>>,
+    pub(crate) passwords: Mutex<PeerPasswords>,
+    /// What this node reports of its `requirepass` and `aclfile`.
+    pub(crate) user_records: Mutex<Values>,
+    /// The lowest since this process started.
+    pub(crate) lowest_durability: Mutex<Durability>,
+    pub(crate) boot_id: Option<String>,
+    /// Held while this node's flags are committed.
+    pub(crate) report_lock: tokio::sync::Mutex<()>,
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
     /// What each peer ran when this node last connected to it.
@@ -70,6 +93,8 @@ pub(crate) struct LocalNode {
     pub(crate) requests: mpsc::Sender<ControlRequest>,
     /// When the last Raft message from a leader arrived.
     leader_seen: Mutex<Option<Instant>>,
+    /// The Raft id of a leader that has said that it has no quorum, when it was last asked.
+    pub(crate) leader_without_quorum: Mutex<Option<u64>>,
     /// When this process last started an election.
     campaigned: Mutex<Option<Instant>>,
     /// The longest recent wait for a disk or a follower, and when it ended.
@@ -93,6 +118,8 @@ struct Contact {
     location: Option<SocketAddr>,
     /// When it last sent something on a control connection.
     last_seen: Option<Instant>,
+    /// When it last sent a request as a member of this node's cluster, metrics included.
+    heard_at: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
     /// What it supported at the last handshake.
@@ -135,6 +162,7 @@ impl LocalNode {
     ) -> Result<LocalNode, String> {
         Ok(LocalNode {
             secrets: Mutex::new(config.secrets.clone()),
+            passwords: Mutex::new(PeerPasswords::new(&config.users.get())),
             config,
             process: Process { started_wall_ms: wall_ms(), random: random()? },
             shards,
@@ -142,6 +170,16 @@ impl LocalNode {
             discovered: Mutex::default(),
             context: Mutex::default(),
             cluster: Mutex::default(),
+            last_cluster: Mutex::default(),
+            shards_cluster: Mutex::default(),
+            started_at: Instant::now(),
+            callers: Mutex::default(),
+            waits_for: Mutex::default(),
+            second_cluster: watch::Sender::default(),
+            user_records: Mutex::default(),
+            lowest_durability: Mutex::new(Durability::Synced),
+            boot_id: boot_id(),
+            report_lock: tokio::sync::Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
             builds: Mutex::default(),
@@ -149,6 +187,7 @@ impl LocalNode {
             abandoned: Mutex::default(),
             requests,
             leader_seen: Mutex::default(),
+            leader_without_quorum: Mutex::default(),
             campaigned: Mutex::default(),
             lag: Mutex::default(),
             script_load_lock: tokio::sync::RwLock::default(),
@@ -175,6 +214,10 @@ impl LocalNode {
     /// The keys for messages that belong to no connection.
     pub(crate) fn keys(&self) -> Keys {
         Keys::new(&lock(&self.secrets), &[])
+    }
+
+    pub(crate) fn has_secret(&self) -> bool {
+        lock(&self.secrets).keys().any(|key| !key.is_empty())
     }
 
     pub(crate) fn nonce(&self) -> [u8; 16] {
@@ -261,6 +304,8 @@ impl LocalNode {
             nonce: self.nonce(),
             features: Features::SUPPORTED,
             build: Some(Build::own()),
+            call: None,
+            knows_password: false,
         }
     }
 
@@ -288,6 +333,44 @@ impl LocalNode {
     /// Sets the id of this node's cluster, or 0 once its Raft state is erased.
     pub(crate) fn set_cluster_id(&self, cluster: u128) {
         *lock(&self.cluster) = cluster;
+        if cluster == 0 {
+            (*lock(&self.last_cluster), *lock(&self.shards_cluster)) = (None, None);
+            lock(&self.passwords).leave();
+        }
+    }
+
+    pub(crate) fn cluster_id(&self) -> u128 {
+        *lock(&self.cluster)
+    }
+
+    pub(crate) fn last_cluster(&self) -> Option<Arc<Cluster>> {
+        lock(&self.last_cluster).clone()
+    }
+
+    /// Whether a node is in that state.
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
+        self.last_cluster().is_some_and(|cluster| cluster.nodes.contains_key(&node))
+    }
+
+    pub(crate) fn set_last_cluster(&self, cluster: &Arc<Cluster>) {
+        lock(&self.passwords).update(&cluster.users);
+        *lock(&self.last_cluster) = Some(cluster.clone());
+    }
+
+    /// `None` until this node serves.
+    pub(crate) fn shards_cluster(&self) -> Option<Arc<Cluster>> {
+        lock(&self.shards_cluster).clone()
+    }
+
+    pub(crate) fn set_shards_cluster(&self, cluster: &Arc<Cluster>) {
+        *lock(&self.shards_cluster) = Some(cluster.clone());
+    }
+
+    /// Makes sure that this node has a connection to each other member, or keeps calling it.
+    pub(crate) fn call_members(self: &Arc<LocalNode>, cluster: &Cluster) {
+        for NodeState { info, .. } in cluster.peers(self.node()) {
+            self.peer(info.member.node, &info.peer_address);
+        }
     }
 
     /// Whether this node has a Raft log, even if Raft is not running on it.
@@ -356,6 +439,15 @@ impl LocalNode {
         lock(&self.abandoned).remove(&node);
     }
 
+    /// Records a request from a member of this node's cluster.
+    pub(crate) fn record_heard(&self, node: NodeId) {
+        lock(&self.contacts).entry(node).or_default().heard_at = Some(Instant::now());
+    }
+
+    pub(crate) fn heard_at(&self, node: NodeId) -> Option<Instant> {
+        lock(&self.contacts).get(&node)?.heard_at
+    }
+
     /// Records that a leader has sent entries or a heartbeat.
     pub(crate) fn leader_seen(&self) {
         *lock(&self.leader_seen) = Some(Instant::now());
@@ -404,6 +496,7 @@ impl LocalNode {
             };
         }
         lock(&self.leader_seen).is_some_and(|leader_seen| leader_seen.elapsed() < within)
+            && lock(&self.leader_without_quorum).is_none_or(|it| Some(it) != metrics.current_leader)
     }
 
     pub(crate) fn vitals(&self) -> Arc<ClusterVitals> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeState, Primaries};
@@ -13,23 +12,22 @@ use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::Member;
 
-use super::local::{LocalNode, RaftContext};
+use super::local::{LocalNode, RaftContext, lock};
 use super::message::Request;
-use super::{capacity, catch_up, recovery, settings, vitals};
+use super::{capacity, catch_up, recovery, settings, users, vitals};
 use crate::event::Operation;
 use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
 
-/// Maximum compare-and-set attempts when other nodes change the users concurrently.
-const USERS_TRIES_MAX: usize = 10;
 /// How long to wait for a committed change to be applied on this node.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a survivor to learn that a node is lost.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an operation waits for Raft to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
+pub(crate) const NOT_APPLIED: &str =
+    "the change is committed, but this node has not applied it yet";
 
 /// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
 /// settings, ACL users, scripts or search indexes. An error states the fix.
@@ -37,7 +35,10 @@ pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,
 ) -> Result<SimpleReply, String> {
-    let context = wait_for_raft(local).await.ok_or(WAITING)?;
+    let context = wait_for_raft(local).await.ok_or_else(|| match &*lock(&local.waits_for) {
+        Some(reason) if operation == Operation::Status => format!("{reason}; {WAITING}"),
+        _ => WAITING.to_owned(),
+    })?;
     let unresponsive = match operation == Operation::Status && !context.is_rejoining {
         true => vitals::refresh(local, &context).await,
         false => BTreeSet::new(),
@@ -121,7 +122,7 @@ pub(crate) async fn run(
             let rewritten = settings::rewrite(local, &cluster, is_cluster_wide).await;
             return rewritten.map(|()| SimpleReply::Ok);
         }
-        Operation::Users(edit) => return change_users(local, &context, edit).await,
+        Operation::Users(edit) => return users::edit(local, &context, edit).await,
         Operation::ChangeScripts(change, done) => {
             return change_scripts(local, &context, change).await.map(|()| done);
         }
@@ -225,37 +226,6 @@ async fn set_primaries(
             format!("one node has all primaries while there are at most {replicas} nodes")
         }
     })
-}
-
-/// Changes the ACL users cluster-wide. Live nodes have applied the change when this returns.
-async fn change_users(
-    local: &Arc<LocalNode>,
-    context: &RaftContext,
-    edit: Edit,
-) -> Result<SimpleReply, String> {
-    let store = local.config.users.clone();
-    if edit == Edit::Save {
-        let saved = tokio::task::spawn_blocking(move || store.save()).await;
-        return saved.map_err(|error| error.to_string())?;
-    }
-    let (reader, owned_edit) = (store.clone(), edit.clone());
-    let file = tokio::task::spawn_blocking(move || reader.read_file_for(&owned_edit)).await;
-    let file = file.map_err(|error| error.to_string())??;
-    for _ in 0..USERS_TRIES_MAX {
-        store.apply_cluster_list(&context.machine.cluster().users);
-        let mut users = Users::clone(&store.get());
-        let reply = users.edit(&edit, &file)?;
-        let list = users.to_cluster();
-        local.commit(vec![Change::Users(list.clone())]).await?;
-        let applied = context.machine.wait_until(|cluster| cluster.users.revision >= list.revision);
-        timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
-        if context.machine.cluster().users == list {
-            store.apply_cluster_list(&list);
-            catch_up::wait_for_others(local, context).await;
-            return Ok(reply);
-        }
-    }
-    Err("too many concurrent changes to the users on other nodes: try again".to_owned())
 }
 
 /// Changes the functions or scripts cluster-wide. Live nodes have applied the change when this

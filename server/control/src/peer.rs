@@ -15,6 +15,7 @@ use velodrome_ring::NodeId;
 use velodrome_tls::peers;
 use velodrome_tls::peers::PeerStream;
 
+use super::calls::CALL_INTERVAL;
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::{LocalNode, lock};
 use super::message::{self, Request, Response};
@@ -35,7 +36,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const RELAYED_MAX: Duration = Duration::from_secs(30);
 
 /// A client for another control thread. It connects on the first request and reconnects after
-/// failures. Cancelling a request leaves the connection open.
+/// failures. To a member it connects without a request too (`calls.rs`). Cancelling a request leaves
+/// the connection open.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) address: String,
@@ -76,14 +78,14 @@ impl Peer {
 pub(crate) async fn connect(
     local: &LocalNode,
     address: &str,
-    purpose: Purpose,
+    own: Hello,
 ) -> Result<(PeerStream, Hello), HandshakeError> {
     let handshake = async {
         let stream = TcpStream::connect(address).await?;
-        let (location, own) = (stream.peer_addr()?, stream.local_addr()?);
-        let (stream, other) = authenticate(local, stream, purpose).await?;
+        let (location, source) = (stream.peer_addr()?, stream.local_addr()?);
+        let (stream, other) = authenticate(local, stream, own).await?;
         local.set_location(other.node, location);
-        local.record_discovery(address, &other, own.ip());
+        local.record_discovery(address, &other, source.ip());
         Ok((stream, other))
     };
     let timed_out = |_| HandshakeError::Transport("it is not responding".to_owned());
@@ -94,11 +96,11 @@ pub(crate) async fn connect(
 pub(crate) async fn authenticate(
     local: &LocalNode,
     stream: TcpStream,
-    purpose: Purpose,
+    own: Hello,
 ) -> Result<(PeerStream, Hello), HandshakeError> {
     configure_socket(&stream)?;
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
-    let other = handshake::initiate(&mut stream, &local.secrets(), &local.hello(purpose)).await?;
+    let other = handshake::initiate(&mut stream, local, &own).await?;
     local.record_features(&other);
     local.record_build(&other);
     Ok((stream, other))
@@ -122,7 +124,13 @@ async fn keep_connected(
     mut calls: mpsc::Receiver<Call>,
 ) {
     let (mut last_error, mut head_start) = (None, HEAD_START);
-    while let Some(first) = calls.recv().await {
+    loop {
+        let first = match timeout(CALL_INTERVAL - RECONNECT_DELAY, calls.recv()).await {
+            Ok(None) => return,
+            Ok(call) => call,
+            Err(_) if local.is_member(node) => None,
+            Err(_) => continue,
+        };
         match reach(&local, node, &address, Purpose::Control, head_start).await {
             Ok(PeerConnection { stream, is_relayed, .. }) => {
                 last_error = None;
@@ -153,7 +161,7 @@ async fn run_connection(
     local: &Arc<LocalNode>,
     node: NodeId,
     stream: PeerStream,
-    first: Call,
+    mut first: Option<Call>,
     calls: &mut mpsc::Receiver<Call>,
 ) {
     let (incoming, mut outgoing) = tokio::io::split(stream);
@@ -178,19 +186,20 @@ async fn run_connection(
             }
         }
     });
-    let mut next = Some(first);
-    let mut id = 0;
-    while let Some(Call { request, response_tx }) = next {
-        id += 1;
+    for id in 1.. {
+        let next = match first.take() {
+            Some(call) => Some(call),
+            None => tokio::select! {
+                next = calls.recv() => next,
+                _ = receiver.join_next() => None,
+            },
+        };
+        let Some(Call { request, response_tx }) = next else { break };
         lock(&pending).retain(|_, requester| !requester.is_closed());
         lock(&pending).insert(id, response_tx);
         if let Err(error) = message::send(&mut outgoing, id, request).await {
             tracing::debug!(%error, "a request could not be sent");
             break;
         }
-        next = tokio::select! {
-            next = calls.recv() => next,
-            _ = receiver.join_next() => break,
-        };
     }
 }

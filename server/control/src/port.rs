@@ -15,7 +15,7 @@ use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
 use super::message::{self, LeaderCommand, Request, Response};
 use super::peer::configure_socket;
-use super::{links, raft, recovery, relay, settings};
+use super::{calls, links, raft, recovery, relay, settings};
 use crate::event::ControlRequest;
 use crate::features::Features;
 
@@ -56,18 +56,21 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         }
         return;
     }
-    let own = local.hello(Purpose::Control);
+    let (own, ip) = (local.hello(Purpose::Control), stream.peer_addr().ok().map(|it| it.ip()));
     let handshake = async {
         configure_socket(&stream)?;
         let mut stream = peers::accept(stream, local.config.certificates.as_deref()).await?;
-        let authorise = |other: &Hello| authorise(&local, other);
-        let other = handshake::reply(&mut stream, &local.secrets(), &own, authorise).await?;
+        let authorise = |other: &Hello| {
+            calls::receive(&local, &own, other, ip);
+            authorise(&local, other)
+        };
+        let other = handshake::reply(&mut stream, &local, &own, authorise).await?;
         local.record_features(&other);
         Ok::<_, HandshakeError>((stream, other))
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok((stream, Hello { purpose: Purpose::Control, node, features, .. }))) => {
-            serve_requests(&local, (node, features), stream).await;
+        Ok(Ok((stream, other @ Hello { purpose: Purpose::Control, .. }))) => {
+            serve_requests(&local, &other, stream).await;
         }
         Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
             links::pass_to_shard(&local, (from, features), number, stream);
@@ -84,21 +87,25 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
 fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
     let context = local.context().filter(|it| it.member == to && !it.is_rejoining);
-    let is_known = context.is_some_and(|it| it.machine.cluster().is_member(from));
+    let is_known = context.and(local.shards_cluster()).is_some_and(|it| it.is_member(from));
     if is_known && from.node == other.node { Ok(()) } else { Err(HandshakeError::UnknownMember) }
 }
 
 /// Serves requests until the connection closes.
-async fn serve_requests(
-    local: &Arc<LocalNode>,
-    (node, features): (NodeId, Features),
-    stream: PeerStream,
-) {
+async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStream) {
+    let &Hello { node, features, .. } = other;
     let (incoming, outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
     let outgoing = Arc::new(Mutex::new(outgoing));
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Ok((id, request)) = message::receive::<Request>(&mut incoming).await {
+        // Since the handshake, this node may have got a cluster, or that a password.
+        let cluster = local.cluster_id();
+        let is_foreign = cluster != 0 && other.cluster != 0 && other.cluster != cluster;
+        if is_foreign || handshake::check_password(local, other).is_err() {
+            return;
+        }
+        local.record_heard(node);
         if !matches!(request, Request::Metrics(_) | Request::Vitals(..)) {
             local.record_contact(node);
         }

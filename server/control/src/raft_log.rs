@@ -76,14 +76,20 @@ impl RaftLog {
 
     /// Loads the Raft log of `node` from its data directory.
     pub(crate) fn load(node: NodeId, directory: &Path) -> io::Result<Option<(Owner, RaftLog)>> {
+        let found = RaftLog::read(directory)?.filter(|(owner, _)| owner.node == node);
+        if let Some((_, raft_log)) = &found {
+            lock(&raft_log.0).open(Some(directory))?;
+        }
+        Ok(found)
+    }
+
+    /// Reads the Raft log of any node. Changes to the result do not reach the file.
+    pub(crate) fn read(directory: &Path) -> io::Result<Option<(Owner, RaftLog)>> {
         let Some(records) = journal::read::<Record>(directory)? else { return Ok(None) };
         let mut store = LogStore::default();
         records.into_iter().for_each(|record| store.apply(record));
-        if store.owner.node != node || store.owner.raft_id == 0 {
-            return Ok(None);
-        }
-        store.open(Some(directory))?;
-        Ok(Some((store.owner, RaftLog(Arc::new(Mutex::new(store))))))
+        let owner = Some(store.owner).filter(|owner| owner.raft_id != 0);
+        Ok(owner.map(|owner| (owner, RaftLog(Arc::new(Mutex::new(store))))))
     }
 
     /// Deletes the file. This Raft id is never used again.

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use velodrome_ring::NodeId;
 use velodrome_tls::peers::PeerStream;
 
+use super::calls::Call;
 use super::handshake::{HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
 use super::peer::{authenticate, connect};
@@ -89,11 +90,10 @@ async fn try_route(
     is_relayed: bool,
     purpose: Purpose,
 ) -> Attempt {
+    let own = || Hello { call: Call::to(&local, node, &address), ..local.hello(purpose) };
     let (stream, hello) = match is_relayed {
-        true => {
-            authenticate(&local, relay::connect(&local, &address, node).await?, purpose).await?
-        }
-        false => connect(&local, &address, purpose).await?,
+        true => authenticate(&local, relay::connect(&local, &address, node).await?, own()).await?,
+        false => connect(&local, &address, own()).await?,
     };
     if hello.node != node {
         let reason = format!("another node has its address now: {}", hello.name);

@@ -6,6 +6,8 @@
 //! cannot vote again. The survivors only have to agree on one node: all must respond, and the one
 //! with the most up-to-date Raft log, committed or not, continues it as the only voter. A voter
 //! that never responds again counts as lost once the operator has forgotten it.
+//!
+//! A leader that has lost its quorum goes on sending heartbeats, so its followers ask it about that.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +16,13 @@ use std::time::Duration;
 
 use openraft::{LogId, Membership};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Purpose};
-use super::local::{LocalNode, RaftContext};
+use super::local::{LocalNode, RaftContext, lock};
 use super::message::{Request, Response};
 use super::reach::{HEAD_START, reach};
 use super::state_machine::RaftNode;
@@ -28,6 +30,8 @@ use super::state_machine::RaftNode;
 /// How long a node may be leaderless before recovery starts. Elections take up to 1 s.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval between two diagnoses, and between a follower's queries of its leader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Keeps a crash-looping Raft from monopolising the thread.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
@@ -62,19 +66,44 @@ pub(crate) async fn wait_until_needed(
     context: &RaftContext,
 ) -> RecoveryAction {
     let mut metrics = context.raft.metrics();
-    loop {
-        // Raft stops on a fatal error, and nothing else monitors it.
-        let has_ended = metrics.wait_for(|metrics| metrics.running_state.is_err());
-        if timeout(LEADER_TIMEOUT, has_ended).await.is_ok() {
-            return RecoveryAction::Restart;
+    let needed = async {
+        sleep(LEADER_TIMEOUT).await;
+        let mut previous = None;
+        loop {
+            ask_leader(local, context).await;
+            local.shards.set_unreachable(local.unreachable_nodes(context));
+            let action = match local.has_leader(context, LEADER_TIMEOUT) {
+                true => None,
+                false => diagnose(local, context).await,
+            };
+            // An entry in flight can make each of two survivors seem the most up to date, but not twice.
+            match std::mem::replace(&mut previous, action) {
+                Some(confirmed) if action == Some(confirmed) => return confirmed,
+                _ => sleep(CHECK_INTERVAL).await,
+            }
         }
-        local.shards.set_unreachable(local.unreachable_nodes(context));
-        if !local.has_leader(context, LEADER_TIMEOUT)
-            && let Some(action) = diagnose(local, context).await
-        {
-            return action;
+    };
+    tokio::select! {
+        // Raft stops on a fatal error, and nothing else monitors it.
+        _ = metrics.wait_for(|metrics| metrics.running_state.is_err()) => RecoveryAction::Restart,
+        action = needed => action,
+    }
+}
+
+/// Finds out whether the leader whose heartbeats arrive has a quorum. One that cannot reach this node
+/// is not asked, because it would take that as a sign of life.
+async fn ask_leader(local: &Arc<LocalNode>, context: &RaftContext) {
+    let is_heard = local.leader_seen_at().is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
+    let leader = context.leader().filter(|(raft_id, _)| is_heard && *raft_id != context.raft_id);
+    let mut without_quorum = None;
+    if let Some((raft_id, RaftNode { node, address })) = leader {
+        let request = Request::State { requester: context.member };
+        let response = local.peer(node, &address).call_within(RESPONSE_TIMEOUT, request).await;
+        if let Some(Response::State { has_leader: false, .. }) = response {
+            without_quorum = Some(raft_id);
         }
     }
+    *lock(&local.leader_without_quorum) = without_quorum;
 }
 
 /// Queries the other Raft members to find out why this node has no leader. Returns `None` if it
@@ -86,7 +115,13 @@ async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<Recov
     let own = (context.raft_log.last(), Reverse(local.node()));
     let (mut lost, mut is_most_up_to_date, mut all_reachable) = (BTreeSet::new(), true, true);
     let states = query_peers(local, context, others().map(|(_, it)| it.clone()).collect()).await;
+    let (applied, latest) = (context.machine.raft_ids(), context.machine.latest_raft_ids());
     for (&raft_id, node) in others() {
+        let is_removed = !applied.contains_key(&node.node) && !latest.contains_key(&node.node);
+        // Its node has rejoined under another id or was removed, and the voters have yet to follow.
+        if is_removed || latest.get(&node.node) > Some(&raft_id) {
+            lost.insert(raft_id);
+        }
         match states[&node.node] {
             PeerState::NoState => _ = lost.insert(raft_id),
             PeerState::Member { has_leader: true, knows_requester, .. } => {
@@ -96,7 +131,7 @@ async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<Recov
                 is_most_up_to_date &= own > (last_log, Reverse(node.node));
             }
             PeerState::Unreachable if local.is_abandoned(node.node) => _ = lost.insert(raft_id),
-            PeerState::Unreachable => all_reachable = false,
+            PeerState::Unreachable => all_reachable &= is_removed,
         }
     }
     let can_force_quorum =
@@ -214,7 +249,7 @@ pub(crate) async fn recover(
             let reason = context.raft.metrics().borrow().running_state.clone().err();
             tracing::error!(?reason, "Raft stopped unexpectedly; restarting it");
             stop(local, context).await;
-            tokio::time::sleep(RESTART_DELAY).await;
+            sleep(RESTART_DELAY).await;
         }
     }
     let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());

@@ -23,6 +23,11 @@ impl Keys {
         Keys(secrets.keys().map(|key| [key.as_bytes(), binding].concat()).collect())
     }
 
+    /// One key, followed by `binding`.
+    pub(crate) fn of(key: &str, binding: &[u8]) -> Keys {
+        Keys(vec![[key.as_bytes(), binding].concat()])
+    }
+
     /// The MAC of these parts, one after the other.
     pub(crate) fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {
         hmac(&self.0[0], parts).finalize().into_bytes().into()

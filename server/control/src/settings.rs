@@ -19,19 +19,21 @@ use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit, UNCLEAN_FAILOVE
 
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
+use super::users::Unapplied;
 use super::{capacity, catch_up, recovery};
 use crate::features::Features;
 
 /// The name under which a node reports the fingerprints of its cluster secrets.
 pub const SECRET: &str = "cluster-secret";
 
+/// The name under which it reports an [`Unapplied`], as JSON.
+const UNAPPLIED: &str = "unapplied-users";
+
 const NEEDS_UPGRADE: &str = "a node runs an older release: finish the upgrade first";
 
 /// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a node checks whether it can report its flags by now.
-const FLAGS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long another node may take to report or to save its settings.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -48,6 +50,9 @@ pub struct SettingsReport {
     pub overridden: Vec<OverriddenFlag>,
     /// The values in effect on each node, by its name.
     pub nodes: BTreeMap<String, Values>,
+    /// The nodes whose `requirepass` or `aclfile` is not in force.
+    #[serde(default)]
+    pub unapplied: BTreeMap<String, Unapplied>,
     /// The nodes that are down, did not respond, or run an older release.
     pub missing: Vec<String>,
 }
@@ -98,6 +103,10 @@ pub(crate) async fn report(local: &Arc<LocalNode>, cluster: &Cluster) -> String 
             _ => report.missing.push(name),
         }
     }
+    for (name, values) in &mut report.nodes {
+        let unapplied = values.remove(UNAPPLIED).and_then(|it| serde_json::from_str(&it).ok());
+        report.unapplied.extend(unapplied.map(|it| (name.clone(), it)));
+    }
     serde_json::to_string(&report).expect("names and values are JSON")
 }
 
@@ -105,6 +114,11 @@ pub(crate) async fn report(local: &Arc<LocalNode>, cluster: &Cluster) -> String 
 pub(crate) fn own_values(local: &LocalNode) -> Values {
     let mut values = local.shards.settings();
     values.insert(SECRET.to_owned(), local.secrets().fingerprints());
+    let (settings, cluster) = (local.config.users.settings(), local.shards_cluster());
+    let unapplied = cluster.and_then(|it| Unapplied::of(&settings, local.node(), &it));
+    values.extend(
+        unapplied.and_then(|it| Some((UNAPPLIED.into(), serde_json::to_string(&it).ok()?))),
+    );
     values
 }
 
@@ -240,29 +254,6 @@ async fn save(local: &LocalNode, only: Option<Values>) -> Result<(), String> {
     let is_wanted = move |name: &str| only.as_ref().is_none_or(|it| it.contains_key(name));
     let saved = tokio::task::spawn_blocking(move || shards.rewrite_config(&is_wanted));
     saved.await.map_err(|error| error.to_string())?
-}
-
-/// Commits this node's flags. During an upgrade, that waits for the last node.
-pub(crate) async fn report_flags(local: Arc<LocalNode>, context: RaftContext) {
-    context.machine.wait_until(|cluster| cluster.is_member(context.member)).await;
-    loop {
-        let cluster = context.machine.cluster();
-        let may_report = match &cluster.flags {
-            Some(flags) if flags.of(context.member).is_some() => return,
-            Some(_) => true,
-            // A founding member may have yet to join, and a node that is down may be rolled back.
-            None => {
-                !cluster.is_new()
-                    && cluster.nodes.values().all(|node| !node.is_down)
-                    && member_without(Features::FLAGS, &local, &cluster).await.is_none()
-            }
-        };
-        let change = Change::Flags(context.member, local.config.flags.clone());
-        if may_report && let Err(error) = local.commit(vec![change]).await {
-            tracing::debug!(error, "could not commit this node's flags");
-        }
-        sleep(FLAGS_INTERVAL).await;
-    }
 }
 
 /// A member because of which no change can be committed.

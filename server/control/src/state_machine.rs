@@ -104,10 +104,9 @@ impl StateMachine {
     /// Makes another node's applied state the current one, until this node's has caught up.
     pub(crate) fn run_ahead(&self, snapshot: &[u8]) -> postcard::Result<()> {
         let current = self.cluster();
-        let mut other = lock(&self.state).clone();
-        other.restore(&SnapshotMeta::default(), snapshot)?;
-        if other.cluster.id == current.id && other.cluster.revision > current.revision {
-            lock(&self.state).ahead = Some(other.cluster);
+        let other = decode(snapshot)?;
+        if other.id == current.id && other.revision > current.revision {
+            lock(&self.state).ahead = Some(other);
             self.changes.send_modify(|count| *count += 1);
         }
         Ok(())
@@ -117,11 +116,20 @@ impl StateMachine {
     /// knows after a restart until there is a leader, and what a forced quorum would commit. Shards
     /// must never act on it.
     pub(crate) fn latest(&self) -> Arc<Cluster> {
+        self.latest_state().newest()
+    }
+
+    /// The Raft ids of the members in that state.
+    pub(crate) fn latest_raft_ids(&self) -> BTreeMap<NodeId, u64> {
+        self.latest_state().raft_ids
+    }
+
+    fn latest_state(&self) -> State {
         let mut state = lock(&self.state).clone();
         for entry in state.raft_log.entries_from(state.applied.next_index()) {
             state.apply(entry);
         }
-        state.newest()
+        state
     }
 
     /// The Raft ids of the members.
@@ -236,6 +244,13 @@ impl State {
         self.raft_ids.retain(|node, _| cluster.nodes.contains_key(node));
         changed
     }
+}
+
+/// The cluster state in another node's snapshot.
+pub(crate) fn decode(snapshot: &[u8]) -> postcard::Result<Arc<Cluster>> {
+    let machine = StateMachine::new(Layout { copies: 1, virtual_nodes: 1 }, RaftLog::default())?;
+    lock(&machine.state).restore(&SnapshotMeta::default(), snapshot)?;
+    Ok(machine.cluster())
 }
 
 /// Reads a field that a later release appended to snapshots. Older snapshots end before it, and

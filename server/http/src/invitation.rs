@@ -1,9 +1,11 @@
 //! Invites standalone nodes to join this node's cluster.
 //!
 //! The invitation goes to the node's HTTP port, and makes it restart as a member. It accepts only while
-//! it is empty, because its keys would belong to other nodes afterwards.
+//! it is empty, because its keys would belong to other nodes afterwards. A member that has restarted
+//! standalone is told so, and must accept.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -47,7 +49,11 @@ pub(crate) async fn invite_local_peers(app: AppState) {
         // standalone.
         if all_running || app.backend.is_member() {
             for node in standalone {
-                if let Err(reason) = invite(config, node).await
+                let mut outcome = invite(config, node).await;
+                if outcome.is_err() && is_member(&app, node) {
+                    outcome = send(config, node, &["REJOIN"]).await;
+                }
+                if let Err(reason) = outcome
                     && warned.insert(node.to_string())
                 {
                     tracing::warn!("{node} cannot join the cluster: {reason}");
@@ -58,11 +64,25 @@ pub(crate) async fn invite_local_peers(app: AppState) {
     }
 }
 
+/// Whether this node's cluster has a member at the peer port of a node on this host.
+fn is_member(app: &AppState, node: &Address) -> bool {
+    let address = app.config.peer_address(node);
+    let is_at = |other: &str| {
+        let is_loopback = other.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+        other == address || is_loopback && other.rsplit(':').next() == address.rsplit(':').next()
+    };
+    app.backend.is_member() && app.cluster().nodes.values().any(|it| is_at(&it.info.peer_address))
+}
+
 /// Makes a node on this host, identified by its URL, restart as a member of this node's cluster.
 ///
 /// # Errors
 /// Returns the reason if the node does not join.
 pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String> {
+    send(config, node, &[]).await
+}
+
+async fn send(config: &Config, node: &Address, options: &[&str]) -> Result<(), String> {
     let mut nodes = config.peers.clone();
     // The node derives its peer port from its own URL in the list.
     if !nodes.contains(node) {
@@ -73,7 +93,9 @@ pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String
     if !nodes.iter().any(|node| config.peer_address(node) == config.peer_address(&own)) {
         nodes.push(own);
     }
-    let body = json!({ "args": ["CLUSTER", "JOIN", show_peers(&nodes)] }).to_string();
+    let nodes = show_peers(&nodes);
+    let args = [&["CLUSTER", "JOIN", nodes.as_str()], options].concat();
+    let body = json!({ "args": args }).to_string();
     let key = config.requirepass.as_ref();
     let key = key.map_or(String::new(), |key| format!("Authorization: Bearer {key}\r\n"));
     let request = format!(

@@ -437,7 +437,7 @@ pub(crate) fn cluster(
         | ClusterCommand::Stay { .. }
         | ClusterCommand::Primaries { .. }
         | ClusterCommand::Forget { .. } => out.error(STANDALONE),
-        ClusterCommand::Join { nodes } => match join(shard, nodes) {
+        ClusterCommand::Join { nodes, is_member } => match join(shard, nodes, *is_member) {
             Ok(()) => out.ok(),
             Err(reason) => out.error(&reason),
         },
@@ -450,8 +450,9 @@ pub(crate) fn cluster(
 }
 
 /// CLUSTER JOIN: restarts this node as a cluster member. It must be empty, because its keys would
-/// then belong to other nodes.
-fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
+/// then belong to other nodes. But if the cluster has it as a member already, both are serving the
+/// same keys. It then stops serving at once, and gives up its own unless it persists them.
+fn join(shard: &Shard, nodes: &[u8], is_member: bool) -> Result<(), String> {
     let node_state = &shard.env.node_state;
     if node_state.is_member() {
         return Err("ERR this node belongs to a cluster already".to_owned());
@@ -459,7 +460,8 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     if nodes.trim_ascii().is_empty() {
         return Err("ERR name the cluster's nodes, as HOST:PORT,HOST:PORT".to_owned());
     }
-    if node_state.totals().items > 0 || node_state.is_loading() {
+    let keys = node_state.totals().items;
+    if keys > 0 && !is_member || node_state.is_loading() {
         let text = "ERR this node has keys of its own, which it would lose: copy them with `velodrome data \
                     import`, then FLUSHALL";
         return Err(text.to_owned());
@@ -469,6 +471,17 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     let config = Config { peers, join: Vec::new(), ..shard.env.config.clone() };
     if let Some(reason) = rules::violations(&config).into_iter().next() {
         return Err(format!("ERR {reason}"));
+    }
+    if keys > 0 && config.data_dir.is_some() {
+        let text = "this node is a member of a cluster, but has started standalone and has keys. It \
+                    stops, so that no key is served twice. To rejoin, empty its data directory";
+        let _ = node_state.join_error.set(text.to_owned());
+        signals::request_stop();
+        return Err(format!("ERR {text}"));
+    }
+    if keys > 0 {
+        tracing::warn!(keys, "rejoining the cluster, without the keys written while standalone");
+        node_state.loading.in_progress.store(true, std::sync::atomic::Ordering::Release);
     }
     let mut invitation = node_state.invitation.lock();
     if invitation.replace(nodes).is_none() {

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use velodrome_access::new_secret;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::{Config, rules};
+use velodrome_control::default_name;
 use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
 use velodrome_monitoring::sample::MetricsReading;
@@ -59,7 +60,8 @@ impl NodeContext {
         let usable_memory = capacity::usable_memory(host);
         let memory_bytes_max =
             config.memory_bytes_max(usable_memory.unwrap_or(machine_bytes), memory_default);
-        let node_id = config.node_id.clone().map_or_else(|| new_secret(NAME_LEN), Ok)?;
+        let node_id = config.node_id.clone().or_else(|| member_name(&config));
+        let node_id = node_id.map_or_else(|| new_secret(NAME_LEN), Ok)?;
         let node = NodeId::of_name(&node_id);
         let mut node_state = NodeState::new(shards, clock.now_ms());
         // A second thread on a CPU adds no capacity: it only halves the batches, and costs a context
@@ -136,6 +138,15 @@ impl NodeContext {
             false => self.node_state.peer_metrics_of(node),
         }
     }
+}
+
+/// The name of a cluster's member that was given none.
+fn member_name(config: &Config) -> Option<String> {
+    if !config.is_clustered() {
+        return None;
+    }
+    let others = [config.peer_addresses(), config.join_addresses()].concat();
+    default_name(config.data_dir.as_deref(), &config.bind, config.peer_port(), &others)
 }
 
 pub(super) fn random_u64() -> Result<u64, String> {

@@ -6,6 +6,7 @@ pub(crate) mod compression_worker;
 mod context;
 mod dataset;
 mod http;
+mod invitation;
 mod listeners;
 mod monitor;
 mod pacing;
@@ -106,6 +107,7 @@ impl Node {
         let may_change_port =
             |setting: &str| loaded.origin(setting) == Some(&ConfigOrigin::Default);
         let mut config = loaded.config.clone();
+        invitation::restore(&mut config)?;
         let mut signals = StopSignals::install().map_err(|error| format!("signals: {error}"))?;
         let host = Host::read_current();
         // The kernel's mode `always` would give huge pages to every heap and stack: mimalloc's
@@ -231,8 +233,9 @@ impl Node {
                 break (signal, invitation, Some(saved));
             }
         };
-        if invitation.is_none() {
-            notify_systemd(NotifyState::Stopping);
+        match &invitation {
+            Some(peers) => invitation::save(config, peers),
+            None => notify_systemd(NotifyState::Stopping),
         }
         if node_state.snapshots.as_ref().is_some_and(|it| it.is_final()) {
             // HTTP would wait in vain for writes that no longer run.
@@ -277,7 +280,10 @@ impl Node {
 /// returns true. Otherwise it keeps serving.
 fn close_if_empty(node_state: &NodeState) -> bool {
     let is_closed = &node_state.loading.in_progress;
-    is_closed.store(true, Ordering::Release);
+    // CLUSTER JOIN ... REJOIN has given up the keys.
+    if is_closed.swap(true, Ordering::AcqRel) {
+        return true;
+    }
     // By then every shard has seen the flag and published its item count.
     std::thread::sleep(METRICS_WAIT);
     let is_empty = node_state.totals().items == 0;
@@ -383,6 +389,15 @@ impl control::Shards for NodeContext {
 
     fn requests_of(&self, node: NodeId) -> Option<u64> {
         Some(self.reading_of(node)?.shards.iter().map(|shard| shard.commands).sum())
+    }
+
+    fn durability(&self) -> control::Durability {
+        let config = self.node_state.config();
+        match config.appendfsync {
+            _ if !config.appendonly => control::Durability::Partial,
+            velodrome_config::FsyncPolicy::Always => control::Durability::Synced,
+            _ => control::Durability::Written,
+        }
     }
 
     fn flush_scripts(&self) {
@@ -671,7 +686,11 @@ fn driver_config(config: &Config) -> DriverConfig {
     };
     let shed_reply = b"-ERR max number of clients reached\r\n".to_vec();
     // One shard may get all clients, and CONFIG SET may raise their limit.
-    let limits = Limits { connections_max: CLIENTS_MAX as u32, ..Limits::default() };
+    let limits = Limits {
+        connections_max: CLIENTS_MAX as u32,
+        keepalive_s: config.tcp_keepalive_s,
+        ..Limits::default()
+    };
     DriverConfig { choice, shed_reply, limits, ..DriverConfig::default() }
 }
 

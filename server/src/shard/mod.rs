@@ -138,7 +138,7 @@ impl Shard {
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
         let (id, update) = (self.env.id, Update { cluster: cluster.clone(), me });
-        self.env.require_contact(cluster.allows_unclean_failover(me.node));
+        self.env.require_contact(cluster.requires_contact(me.node));
         let is_for_log = self.env.with_log(|log| log.take_update(id, update.clone()));
         if !is_for_log {
             self.store.adopt_replicas(&mut self.env, &update);

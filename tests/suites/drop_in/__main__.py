@@ -97,6 +97,26 @@ def coordinator_with_cache_nodes(velodrome):
         assert_one_cluster([*ports, 8080])
 
 
+def restarted_members_do_not_stay_standalone(velodrome):
+    with Deployment(velodrome) as deployment:
+        ports, flags = [3001, 3002], [[], ["--data-dir=data"]]
+        nodes = [deployment.start(*own, PORT=str(port)) for port, own in zip(ports, flags)]
+        coordinator = deployment.start(CACHE_NODES=",".join(f"http://localhost:{port}" for port in ports))
+        assert_one_cluster([*ports, 8080])
+        # Without invitations, one node serves standalone and takes a key. The other finds its peers in its directory.
+        coordinator.send_signal(signal.SIGSTOP)
+        try:
+            for node in nodes:
+                node.kill()
+            deployment.start(PORT="3001")
+            eventually(lambda: request_json(3001, "/cache/stray", {"value": "1"}), READY_WAIT_MAX_S, "it serves")
+            deployment.start(*flags[1], PORT="3002")
+            eventually(lambda: "waiting for the other" in deployment.nodes[-1].log(), READY_WAIT_MAX_S, "it resumes")
+        finally:
+            coordinator.send_signal(signal.SIGCONT)
+        assert_one_cluster([*ports, 8080])
+
+
 def static_peer_list(velodrome):
     with Deployment(velodrome) as deployment:
         ports = [8080, 8081, 8082]
@@ -116,7 +136,7 @@ if __name__ == "__main__":
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     binary = parser.parse_args().velodrome
     enter_network_namespace()
-    for check in (coordinator_with_cache_nodes, static_peer_list):
+    for check in (coordinator_with_cache_nodes, restarted_members_do_not_stay_standalone, static_peer_list):
         started_s = time.monotonic()
         check(binary)
         print(f"{check.__name__}: {time.monotonic() - started_s:.1f} s", flush=True)

@@ -56,8 +56,8 @@ pub enum ClusterCommand<'a> {
     Settings,
     /// `UNSET parameter`
     Unset { parameter: &'a [u8] },
-    /// `JOIN nodes`
-    Join { nodes: &'a [u8] },
+    /// `JOIN nodes [REJOIN]`
+    Join { nodes: &'a [u8], is_member: bool },
     /// `HELP`
     Help,
 }
@@ -202,11 +202,16 @@ const CLUSTER: &[Spec] = &[
     })
     .doc("7.4.0", "Removes a cluster-wide setting, so that each node's own value applies again")
     .args(&[Arg::string("parameter")]),
-    Spec::new("cluster|join", 3, ADMIN.and(STALE), |args| {
-        Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2) }))
+    Spec::new("cluster|join", -3, ADMIN.and(STALE), |args| {
+        let is_member = match args.try_get(3) {
+            None => false,
+            Some(token) if is(token, "REJOIN") && args.len() == 4 => true,
+            Some(_) => return Err(CommandError::Syntax),
+        };
+        Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2), is_member }))
     })
     .doc("7.2.4", "Restarts this empty standalone node as a member of a cluster")
-    .args(&[Arg::string("nodes")]),
+    .args(&[Arg::string("nodes"), Arg::pure_token("REJOIN").optional()]),
     Spec::new("cluster|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Cluster(ClusterCommand::Help))
     })

@@ -3,6 +3,7 @@
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use velodrome_ring::cluster::Change;
+use velodrome_ring::flags::{NodeFlags, UNCLEAN_CONFIRMED};
 use velodrome_ring::planner::{CONTACT_MS_MAX, Planner, REPLACE_AFTER_MS, YIELD_MS_MAX};
 use velodrome_ring::replication::{ISOLATION_MS_MAX, LEASE_MS, SEAL_MS_MAX, WAIT_MS_MAX};
 use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER};
@@ -129,7 +130,13 @@ fn partitioned(seed: u64, unclean_failover: &str) -> (SimCluster<HistoryClient>,
     let mut sim = cluster(seed, 5, false, &[KEY.to_owned()]);
     let setting = [(UNCLEAN_FAILOVER.to_owned(), unclean_failover.to_owned())];
     sim.commit(Change::Settings(SettingsEdit::Set(setting.into())));
-    sim.advance_time(2 * CONTACT_MS_MAX);
+    sim.advance_time(CONTACT_MS_MAX);
+    let confirmed = sim.cluster.unclean_failover_since();
+    let own = confirmed.map(|since| (UNCLEAN_CONFIRMED.to_owned(), since.to_string()));
+    let flags = NodeFlags { own: own.into_iter().collect(), ..NodeFlags::default() };
+    let members: Vec<_> = sim.cluster.nodes.values().map(|state| state.info.member).collect();
+    members.into_iter().for_each(|member| sim.commit(Change::Flags(member, flags.clone())));
+    sim.advance_time(CONTACT_MS_MAX);
     let nodes = replicas_first(&mut sim, KEY);
     assert_eq!(request(&mut sim, nodes[0], "SET key 1"), "+OK");
     sim.advance_time(100);

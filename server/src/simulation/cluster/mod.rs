@@ -531,7 +531,7 @@ impl<A: Actor> SimCluster<A> {
         let (network, at_ns) = (self.network(), self.now_ms * 1_000_000);
         let has_contact = |at: &usize| {
             self.nodes[*at].as_ref().is_some_and(|Node { member, .. }| {
-                self.cluster.allows_unclean_failover(member.node) && self.cluster.is_live(*member)
+                self.cluster.requires_contact(member.node) && self.cluster.is_live(*member)
             }) && network.running.contains(*at)
                 && !self.voters.could_exclude(*at, network)
         };

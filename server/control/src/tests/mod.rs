@@ -1,6 +1,8 @@
 //! Runs several control threads in one process over loopback. Mock shards only make the proposals
 //! that replicas would make.
 
+mod restarts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -50,6 +52,9 @@ struct MockShards {
     /// Groups that report load, and since when.
     busy: OnceLock<(Vec<u16>, Instant)>,
     sickness: Mutex<Option<Sickness>>,
+    durability: crate::Durability,
+    /// The node has restarted with its keys.
+    has_old_data: bool,
 }
 
 #[derive(Default)]
@@ -120,6 +125,10 @@ impl Shards for MockShards {
         costs_us
     }
 
+    fn durability(&self) -> crate::Durability {
+        self.durability
+    }
+
     fn flush_scripts(&self) {}
 
     fn settings(&self) -> Values {
@@ -141,10 +150,16 @@ impl MockShards {
     fn act(&self) {
         let Some(cluster) = lock(&self.observed).cluster.clone() else { return };
         let Some(me) = cluster.nodes.get(&self.node).map(|state| state.info.member) else { return };
+        let has_reported = |configuration: &Configuration| configuration.reported(me).is_some();
         let act = |configuration: &Configuration| {
             let &Configuration { revision, epoch, primary, .. } = configuration;
-            if primary.is_none() && configuration.copies.contains(&me) {
-                let position = Version::new(epoch - 1, 0);
+            let is_replica = configuration.copies.contains(&me);
+            let was_replica = configuration.copies.iter().any(|it| me.follows(*it));
+            if primary.is_none() && (is_replica || was_replica) && !has_reported(configuration) {
+                let position = match is_replica {
+                    true => Version::new(epoch - 1, 0),
+                    false => Version::new(self.has_old_data.into(), 0),
+                };
                 return Some(Proposal::Report { epoch, copy: me, position });
             }
             if primary != Some(me) {
@@ -175,6 +190,15 @@ struct Node {
 
 impl Node {
     fn start(name: &str, port: u16, configure: impl FnOnce(&mut ControlConfig)) -> Node {
+        Node::start_with(name, port, MockShards::default(), configure)
+    }
+
+    fn start_with(
+        name: &str,
+        port: u16,
+        shards: MockShards,
+        configure: impl FnOnce(&mut ControlConfig),
+    ) -> Node {
         // Honour RUST_LOG; the output is shown if the test fails.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
@@ -210,7 +234,7 @@ impl Node {
         };
         configure(&mut setup);
         let (users, scripts) = (setup.users.clone(), setup.scripts.clone());
-        let shards = Arc::new(MockShards { node, ..MockShards::default() });
+        let shards = Arc::new(MockShards { node, ..shards });
         let control = start(setup, shards.clone()).expect("the peer port is free");
         assert!(shards.handle.set(control.handle()).is_ok(), "it is set once");
         control.start_joining();
@@ -398,6 +422,43 @@ fn all_nodes_have_the_same_users() {
             "a revocation applies on every node at once"
         );
     }
+}
+
+/// A node without a cluster secret.
+fn with_password(name: &str, password: Option<&str>, join: &[&Node]) -> Node {
+    Node::start(name, 0, |setup| {
+        setup.secrets = ClusterSecrets::of("");
+        setup.users = Arc::new(LatestUsers::load(password, None).expect("there is no file"));
+        setup.join = join.iter().map(|node| node.address()).collect();
+    })
+}
+
+#[test]
+fn without_a_secret_only_a_password_admits_a_node() {
+    let rejection = |node: Node| node.wait("rejection", |observed| observed.exit.clone()?.err());
+    let first = with_password("a", None, &[]);
+    first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
+    let error = rejection(with_password("b", Some("right"), &[&first]));
+    assert!(error.contains("would have no effect"), "{error}");
+    let open = with_password("c", None, &[&first]);
+    open.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2));
+
+    let edit = Edit::Set { name: "default".to_owned(), rules: vec![">right".to_owned()] };
+    assert_eq!(first.operate(Operation::Users(edit)), Ok(SimpleReply::Ok));
+    for password in [None, Some("wrong")] {
+        let error = rejection(with_password("d", password, &[&open]));
+        assert!(error.contains("share no password"), "{error}");
+    }
+    let late = with_password("e", Some("right"), &[&open]);
+    for node in [&first, &open, &late] {
+        node.wait_cluster("three replicas", |cluster| is_fully_replicated(cluster, 3));
+    }
+
+    let rules = vec!["resetpass".to_owned(), ">next".to_owned()];
+    let edit = Edit::Set { name: "default".to_owned(), rules };
+    assert_eq!(late.operate(Operation::Users(edit)), Ok(SimpleReply::Ok));
+    let error = rejection(with_password("f", Some("right"), &[&late]));
+    assert!(error.contains("share no password"), "{error}");
 }
 
 #[test]
@@ -814,7 +875,7 @@ fn third_node_relays_between_two_others() {
     let (local, relay_address) = (control.local.clone(), nodes[2].address());
     let handshake = async {
         let stream = relay::connect(&local, &relay_address, NodeId::of_name("b")).await?;
-        authenticate(&local, stream, Purpose::Control).await
+        authenticate(&local, stream, local.hello(Purpose::Control)).await
     };
     let (_, hello) = control.runtime.block_on(handshake).expect("both can reach the relay");
     assert_eq!(hello.name, "b");

@@ -1,0 +1,117 @@
+//! Keeps a member that has lost its state from founding a second cluster.
+//!
+//! Its `--peers` may list only itself, or only nodes that have lost theirs too. So members keep
+//! *calling* a node that they have no connection to (`peer.rs`). One without a cluster waits for such a
+//! call before it founds one, and joins the caller. One that is called too late stops.
+//!
+//! That must not happen to a namesake from another cluster that has taken over the address. Only a
+//! cluster that was founded after the caller last heard from its member can be the second one.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use velodrome_ring::NodeId;
+
+use super::handshake::Hello;
+use super::local::{LocalNode, lock, random, wall_ms};
+use crate::features::Features;
+
+/// How often a member calls.
+pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(150);
+/// How long a node's peer port must have been open before it founds a cluster.
+pub(crate) const CALL_WAIT: Duration = Duration::from_millis(400);
+/// A caller that has stopped calling is forgotten after this long. Release 0.3.0 calls once a second.
+const CALL_MEMORY: Duration = Duration::from_millis(2500);
+const CALLERS_MAX: usize = 16;
+
+/// What a member says about the node that it connects to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Call {
+    /// The member that it wants to reach.
+    node: NodeId,
+    /// The cluster lists that member at the address that was called.
+    is_at_address: bool,
+    /// The caller's own peer address.
+    from: String,
+    /// For how long it has not heard from that member.
+    silence_ms: u64,
+}
+
+impl Call {
+    /// `None` unless `node` is a member of this node's cluster.
+    pub(crate) fn to(local: &LocalNode, node: NodeId, address: &str) -> Option<Call> {
+        let cluster = local.last_cluster()?;
+        let is_at_address = cluster.nodes.get(&node)?.info.peer_address == address;
+        let silence = local.heard_at(node).map(|at| at.elapsed().as_millis() as u64);
+        let silence_ms = silence.or(age_ms(cluster.id)).unwrap_or(u64::MAX);
+        Some(Call { node, is_at_address, from: local.advertised_info().peer_address, silence_ms })
+    }
+}
+
+/// A member that has called this node while it had no cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) name: String,
+    pub(crate) address: String,
+    at: Instant,
+}
+
+/// Takes note of an authenticated node that has connected from this IP address.
+pub(crate) fn receive(local: &LocalNode, own: &Hello, other: &Hello, ip: Option<IpAddr>) {
+    if other.cluster == 0 || other.cluster == own.cluster {
+        return;
+    }
+    if own.cluster != 0 {
+        let is_second = |call: &Call| {
+            call.node == own.node && age_ms(own.cluster).is_some_and(|age| age < call.silence_ms)
+        };
+        if other.call.as_ref().is_some_and(is_second) {
+            local.second_cluster.send_replace(Some(second_cluster_error(local, other)));
+        }
+        return;
+    }
+    let address = match &other.call {
+        Some(call) if call.node == own.node || call.is_at_address => Some(call.from.clone()),
+        // Release 0.3.0 does not say where it is. Most nodes have the same peer port.
+        None if !other.features.contains(Features::CALLS) => {
+            let port = local.info.peer_address.rsplit(':').next().and_then(|it| it.parse().ok());
+            ip.zip(port).map(|(ip, port)| SocketAddr::new(ip.to_canonical(), port).to_string())
+        }
+        _ => None,
+    };
+    let mut callers = lock(&local.callers);
+    callers.retain(|it| it.name != other.name && it.at.elapsed() < CALL_MEMORY);
+    if let Some(address) = address.filter(|_| callers.len() < CALLERS_MAX) {
+        callers.push(Caller { name: other.name.clone(), address, at: Instant::now() });
+    }
+}
+
+/// The members that have called lately.
+pub(crate) fn callers(local: &LocalNode) -> Vec<Caller> {
+    lock(&local.callers).iter().filter(|it| it.at.elapsed() < CALL_MEMORY).cloned().collect()
+}
+
+fn second_cluster_error(local: &LocalNode, caller: &Hello) -> String {
+    let cure = match &local.config.data_dir {
+        Some(directory) => format!("empty {} and start it again", directory.display()),
+        None => "start it again".to_owned(),
+    };
+    format!(
+        "this node is in a second cluster, founded while node {} of its earlier one could not reach \
+         it. It stops, so that no key is served twice. To rejoin without the keys written since, {cure}",
+        caller.name
+    )
+}
+
+/// The id of a new cluster: the time, and 64 random bits.
+pub(crate) fn new_cluster_id() -> Result<u128, String> {
+    Ok(u128::from(wall_ms()) << 64 | u128::from(random()?.max(1)))
+}
+
+/// How long ago a cluster was founded. Up to release 0.3.0, all bits of its id were random.
+fn age_ms(cluster: u128) -> Option<u64> {
+    let founded_ms = Some((cluster >> 64) as u64).filter(|ms| ms >> 44 == 0)?;
+    Some(wall_ms().saturating_sub(founded_ms))
+}
