@@ -7,8 +7,8 @@ x-node: &node
   # Service `one` builds the image.
   pull_policy: never
   restart: unless-stopped
-  # Time for a graceful failover to the other nodes.
-  stop_grace_period: 30s
+  # Time for a graceful failover to the other nodes, and for a final snapshot.
+  stop_grace_period: 5m
   # Allows io_uring, which is faster:
   # security_opt: ["seccomp=deploy/container/seccomp.json"]
 
@@ -19,6 +19,7 @@ x-environment: &environment
   # A fixed default is acceptable, because only these services share the Compose network.
   VELODROME_CLUSTER_SECRET: ${VELODROME_CLUSTER_SECRET:-three nodes on one machine}
   VELODROME_PEERS: one,two,three
+  VELODROME_APPENDONLY: ${VELODROME_APPENDONLY:-no}
   VELODROME_MAX_MEMORY: ${VELODROME_MAX_MEMORY:-512mb}
 
 services:

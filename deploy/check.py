@@ -28,7 +28,7 @@ DROP_IN_PORTS = {3000, 3001, 3002, 3003, 8080, 8081, 8082}
 
 def compose_settings(secrets):
     """The environment of each Velodrome service."""
-    command = ["docker-compose", "--profile", "monitoring", "config", "--format", "json"]
+    command = ["docker-compose", "--env-file", os.devnull, "--profile", "monitoring", "config", "--format", "json"]
     clean = {name: value for name, value in os.environ.items() if not name.startswith("VELODROME")}
     done = subprocess.run(command, cwd=HERE.parent, env=clean | secrets, stdout=subprocess.PIPE, check=True)
     project = json.loads(done.stdout)
@@ -39,7 +39,7 @@ def compose_settings(secrets):
     nodes = [service for service in services if "VELODROME_NODE_ID" in service.get("environment", {})]
     http = {int(port["published"]) for node in nodes for port in node["ports"] if port["target"] == 8080}
     assert http == DROP_IN_PORTS, http
-    return [{name: value for name, value in node["environment"].items() if value} for node in nodes]
+    return [node["environment"] for node in nodes]
 
 
 def pod_settings(documents):
@@ -65,14 +65,17 @@ def check(velodrome):
             test()
     chart_pods = [pod_settings(test_chart.render(values)) for values in ({}, test_chart.ALL_VALUES)]
     assert len(nodes) == 3, nodes
-    for settings in [*nodes, *compose_settings(secrets), pod, *chart_pods]:
-        command = [velodrome, "--check-config"]
-        done = subprocess.run(command, env=image | settings, stdout=subprocess.PIPE, text=True, check=True)
-        assert done.stdout.count("VELODROME_") == len(image | settings), f"{settings}: {done.stdout}"
+    protected_nodes = compose_settings(secrets)
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run([HERE / "container" / "certificates", directory], check=True)
+        for settings in [*nodes, *protected_nodes, pod, *chart_pods]:
+            env = {name: re.sub("^/tls/", f"{directory}/", value) for name, value in (image | settings).items()}
+            done = subprocess.run([velodrome, "--check-config"], env=env, stdout=subprocess.PIPE, text=True, check=True)
+            assert done.stdout.count("VELODROME_") == sum(map(bool, env.values())), f"{settings}: {done.stdout}"
     standalone = image | {"VELODROME_REQUIREPASS": SECRET}
     programs = [
         ("container/start.py", standalone),
-        ("container/three.py", [image | settings for settings in nodes]),
+        ("container/three.py", [[image | it for it in each] for each in (nodes, protected_nodes)]),
         ("kubernetes/rollout.py", image | pod),
         ("kubernetes/test_install.py", image),
     ]

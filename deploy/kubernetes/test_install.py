@@ -8,6 +8,7 @@ SETTINGS is the image's environment, as JSON. Needs helm, etcd, kube-apiserver a
 import base64
 import json
 import pathlib
+import ssl
 import subprocess
 import sys
 import threading
@@ -98,27 +99,27 @@ class Release:
         environment = self.kubelet.nodes[f"{NAME}-1"].settings
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
-    def http(self, credentials, path, method="GET"):
-        headers = {"Authorization": f"Bearer {credentials}"}
-        request = urllib.request.Request(f"http://{NAME}:8080{path}", headers=headers, method=method)
+    def http(self, credentials, path, method="GET", trust=None):
+        url = f"https://{NAME}:8443{path}" if trust else f"http://{NAME}:8080{path}"
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {credentials}"}, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=30) as response:
+            with urllib.request.urlopen(request, timeout=30, context=trust) as response:
                 return response.status
         except urllib.error.HTTPError as error:
             return error.code
 
     def as_shop(self, path, method="GET"):
-        return self.http("shop:" + self.kubelet.secret(NAME, "shop-password"), path, method)
+        trust = None
+        if "tls" in self.values:
+            trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            trust.check_hostname = False
+            trust.load_verify_locations(STATE / "ca.crt")
+            trust.load_cert_chain(STATE / "tls.crt", STATE / "tls.key")
+        return self.http("shop:" + self.kubelet.secret(NAME, "shop-password"), path, method, trust)
 
 
 def certificate_secret():
-    """A CA, and a certificate with none of the nodes' names."""
-    new = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
-    script = (
-        f"{new} -subj /CN=ca -keyout ca.key -out ca.crt && {new} -subj /CN=node -keyout tls.key -out tls.crt "
-        "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:cache.example"
-    )
-    subprocess.run(script, shell=True, cwd=STATE, check=True, capture_output=True)
+    subprocess.run([CHART.parents[1] / "container" / "certificates", STATE], check=True)
     files = {name: (STATE / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
     return {"metadata": {"name": "certificate"}, "stringData": files}
 
@@ -144,6 +145,9 @@ def one_upgrade_enables_tls_and_changes_the_password(release):
     release.wait_for_rollout(3)
     release.wait_for_jobs()
     equal([release.http(it, "/metrics") for it in (release.kubelet.secret(NAME, "password"), "changed")], [401, 200])
+    # Without a certificate, even the administrator gets only the probes and the metrics.
+    paths = "/health", "/serving", f"/get?key={KEYS[0]}", f"/redis/get/{KEYS[0]}"
+    equal([release.http("changed", path) for path in paths], [200, 200, 403, 403])
     equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
 
 
@@ -183,7 +187,7 @@ def nodes_leave_and_return(release):
     release.wait_for_rollout(3)
 
 
-def update_stops_no_second_node(release):
+def update_stops_no_second_node_and_rotates_the_password(release):
     kubelet, change = release.kubelet, ["--set", "settings.maxclients=5000"]
     first, last = kubelet.nodes[f"{NAME}-0"], kubelet.nodes[f"{NAME}-2"]
     kubelet.broken.add(first.name)
@@ -198,8 +202,11 @@ def update_stops_no_second_node(release):
     equal(release.cluster("pre-stop", "--timeout=7", "--pause=0").returncode, 1)
     assert last.process.is_running()
     equal(release.as_shop(f"/set?key={KEYS[0]}&value=2"), 200)
+    # The pods of this update read a new password from the same Secret. The broken node returns with the old one.
+    release.api.call("PATCH", f"{kubelet.path}/secrets/renewed", {"stringData": {"password": "rotated"}})
     kubelet.broken.clear()
     release.wait_for_rollout(3)
+    equal([release.http(it, "/metrics") for it in ("changed", "rotated")], [401, 200])
 
 
 def main():
@@ -215,7 +222,7 @@ def main():
     jobs_back_up_and_restore(release)
     volumes_keep_their_size(release)
     nodes_leave_and_return(release)
-    update_stops_no_second_node(release)
+    update_stops_no_second_node_and_rotates_the_password(release)
     equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
     equal(failures, [], "errors of the kubelet")
     print("the chart installs, enables TLS, restores, scales and updates")

@@ -90,6 +90,8 @@ appendonly: {{ ternary "yes" "no" .Values.persistence.enabled | quote }}
 {{- if .Values.tls.existingSecret }}
 resp-port: "0"
 memcached-port: "0"
+# Beside client certificates, a port that is not named stays on loopback, where the kubelet cannot probe it.
+http-port: "8080"
 tls-port: "6379"
 memcached-tls-port: "11211"
 http-tls-port: "8443"

@@ -10,7 +10,7 @@
 {{- fail (printf "existingSecret: the Secret %s must exist, with a password and the cluster-secret of the Secret %s" $secret $running.secret) }}
 {{- end }}
 {{- if ne $old.password $new.password }}
-# The password is part of the cluster state: a node's own setting counts only when the cluster is founded.
+# A restarted node would apply the password too, but not in a cluster that has no record of its previous settings yet.
 apiVersion: batch/v1
 kind: Job
 metadata:

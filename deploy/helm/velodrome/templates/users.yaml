@@ -9,7 +9,7 @@
 {{- end }}
 {{- $volumes := list (dict "name" "passwords" "projected" (dict "sources" $passwords)) }}
 {{- $template := include "velodrome.jobTemplate" (dict "root" $ "restartPolicy" "OnFailure" "containers" $containers "volumes" $volumes) }}
-# Users are part of the cluster state: an ACL file would count only when the cluster is founded.
+# Unlike an ACL file, this needs no restart, and leaves users that were created otherwise alone.
 apiVersion: batch/v1
 kind: Job
 metadata:
