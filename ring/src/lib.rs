@@ -22,9 +22,10 @@
 // Plans the Raft leader's next cluster changes.
 #[doc(hidden)]
 pub mod planner;
+// When groups go on without a silent node.
+mod unclean;
 // Which replicas are in sync.
 #[doc(hidden)]
-mod unclean;
 pub mod vitals;
 // Moves a sole primary to its clients.
 #[doc(hidden)]

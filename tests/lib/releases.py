@@ -14,9 +14,10 @@ import platform
 import subprocess
 import tempfile
 
-# The oldest release that may share a cluster with this one, and the latest.
+# The oldest release that may share a cluster with this one, the last whose nodes report no flags, and the latest.
 OLDEST_PEER = "9101214"
-LATEST = "7bf77a9"
+WITHOUT_FLAGS = "7bf77a9"
+LATEST = "c433c76"
 
 CLONE = pathlib.Path(__file__).parents[2]
 CACHE = pathlib.Path(os.environ.get("VELODROME_RELEASES") or pathlib.Path.home() / ".cache/velodrome/releases")

@@ -9,7 +9,7 @@ from cluster import failover
 from harness import equal, eventually
 from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient, encode
-from releases import LATEST, OLDEST_PEER, release_binary
+from releases import OLDEST_PEER, WITHOUT_FLAGS, release_binary
 
 WAIT_MAX_S = 30
 FOLLOW_WAIT_MAX_S = 90
@@ -134,7 +134,7 @@ def follows_its_clients(velodrome: str) -> None:
 
 def older_node_is_refused(velodrome: str) -> None:
     with Cluster(velodrome, shards=1) as cluster:
-        for release, feature in ((OLDEST_PEER, "--primaries"), (LATEST, "settings that follow flags")):
+        for release, feature in ((OLDEST_PEER, "--primaries"), (WITHOUT_FLAGS, "settings that follow flags")):
             with joining_node(cluster, release_binary(release)) as old:
                 refusal = f"does not support {feature}"
                 eventually(lambda node=old, text=refusal: text in node.process.log(), WAIT_MAX_S, "it is refused")

@@ -1,4 +1,4 @@
-"""Upgrades clusters of the two previous releases node by node, under a load of transactions, scripts and queues.
+"""Upgrades clusters of the three previous releases node by node, under a load of transactions, scripts and queues.
 
     tests/run target/release/velodrome upgrade
 
@@ -35,7 +35,7 @@ from cluster.upgrade_workloads import (
 from harness import Tally, equal, eventually
 from node import Cluster
 from raw_client import RawClient
-from releases import LATEST, OLDEST_PEER, release_binary
+from releases import LATEST, OLDEST_PEER, WITHOUT_FLAGS, release_binary
 
 WORKSPACE = pathlib.Path(__file__).parents[3] / "Cargo.toml"
 SHARDS = 4
@@ -67,27 +67,38 @@ def from_the_oldest_peer(velodrome):
 
 
 def from_the_latest_release(velodrome):
-    """With one primary, and a kept database whose setting has no known origin afterwards."""
     previous = release_binary(LATEST)
+    with Cluster(previous) as cluster, upgraded_with_one_primary(cluster, previous, velodrome):
+        pass
+
+
+@contextlib.contextmanager
+def upgraded_with_one_primary(cluster, previous, velodrome):
+    """Upgrades all nodes, with one rollback on the way. The load goes on until the block ends."""
     keys = [f"{{tag}}{number}" for number in range(SHARDS)]
     workloads = [Transfers(keys), MovedJobs(keys), PoppedJobs(keys), Batches(), UntaggedKeys(), RestrictedScripts()]
-    with (
-        files('keep_databases = "1"') as [path],
-        Cluster(previous, flags=lambda _: [f"--config={path}"]) as cluster,
-        retrying_writers(cluster),
-        Load(cluster, workloads, tolerates_failover=True) as load,
-    ):
-        path.write_text('keep_databases = "1,2"')
+    with retrying_writers(cluster), Load(cluster, workloads, tolerates_failover=True) as load:
         for index, binary in [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]:
             load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
             cluster[index].process.terminate()
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
-        overridden = "--keep-databases '1,2' on node-1, node-2, node-3 has no effect: the cluster's '1' overrides it."
-        eventually(lambda: overridden in cli(cluster[0], "settings").stdout, 30, "the flags are named")
-        equal(cli(cluster[0], "unset", "keep-databases").returncode, 0)
-        equal(values(cluster.nodes, "keep-databases"), ["1,2"] * 3)
+        yield
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
+
+
+def from_a_release_without_flags(velodrome):
+    """With a kept database whose setting has no known origin afterwards."""
+    previous = release_binary(WITHOUT_FLAGS)
+    with files('keep_databases = "1"') as [path], Cluster(previous, flags=lambda _: [f"--config={path}"]) as cluster:
+        path.write_text('keep_databases = "1,2"')
+        with upgraded_with_one_primary(cluster, previous, velodrome):
+            overridden = (
+                "--keep-databases '1,2' on node-1, node-2, node-3 has no effect: the cluster's '1' overrides it."
+            )
+            eventually(lambda: overridden in cli(cluster[0], "settings").stdout, 30, "the flags are named")
+            equal(cli(cluster[0], "unset", "keep-databases").returncode, 0)
+            equal(values(cluster.nodes, "keep-databases"), ["1,2"] * 3)
 
 
 def upgrade(cluster, previous, velodrome):
@@ -191,6 +202,7 @@ def main():
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     tally, velodrome = Tally(), parser.parse_args().velodrome
     tally.run(f"from {OLDEST_PEER}", from_the_oldest_peer, velodrome)
+    tally.run(f"from {WITHOUT_FLAGS}", from_a_release_without_flags, velodrome)
     tally.run(f"from {LATEST}", from_the_latest_release, velodrome)
     tally.close()
 
