@@ -50,9 +50,15 @@ pub trait Effects {
     /// which it would evict nothing that is spared.
     fn publish_job_usage(&mut self, _usage: JobUsage, _needed_bytes: u64) {}
 
-    /// What the node's other engines have published.
-    fn job_usage_elsewhere(&self) -> JobUsage {
-        JobUsage::default()
+    /// The memory of the job data in the node's other engines.
+    fn job_bytes_elsewhere(&self) -> u64 {
+        0
+    }
+
+    /// When the coldest of that was last used. This reads every engine's state, so it is asked only
+    /// while there is an excess.
+    fn coldest_job_elsewhere_ms(&self) -> Option<u64> {
+        None
     }
 
     /// How far an engine with only spared items may exceed its limit while that rises to

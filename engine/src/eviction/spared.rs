@@ -35,7 +35,7 @@ const COLDEST_SAMPLE_MS: u64 = 100;
 const IDLE_ERROR_SHARE: u64 = 3;
 const IDLE_ERROR_MS: u64 = 1000;
 
-/// An engine's job data, or that of several engines together.
+/// An engine's job data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobUsage {
     /// Its memory.
@@ -110,12 +110,12 @@ impl<E: Effects> Engine<E> {
             self.allowance.sampled_ms = now_ms;
             self.allowance.coldest_used_ms = self.coldest_used_ms(bytes, now_ms);
         }
-        let elsewhere = self.effects.job_usage_elsewhere();
+        let node_job_bytes = bytes + self.effects.job_bytes_elsewhere();
         let kept_bytes = self.kept_bytes() + self.effects.kept_bytes_elsewhere();
         let allowed_bytes = node_bytes.saturating_sub(kept_bytes) / JOB_DATA_SHARE;
-        let excess_bytes = (bytes + elsewhere.bytes).saturating_sub(allowed_bytes).min(bytes);
+        let excess_bytes = node_job_bytes.saturating_sub(allowed_bytes).min(bytes);
         if excess_bytes > 0 {
-            self.policy.sparing = self.sparing_with_excess(elsewhere, now_ms);
+            self.policy.sparing = self.sparing_with_excess(now_ms);
         }
         let is_over_limit = self.is_over_limit();
         let allowance = &mut self.allowance;
@@ -150,11 +150,12 @@ impl<E: Effects> Engine<E> {
 
     /// While there is an excess, job data is still spared if some is clearly colder: at the head of
     /// `Queue::Spared`, or in another engine.
-    fn sparing_with_excess(&self, elsewhere: JobUsage, now_ms: u64) -> Sparing {
+    fn sparing_with_excess(&self, now_ms: u64) -> Sparing {
         if self.policy.kind.order() != Order::Recency {
             return Sparing::Nothing;
         }
-        let idle_ms = now_ms.saturating_sub(elsewhere.coldest_used_ms.unwrap_or(now_ms));
+        let idle_ms =
+            now_ms.saturating_sub(self.effects.coldest_job_elsewhere_ms().unwrap_or(now_ms));
         let as_cold_ms = (idle_ms - idle_ms / IDLE_ERROR_SHARE).saturating_sub(IDLE_ERROR_MS);
         let as_cold = (as_cold_ms > 0).then(|| self.policy.lru.last_used_by(now_ms - as_cold_ms));
         let Some(head) = self.segments.oldest_of(Queue::Spared).map(|it| self.segments.segment(it))

@@ -225,8 +225,12 @@ struct Others {
 impl Effects for Others {
     fn emit(&mut self, _: &Effect<'_>) {}
 
-    fn job_usage_elsewhere(&self) -> JobUsage {
-        self.usage
+    fn job_bytes_elsewhere(&self) -> u64 {
+        self.usage.bytes
+    }
+
+    fn coldest_job_elsewhere_ms(&self) -> Option<u64> {
+        self.usage.coldest_used_ms
     }
 
     fn overdraft_bytes_max(&self, _: u64) -> u64 {

@@ -153,8 +153,12 @@ impl Effects for Consumers {
         self.memory.publish_job_usage(usage, needed_bytes);
     }
 
-    fn job_usage_elsewhere(&self) -> JobUsage {
-        self.memory.job_usage_elsewhere()
+    fn job_bytes_elsewhere(&self) -> u64 {
+        self.memory.job_bytes_elsewhere()
+    }
+
+    fn coldest_job_elsewhere_ms(&self) -> Option<u64> {
+        self.memory.coldest_job_elsewhere_ms()
     }
 
     fn overdraft_bytes_max(&self, needed_bytes: u64) -> u64 {

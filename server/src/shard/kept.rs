@@ -103,7 +103,7 @@ pub(crate) fn is_beside_cache(engine: &Engine) -> bool {
 
 /// Whether any shard of the node has job data that eviction spares.
 pub(crate) fn has_job_data(engine: &Engine) -> bool {
-    engine.spared_bytes() > 0 || engine.effects().memory.job_usage_elsewhere().bytes > 0
+    engine.spared_bytes() > 0 || engine.effects().memory.job_bytes_elsewhere() > 0
 }
 
 /// The kept databases if they have reached their limit, and otherwise none.

@@ -68,16 +68,17 @@ pub(crate) struct Pool {
     pub(super) donors: AtomicU32,
     /// The memory of the kept databases, as the shards last published it.
     kept_bytes: CachePadded<AtomicU64>,
+    /// That of the job data, likewise.
+    job_bytes: CachePadded<AtomicU64>,
     /// By shard.
     job_data: OnceLock<Box<[CachePadded<PublishedJobData>]>>,
     /// The request is for a value that fits only if spared items are evicted.
     pub(super) takes_spared: AtomicBool,
 }
 
-/// A shard's `JobUsage`, and the quota that it needs for that.
+/// When a shard's coldest job data was last used, and the quota that its job data needs.
 #[derive(Debug, Default)]
 struct PublishedJobData {
-    bytes: AtomicU64,
     /// 0 if there is none.
     coldest_used_ms: AtomicU64,
     needed_bytes: AtomicU64,
@@ -232,8 +233,9 @@ pub(crate) struct PoolHandle {
     pub(crate) shards: u64,
     /// The node has too little memory to limit the cluster (`replica_memory.rs`).
     pub(super) is_undersized: bool,
-    /// This shard's part of the pool's `kept_bytes`.
+    /// This shard's parts of the pool's `kept_bytes` and `job_bytes`.
     published_kept_bytes: u64,
+    published_job_bytes: u64,
     shard: usize,
 }
 
@@ -251,10 +253,7 @@ impl PoolHandle {
     /// Publishes the memory of this shard's kept items.
     #[inline]
     pub(super) fn publish_kept_bytes(&mut self, bytes: u64) {
-        let before = std::mem::replace(&mut self.published_kept_bytes, bytes);
-        if bytes != before {
-            self.pool.kept_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
-        }
+        publish(&self.pool.kept_bytes, &mut self.published_kept_bytes, bytes);
     }
 
     /// The memory of the other shards' kept items.
@@ -262,9 +261,9 @@ impl PoolHandle {
         self.pool.kept_bytes.load(Relaxed).saturating_sub(self.published_kept_bytes)
     }
 
-    pub(super) fn publish_job_usage(&self, usage: JobUsage, needed_bytes: u64) {
+    pub(super) fn publish_job_usage(&mut self, usage: JobUsage, needed_bytes: u64) {
+        publish(&self.pool.job_bytes, &mut self.published_job_bytes, usage.bytes);
         if let Some(own) = self.pool.job_data.get().and_then(|all| all.get(self.shard)) {
-            own.bytes.store(usage.bytes, Relaxed);
             own.coldest_used_ms.store(usage.coldest_used_ms.unwrap_or(0), Relaxed);
             own.needed_bytes.store(needed_bytes, Relaxed);
         }
@@ -275,12 +274,13 @@ impl PoolHandle {
         all.filter(|(shard, _)| *shard != self.shard).map(|(_, it)| &**it)
     }
 
-    pub(super) fn job_usage_elsewhere(&self) -> JobUsage {
+    pub(super) fn job_bytes_elsewhere(&self) -> u64 {
+        self.pool.job_bytes.load(Relaxed).saturating_sub(self.published_job_bytes)
+    }
+
+    pub(super) fn coldest_job_elsewhere_ms(&self) -> Option<u64> {
         let used_ms = self.job_data_elsewhere().map(|it| it.coldest_used_ms.load(Relaxed));
-        JobUsage {
-            bytes: self.job_data_elsewhere().map(|it| it.bytes.load(Relaxed)).sum(),
-            coldest_used_ms: used_ms.filter(|it| *it > 0).min(),
-        }
+        used_ms.filter(|it| *it > 0).min()
     }
 
     /// The largest quota that this shard can get without costing another one its spared items.
@@ -324,6 +324,15 @@ impl PoolHandle {
         self.pool.granted.scale(self.generation, scale);
         (self.generation, self.fair_share_bytes) =
             (self.generation.wrapping_add(1), fair_share_bytes);
+    }
+}
+
+/// Replaces a shard's part of a sum. All shards read the sum, so it is written only if it changes.
+#[inline]
+fn publish(sum: &AtomicU64, published_bytes: &mut u64, bytes: u64) {
+    let before = std::mem::replace(published_bytes, bytes);
+    if bytes != before {
+        sum.fetch_add(bytes.wrapping_sub(before), Relaxed);
     }
 }
 
