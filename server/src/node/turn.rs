@@ -563,7 +563,8 @@ impl<W: Wire> Turn<W> {
         shard.replicate_loans();
         shard.append_entry();
         // This thread has usually just written its changes, so their replies leave in this turn.
-        if shard.env.log.is_aof_due() {
+        // A coordinator takes another turn first: sending them would prolong its locks.
+        if shard.env.log.is_aof_due() && !shard.worker.transactions().are_under_way() {
             shard.send_durable_replies(wire);
         }
         let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
