@@ -2,8 +2,8 @@
 //! restarted one and a restarted cluster, and through every port that is open.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -340,7 +340,8 @@ impl Client<'_> {
     fn gets(&self, ca: &TestCa, port: u16, request: &str) -> bool {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let reply = exchange(stream, request);
+        // Before a login, memcached's `quit` is refused too.
+        let reply = exchange(stream, request, |stream| stream.shutdown(Shutdown::Write));
         if reply.starts_with(|first: char| first.is_ascii_graphic()) {
             return reply.contains(VALUE);
         }
@@ -350,12 +351,17 @@ impl Client<'_> {
 }
 
 fn has_value(stream: impl Read + Write, request: &str) -> bool {
-    exchange(stream, request).contains(VALUE)
+    exchange(stream, request, |_| Ok(())).contains(VALUE)
 }
 
 /// Everything that arrives until the node closes or resets the connection.
-fn exchange(mut stream: impl Read + Write, request: &str) -> String {
+fn exchange<S: Read + Write>(
+    mut stream: S,
+    request: &str,
+    end: fn(&S) -> io::Result<()>,
+) -> String {
     let mut reply = Vec::new();
-    let _ = stream.write_all(request.as_bytes()).and_then(|()| stream.read_to_end(&mut reply));
+    let sent = stream.write_all(request.as_bytes()).and_then(|()| end(&stream));
+    let _ = sent.and_then(|()| stream.read_to_end(&mut reply));
     String::from_utf8_lossy(&reply).into_owned()
 }

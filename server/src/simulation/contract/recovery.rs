@@ -240,13 +240,13 @@ pub(super) fn writes_behind_a_reserved_entry_get_their_replies() {
         let (placement, disk) = (Placement::new(node), SimulatedDisk::default());
         let (aof, threads) = open_aof(node, &disk);
         aof.set_fsync_policy(FsyncPolicy::EverySec);
-        let connect = |name| {
-            let keys = Keys::new(&placement, name, &mut node.rng);
-            let requests = (0..20).map(|_| command(&keys, &mut node.rng).into()).collect();
+        let connect = |name: char| {
+            let keys = Keys::new(&placement, &name.to_string(), &mut node.rng);
+            let requests = (0..10).map(|_| command(&keys, &mut node.rng).into()).collect();
             let shard = placement.client_shard(&mut node.rng);
             node.connect(shard, requests, 1)
         };
-        let clients = ["a", "b", "c", "d", "e", "f"].map(connect);
+        let clients: Vec<_> = ('a'..='x').map(connect).collect();
         while !clients.iter().all(|it| node.client(*it).is_finished()) {
             let written_bytes = aof.written_bytes();
             node.settle();
