@@ -55,7 +55,7 @@ def a_queue_outlives_abandoned_hashes_and_a_restart(velodrome: str) -> None:
 
             def is_evicted() -> bool:
                 flood.write(MEMORY // 4)
-                return parsed(conn.call("EXISTS", *(f"job:{n}" for n in range(JOBS)))) == 0
+                return not parsed(conn.call("EXISTS", *(f"job:{n}" for n in range(JOBS))))
 
             eventually(is_evicted, WAIT_MAX_S, "a named policy spares nothing")
 
