@@ -274,7 +274,7 @@ impl<E: Effects> Engine<E> {
         let version = self.versions.advance(hash.slot, source_version);
         let scheduled_expiry = self.schedule_expiry(hash, previous, expires_at_ms, now_ms);
         let (mut to, longer) = (at, shape.with_expiry(expires_at_ms));
-        if shape.has_extra() {
+        if shape.has_extra() && previous.is_none() {
             self.uncount_job_data(hash, at);
         }
         if longer == shape {

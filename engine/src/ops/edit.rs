@@ -39,9 +39,9 @@ impl<E: Effects> Engine<E> {
         let mut digits = [0; INTEGER_LEN_MAX];
         let digits = format_integer(sum, &mut digits);
         let meta = found.map_or(Meta::default(), |at| self.segments.record(at).meta());
-        // A counter that was copied from elsewhere has lost its tag, and regains it here.
-        let is_counter = meta.tag == COUNTER_TAG || meta.expires_at_ms.is_none();
-        let meta = Meta { tag: if is_counter { COUNTER_TAG } else { 0 }, ..meta };
+        // A counter that was copied from elsewhere has lost its tag, and regains it here. One with a
+        // TTL, such as a rate limiter's, is not spared and does without the memory for a tag.
+        let meta = Meta { tag: if meta.expires_at_ms.is_none() { COUNTER_TAG } else { 0 }, ..meta };
         let value = Source::Inline(digits);
         self.store(NewItem { key, found, value, meta }, None, now_ms)?;
         Ok(sum)
