@@ -291,8 +291,10 @@ await check("every button and field is covered by a test", async (page) => {
     await see(page, "live");
     await page.waitForFunction(() => document.querySelector("main")?.children.length > 1);
     if (path.includes("?key=")) await see(page, "Edit");
+    // A table may appear between these two reads.
+    const found = await controls(page);
     const headings = await page.locator("th button").allTextContents();
-    for (const control of await controls(page)) {
+    for (const control of found) {
       const [, , name] = control.split(" ");
       if (
         !used.has(control) &&

@@ -161,7 +161,8 @@ if (dead) {
   await check("an alert of another node is shown with its name", async (page) => {
     const { name, run } = await otherNode(page);
     await run("CONFIG", "SET", "maxmemory", "20mb");
-    for (let i = 0; i < 300; i++) await command(page, "SETRANGE", `filler:${i}`, "100000", "x");
+    // Only the lists beyond half of the memory are evicted.
+    for (let i = 0; i < 300; i++) await command(page, "RPUSH", `filler:${i}`, "x".repeat(100000));
     await open(page, "?last=5");
     await page
       .getByRole("listitem")
