@@ -109,9 +109,10 @@ def keys_move_in_a_cluster(velodrome: str) -> None:
             run(cluster[1], "colocate", databases)
             check_keys(cluster[2])
             # A version must rise through every move, or a stale compare-and-set could succeed.
-            *versions, _ = pipeline(cluster[2], [("SET", "stock", 1, "WITHVERSION")] * 20 + [("DEL", "stock")])
-            assert int(versions[0]) > last_version, (databases, last_version, versions)
-            last_version = int(versions[-1])
+            *replies, _ = pipeline(cluster[2], [("SET", "stock", 1, "WITHVERSION")] * 20 + [("DEL", "stock")])
+            versions = [int(version) for _, version in replies]
+            assert versions[0] > last_version, (databases, last_version, versions)
+            last_version = versions[-1]
         for node in cluster.nodes:
             equal(pipeline(cluster_port(node), [("LLEN", "long")]), [2000])
 
