@@ -163,10 +163,11 @@ impl<E: Effects> Engine<E> {
             return as_cold.map_or(Sparing::Nothing, Sparing::Above);
         };
         // The scores of the oldest items rise, because their ages are clamped.
-        let newest = head.newest.max(self.policy.lru.now() - u64::from(AGE_TICKS_MAX));
+        let score_min = self.policy.lru.now() - u64::from(AGE_TICKS_MAX);
         match as_cold {
             Some(score) if score < head.mean_access_tick() => Sparing::All,
-            _ => Sparing::Above(newest),
+            // The first jobs after a pause share a segment with much older items.
+            _ => Sparing::Above(head.newest.min(as_cold.unwrap_or(u64::MAX)).max(score_min)),
         }
     }
 
