@@ -12,8 +12,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
 use velodrome_engine::{
-    Cause, Change, DatabaseMap, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version,
-    aof, is_job_tag,
+    Cause, Change, DatabaseMap, Effect, EngineError, JOB_DATA_SHARE, Key, KeyHasher, Limits,
+    SLOT_COUNT, Version, aof, is_job_tag,
 };
 use velodrome_process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
@@ -25,7 +25,7 @@ use crate::durability::positions::{LoggedPosition, LoggedPositions};
 use crate::durability::records::Records;
 use crate::limits::{
     COMMANDS_PER_BATCH_MAX, LOADING_POLL_INTERVAL, REPLAY_CHUNKS_WAITING_MAX,
-    REPLAY_PROGRESS_INTERVAL,
+    REPLAY_PROGRESS_INTERVAL, REPLAY_SLACK_SHARE,
 };
 use crate::mail::groups::SHARED_LOG;
 use crate::shard::consumers::Engine;
@@ -129,14 +129,17 @@ impl Replay {
         // Shards balance their quotas only after loading. Until then one may need more than its
         // share. Keys that have expired also stay for now, because their TTL may be extended later.
         let limits = *engine.limits();
-        let widen = |limit: u64| limit.saturating_add(limit / 4);
         // The shard has already released the memory that it does not need, so start from its fair
         // share.
         let share = limits.memory_bytes_max.max(engine.effects().memory.fair_share_bytes);
-        let memory_bytes_max = limits.memory_bytes_max + share / 4;
+        let memory_bytes_max = limits.memory_bytes_max + share / REPLAY_SLACK_SHARE;
+        let widen = |limit: u64| limit.saturating_add(limit / REPLAY_SLACK_SHARE);
         let items_max = limits.items_max.map(widen);
+        // The files record what was evicted, so all job data in them is spared.
+        let sparing_node_bytes = widen(limits.sparing_node_bytes).saturating_mul(JOB_DATA_SHARE);
         // If the engine cannot address more, its share must suffice.
-        let _ = engine.set_limits(Limits { memory_bytes_max, items_max, ..limits });
+        let _ =
+            engine.set_limits(Limits { memory_bytes_max, items_max, sparing_node_bytes, ..limits });
         let consumers = engine.effects_mut();
         (consumers.is_recording, consumers.is_replaying) = (has_aof, true);
         consumers.aof_records = has_aof.then(Records::default);
@@ -254,6 +257,9 @@ impl Replay {
         }
         if limits.items_max == widened.items_max {
             limits.items_max = before.items_max;
+        }
+        if limits.sparing_node_bytes == widened.sparing_node_bytes {
+            limits.sparing_node_bytes = before.sparing_node_bytes;
         }
         engine.set_limits(limits).map_err(|error| error.to_string())?;
         Ok(positions)

@@ -283,10 +283,10 @@ impl PoolHandle {
         used_ms.filter(|it| *it > 0).min()
     }
 
-    /// The largest quota that this shard can get without costing another one its spared items.
-    pub(super) fn quota_bytes_max(&self) -> u64 {
+    /// The quotas that the other shards need for their spared items.
+    pub(super) fn needed_elsewhere_bytes(&self) -> u64 {
         let needed = self.job_data_elsewhere().map(|it| it.needed_bytes.load(Relaxed));
-        self.node_bytes.saturating_sub(needed.map(|it| it.max(self.min_bytes())).sum())
+        needed.map(|it| it.max(self.min_bytes())).sum()
     }
 
     /// The smallest amount of memory that moves between shards at a time.
