@@ -116,7 +116,10 @@ impl Combination {
         deployment.settle().map_err(|error| format!("at the first start: {error}"))?;
         if self.origin == Origin::Rejoin {
             deployment.stop(0, Fate::Stopped);
-            deployment.wait(|_| deployment.leader().is_some())?;
+            // The only voter of two nodes stays the leader if it has a directory.
+            if self.nodes > 2 || self.storage == Storage::Memory {
+                deployment.wait(|_| deployment.leader().is_some())?;
+            }
             deployment.start(0, true);
             deployment.settle().map_err(|error| format!("after the first restart: {error}"))?;
         }
