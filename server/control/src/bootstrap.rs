@@ -63,7 +63,7 @@ pub(crate) async fn join_or_create(
     {
         return Ok(context);
     }
-    let callers_from = Instant::now() + PEERS_FIRST;
+    let (callers_from, mut followed) = (Instant::now() + PEERS_FIRST, None);
     loop {
         let mut discovery = probe_peers(local, addresses).await?;
         let may_follow_callers = match discovery {
@@ -71,7 +71,7 @@ pub(crate) async fn join_or_create(
             Discovery::Waiting(Some(_)) => Instant::now() >= callers_from,
             _ => may_create || Instant::now() >= callers_from,
         };
-        if may_follow_callers && let Some(found) = probe_callers(local).await {
+        if may_follow_callers && let Some(found) = probe_callers(local, &mut followed).await {
             discovery = found;
         }
         let state = match discovery {
@@ -170,25 +170,29 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
     Ok(Discovery::Cluster(members))
 }
 
-/// Queries the members that have called this node. `None` if there are none.
-async fn probe_callers(local: &Arc<LocalNode>) -> Option<Discovery> {
+/// Queries the members that have called this node. `None` if there are none. The one that this node
+/// has `followed` counts for as long as it has a cluster, because a join can outlast a call.
+async fn probe_callers(local: &Arc<LocalNode>, followed: &mut Option<Caller>) -> Option<Discovery> {
     let callers = calls::callers(local);
-    let name = callers.first()?.name.clone();
+    let name = callers.first().map(|caller| caller.name.clone());
     let needs_proof = local.config.users.settings().protects_default();
-    let probe = |Caller { address, .. }| {
+    let probe = |caller: Caller| {
         let local = local.clone();
         async move {
-            let (_, hello) = connect(&local, &address, local.hello(Purpose::Control)).await.ok()?;
+            let own = local.hello(Purpose::Control);
+            let (_, hello) = connect(&local, &caller.address, own).await.ok()?;
             (hello.cluster != 0 && (hello.knows_password || !needs_proof))
-                .then_some((address, hello))
+                .then_some((caller, hello))
         }
     };
-    let mut probes: JoinSet<_> = callers.into_iter().map(probe).collect();
+    let mut probes: JoinSet<_> = callers.into_iter().chain(followed.take()).map(probe).collect();
     while let Some(ended) = probes.join_next().await {
-        if let Ok(Some(member)) = ended {
-            return Some(Discovery::Cluster(vec![member]));
+        if let Ok(Some((caller, hello))) = ended {
+            let address = followed.insert(caller).address.clone();
+            return Some(Discovery::Cluster(vec![(address, hello)]));
         }
     }
+    let name = name?;
     Some(Discovery::Waiting(Some(format!(
         "the cluster of node {name} has a member at this address: restart this node with --join and \
          the address of {name}, or run velodrome cluster forget there"

@@ -8,14 +8,17 @@
 //! cluster that was founded after the caller last heard from its member can be the second one.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use velodrome_ring::NodeId;
 
-use super::handshake::Hello;
+use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, lock, random, wall_ms};
+use super::peer::connect;
 use crate::features::Features;
 
 /// How often a member calls.
@@ -50,6 +53,20 @@ impl Call {
     }
 }
 
+/// Calls a member at every interval, for as long as an attempt to connect to it lasts. That attempt may
+/// wait seconds for a relay that is down, or for TCP to repeat a lost SYN.
+pub(crate) async fn repeat(local: &Arc<LocalNode>, node: NodeId, address: &str) -> ! {
+    let mut calls = JoinSet::new();
+    loop {
+        sleep(CALL_INTERVAL).await;
+        while calls.try_join_next().is_some() {}
+        let Some(call) = Call::to(local, node, address) else { continue };
+        let hello = Hello { call: Some(call), ..local.hello(Purpose::Control) };
+        let (local, address) = (local.clone(), address.to_owned());
+        calls.spawn(async move { _ = connect(&local, &address, hello).await });
+    }
+}
+
 /// A member that has called this node while it had no cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
@@ -81,10 +98,19 @@ pub(crate) fn receive(local: &LocalNode, own: &Hello, other: &Hello, ip: Option<
         }
         _ => None,
     };
+    // A connection without a call, such as the leader's check of a name, withdraws none.
+    let Some(address) = address else { return };
     let mut callers = lock(&local.callers);
     callers.retain(|it| it.name != other.name && it.at.elapsed() < CALL_MEMORY);
-    if let Some(address) = address.filter(|_| callers.len() < CALLERS_MAX) {
+    if callers.len() < CALLERS_MAX {
         callers.push(Caller { name: other.name.clone(), address, at: Instant::now() });
+    }
+}
+
+/// Counts a request as a further call, because a connected member does not call again.
+pub(crate) fn renew(local: &LocalNode, name: &str) {
+    if let Some(caller) = lock(&local.callers).iter_mut().find(|it| it.name == name) {
+        caller.at = Instant::now();
     }
 }
 

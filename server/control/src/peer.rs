@@ -15,7 +15,7 @@ use velodrome_ring::NodeId;
 use velodrome_tls::peers;
 use velodrome_tls::peers::PeerStream;
 
-use super::calls::CALL_INTERVAL;
+use super::calls::{self, CALL_INTERVAL};
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::{LocalNode, lock};
 use super::message::{self, Request, Response};
@@ -131,7 +131,11 @@ async fn keep_connected(
             Err(_) if local.is_member(node) => None,
             Err(_) => continue,
         };
-        match reach(&local, node, &address, Purpose::Control, head_start).await {
+        let reached = tokio::select! {
+            reached = reach(&local, node, &address, Purpose::Control, head_start) => reached,
+            never = calls::repeat(&local, node, &address) => never,
+        };
+        match reached {
             Ok(PeerConnection { stream, is_relayed, .. }) => {
                 last_error = None;
                 head_start = if is_relayed { Duration::ZERO } else { HEAD_START };

@@ -105,6 +105,9 @@ async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStrea
         if is_foreign || handshake::check_password(local, other).is_err() {
             return;
         }
+        if cluster == 0 {
+            calls::renew(local, &other.name);
+        }
         local.record_heard(node);
         if !matches!(request, Request::Metrics(_) | Request::Vitals(..)) {
             local.record_contact(node);

@@ -8,7 +8,7 @@
 //! `VELODROME_COMBINATION` selects those whose description has all its words, such as `nodes=4 Wiped`.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use velodrome_ring::planner::Progress;
 
 use super::{DEADLINE, MockShards, Node, free_ports};
 use crate::local::{lock, random};
-use crate::{Durability, Operation, default_name};
+use crate::{Durability, Operation, calls, default_name};
 
 const NODES_MAX: usize = 5;
 /// Combinations that run at once. They mostly wait.
@@ -96,6 +96,10 @@ impl Combination {
             }
         }
         all
+    }
+
+    fn find(words: &str) -> Combination {
+        Combination::all().into_iter().find(|it| it.matches(words)).expect("it exists")
     }
 
     fn describe(&self) -> String {
@@ -336,9 +340,7 @@ fn a_sample_of_restarts_leaves_one_cluster_that_serves() {
         "nodes=3 Urls nameless Memory Crashed victims=Lv",
         "nodes=3 Peers nameless Snapshots Crashed victims=Lvv",
     ];
-    let all = Combination::all();
-    let find = |words: &str| all.iter().find(|it| it.matches(words)).expect("it exists").clone();
-    assert_eq!(run_all(sample.map(find).into(), Duration::MAX), [""; 0]);
+    assert_eq!(run_all(sample.map(Combination::find).into(), Duration::MAX), [""; 0]);
 }
 
 #[test]
@@ -351,12 +353,32 @@ fn every_restart_leaves_one_cluster_that_serves() {
     assert_eq!(run_all(selected, RECOVERY_MAX), [""; 0]);
 }
 
+#[test]
+fn a_silent_relay_does_not_delay_the_call() {
+    let combination = Combination::find("nodes=3 Join named Log Wiped victims=L");
+    let mut deployment = Deployment::new(&combination);
+    (0..3).for_each(|at| deployment.start(at, false));
+    deployment.settle().unwrap();
+    let id = deployment.one_cluster().unwrap().id;
+    deployment.stop(1, Fate::Crashed);
+    let relay = TcpListener::bind((deployment.ip, deployment.ports[1])).unwrap();
+    deployment.stop(0, Fate::Wiped);
+    // Node 2 is refused by node 0, and waits for node 1 to relay.
+    let since = Instant::now();
+    deployment.wait(|_| since.elapsed() > 2 * calls::CALL_INTERVAL).unwrap();
+    deployment.start(0, false);
+    let first = &deployment.running().next().and_then(|it| it.control.as_ref()).unwrap().local;
+    deployment.wait(|_| first.has_raft_state() || !calls::callers(first).is_empty()).unwrap();
+    assert!(!first.has_raft_state(), "it has founded a second cluster");
+    drop(relay);
+    deployment.start(1, true);
+    deployment.wait(|it| it.one_cluster().is_ok_and(|it| it.id == id)).unwrap();
+}
+
 /// The others are away for longer than a founder waits, as in a power cut.
 #[test]
 fn a_second_cluster_stops_when_the_first_returns() {
-    let words = "nodes=3 Join named Log Wiped victims=L";
-    let combination =
-        Combination::all().into_iter().find(|it| it.matches(words)).expect("it exists");
+    let combination = Combination::find("nodes=3 Join named Log Wiped victims=L");
     let mut deployment = Deployment::new(&combination);
     (0..3).for_each(|at| deployment.start(at, false));
     deployment.settle().unwrap();
