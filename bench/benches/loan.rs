@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use velodrome_atomics::LoanCell;
 use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Config, Engine, KeyHasher, Write};
-use velodrome_sync::LoanCell;
 
 const KEYS: u64 = 10_000;
 const MEMORY_BYTES: u64 = 64 << 20;

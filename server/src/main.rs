@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use velodrome_access::users::LatestUsers;
+use velodrome_acl::users::LatestUsers;
 use velodrome_config::{Action, Config, INVITATION_VAR, rules, version};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
@@ -18,7 +18,7 @@ use velodrome_tls::Certificates;
 static ALLOCATOR: NodeAllocator = NodeAllocator;
 
 fn main() -> ExitCode {
-    if let Some(commit) = velodrome_commit::commit!() {
+    if let Some(commit) = velodrome_git_commit::commit!() {
         version::set_commit(commit);
     }
     resolver::use_built_in_sources();

@@ -1,7 +1,7 @@
 //! Checks of RDB files, and of the values in them, which are also the payloads of DUMP and RESTORE.
 
-use velodrome_data::file::{HEADER_LEN, RdbRecord, parse_record};
-use velodrome_data::{
+use velodrome_commands::file::{HEADER_LEN, RdbRecord, parse_record};
+use velodrome_commands::{
     CommandEffects, ExecContext, MemcachedStats, ResultLimit, parse_functions,
     restore_payloads_from_rdb,
 };
@@ -109,7 +109,7 @@ impl Cache {
         }
         let command = Command::decode(Args::new(&bytes, &spans)).expect("a valid request");
         let mut out = Encoder::new(&mut reply, Proto::Resp2);
-        let ran = velodrome_data::run(&mut self.engine, &command, None, 0, &self.ctx, &mut out);
+        let ran = velodrome_commands::run(&mut self.engine, &command, None, 0, &self.ctx, &mut out);
         if let Some(tail) = ran.expect("a data command") {
             let at = reply.len() - usize::from(tail.trailing_len);
             reply.splice(at..at, tail.value.iter().copied());

@@ -1,9 +1,9 @@
 //! ACL: users and their permissions.
 
-use velodrome_access::new_secret;
-use velodrome_access::permission::Context;
-use velodrome_access::user::{Selector, User, every_command};
-use velodrome_access::users::{Edit, Users};
+use velodrome_acl::new_secret;
+use velodrome_acl::permission::Context;
+use velodrome_acl::user::{Selector, User, every_command};
+use velodrome_acl::users::{Edit, Users};
 use velodrome_protocol::command::{AclCommand, CATEGORIES, Spec, find};
 use velodrome_protocol::resp::{Args, Encoder};
 

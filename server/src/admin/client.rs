@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use hashbrown::HashSet;
-use velodrome_access::RateLimit;
+use velodrome_acl::RateLimit;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{
     ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientProperty, ReplyMode as Mode,

@@ -1,7 +1,7 @@
 //! FUNCTION: libraries of functions.
 
+use velodrome_commands::{CORRUPT_PAYLOAD, dump_functions, parse_functions};
 use velodrome_control::Operation;
-use velodrome_data::{CORRUPT_PAYLOAD, dump_functions, parse_functions};
 use velodrome_protocol::command::{Command, FunctionCommand, RestorePolicy, ScriptCommand};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, SimpleReply};

@@ -2,8 +2,8 @@
 //!
 //! After a failed AUTH the connection keeps its previous permissions.
 
-use velodrome_access::permission::{Context, Denial, Reason};
-use velodrome_access::user::DEFAULT;
+use velodrome_acl::permission::{Context, Denial, Reason};
+use velodrome_acl::user::DEFAULT;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::Hello;
 use velodrome_protocol::resp::Encoder;
@@ -104,7 +104,7 @@ pub(crate) fn hello(
 
 /// The names and versions of the Redis modules that clients look for, whose commands are built in.
 pub(super) fn modules() -> Vec<(&'static str, i64)> {
-    velodrome_data::modules().chain([velodrome_search::MODULE]).collect()
+    velodrome_commands::modules().chain([velodrome_search::MODULE]).collect()
 }
 
 pub(super) fn write_modules(out: &mut Encoder<'_>) {
@@ -123,7 +123,7 @@ pub(super) fn write_modules(out: &mut Encoder<'_>) {
 mod tests {
     use super::*;
     use crate::simulation::test_client::TestClient;
-    use velodrome_access::users::Users;
+    use velodrome_acl::users::Users;
 
     #[test]
     fn auth_and_hello_authenticate_the_connection() {

@@ -1,4 +1,4 @@
-//! SLOWLOG, COMMANDLOG, LATENCY and the sessions of HOTKEYS: this shard's part. `server/metrics/src/merge.rs` combines the parts of all shards.
+//! SLOWLOG, COMMANDLOG, LATENCY and the sessions of HOTKEYS: this shard's part. `server/crates/metrics/src/merge.rs` combines the parts of all shards.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
-use velodrome_data::{CommandEffects as _, Event, MemcachedStats, ONLY_MEMCACHED};
+use velodrome_commands::{CommandEffects as _, Event, MemcachedStats, ONLY_MEMCACHED};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemcachedCommand;

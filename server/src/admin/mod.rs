@@ -23,8 +23,8 @@ mod settings;
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
+use velodrome_commands::{MemcachedStats, NO_DATABASE};
 use velodrome_config::ClusterMode;
-use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{

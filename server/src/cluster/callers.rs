@@ -7,7 +7,7 @@
 use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
-use velodrome_access::user::User;
+use velodrome_acl::user::User;
 use velodrome_metrics::slow_log::Thresholds;
 
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};

@@ -6,7 +6,7 @@
 //! The delay ends by itself once all clients wait for their replies. A multiplexing client, which sends
 //! while it waits, never lets that happen, so a turn with such input delays nothing.
 
-use velodrome_sync::ShardSet;
+use velodrome_atomics::ShardSet;
 
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 

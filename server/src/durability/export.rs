@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
-use velodrome_access::new_secret;
+use velodrome_acl::new_secret;
 use velodrome_process::failure::Failure;
 
 use crate::limits::{EXPORTS_MAX, LOADING_POLL_INTERVAL};

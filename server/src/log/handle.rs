@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
+use velodrome_atomics::ShardSet;
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::replication::{BacklogPool, Level, Member, Message, Refusal, Version};
-use velodrome_sync::ShardSet;
 
 use crate::cluster::replication::{RangeRequest, ReadStatus};
 use crate::durability::aof::{Aof, Durability};

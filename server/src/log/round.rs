@@ -1,9 +1,9 @@
 //! Rounds: work that the stores do for the shared log, each in its own time.
 
 use smallvec::SmallVec;
+use velodrome_atomics::ShardSet;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Standing, Version};
-use velodrome_sync::ShardSet;
 
 use crate::cluster::ledger::Record;
 use crate::limits::{BORROWED_ROUND_BYTES_MAX, PARALLEL_EFFECTS_MIN};

@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 
 use smallvec::SmallVec;
+use velodrome_atomics::ShardSet;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Member, Message};
-use velodrome_sync::ShardSet;
 
 use crate::durability::records::Buffer;
 use crate::durability::snapshot::feed::ItemChunk;

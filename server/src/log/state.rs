@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
+use velodrome_atomics::ShardSet;
 use velodrome_ring::NodeId;
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
     Action, BEAT_MS, BacklogPool, Leases, Level, Member, Message, Promise, Proposal, Refusal,
     Replica, Version, Weight,
 };
-use velodrome_sync::ShardSet;
 
 use crate::cluster::replication::RangeRequest;
 use crate::cluster::shortages::DeclineWarning;

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use velodrome_atomics::ShardSet;
 use velodrome_ring::replication::{Level, Member, Outcome, Replica, Version, WAITING_MAX};
-use velodrome_sync::ShardSet;
 
 use crate::durability::aof::{Aof, Durability};
 use crate::mail::deferred::DeferredReply;

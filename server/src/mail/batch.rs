@@ -11,8 +11,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use velodrome_commands::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_config::Consistency;
-use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_net::ConnId;
@@ -310,7 +310,7 @@ pub(crate) enum Message {
     Fsynced { id: u64 },
     /// Reads keys of any shards of the receiver's node without locks.
     Read(Read),
-    // Add new inter-node messages here (see `server/control/src/features.rs`).
+    // Add new inter-node messages here (see `server/crates/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
     /// Locks and operations of a transaction whose coordinator is on this node.

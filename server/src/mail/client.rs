@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde::{Deserialize, Serialize};
-use velodrome_access::audit;
-use velodrome_access::user::User;
+use velodrome_acl::audit;
+use velodrome_acl::user::User;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::Source;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use smallvec::SmallVec;
-use velodrome_data::ZeroCopyValue;
+use velodrome_commands::ZeroCopyValue;
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::{Outcome, Version};
 

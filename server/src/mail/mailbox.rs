@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
+use velodrome_atomics::{AtomicShardSet, BatchNumber, Counter, ShardSet, TurnCounter};
 use velodrome_net::Waker;
-use velodrome_sync::{AtomicShardSet, BatchNumber, Counter, ShardSet, TurnCounter};
 use velodrome_transactions::Position;
 
 use crate::limits::{BATCHES_PER_MAILBOX_MAX, LAGGING_BATCHES_MIN, SHARD_EVENTS_MAX};

@@ -4,7 +4,7 @@
 //! every shard runs its batches in the order of their numbers. Commands on different shards thus
 //! take effect as if they ran one after the other, each connection's in the order it sent them.
 //! A shard draws a horizon, runs all batches below it, and then its own clients' commands.
-//! `server/sync/src/order.rs` has the protocol.
+//! `server/crates/atomics/src/order.rs` has the protocol.
 
 use velodrome_transactions::Position;
 

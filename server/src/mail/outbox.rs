@@ -2,7 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use velodrome_sync::ShardSet;
+use velodrome_atomics::ShardSet;
 
 use crate::mail::batch::MessageBatch;
 

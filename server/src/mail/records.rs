@@ -4,7 +4,7 @@
 //! and precede it there. So a client finds its own commands in `INFO` and `SLOWLOG`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use velodrome_access::permission::{Context, Reason};
+use velodrome_acl::permission::{Context, Reason};
 use velodrome_metrics::slow_log::{Excerpt, Thresholds};
 use velodrome_protocol::command::{CommandLog, Spec, find_full};
 

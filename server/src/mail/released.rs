@@ -1,8 +1,8 @@
 //! Pins the wire format between shards of different nodes. Nodes of this release and the previous
 //! one share a cluster during a rolling upgrade, so it must not change.
-//! `server/control/src/features.rs` explains how to extend it.
+//! `server/crates/control/src/features.rs` explains how to extend it.
 
-#[path = "../../control/src/released/check.rs"]
+#[path = "../../crates/control/src/released/check.rs"]
 mod check;
 
 use std::fmt::Debug;

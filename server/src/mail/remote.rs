@@ -5,7 +5,7 @@
 //! lacks does not invalidate the batch: it gets an error reply when it is executed.
 
 use postcard::ser_flavors::Flavor;
-use velodrome_data::{ItemTransfer, ZeroCopyValue};
+use velodrome_commands::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_protocol::command::{Route, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};

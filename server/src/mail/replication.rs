@@ -440,7 +440,7 @@ impl Serialize for Change {
 
 impl<'de> Deserialize<'de> for Change {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        velodrome_data::shared::deserialize(from).map(Self::Bytes)
+        velodrome_commands::shared::deserialize(from).map(Self::Bytes)
     }
 }
 
@@ -458,7 +458,7 @@ pub(crate) struct Slice {
     /// Type tag of a collection; 0 for a string.
     pub(crate) tag: u8,
     pub(crate) in_index: bool,
-    #[serde(with = "velodrome_data::shared")]
+    #[serde(with = "velodrome_commands::shared")]
     pub(crate) rows: Arc<[u8]>,
 }
 

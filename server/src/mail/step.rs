@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use velodrome_collections::steps::SHORT_ROWS_MAX;
-use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
+use velodrome_commands::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use velodrome_access::new_secret;
-use velodrome_access::users::LatestUsers;
+use velodrome_acl::new_secret;
+use velodrome_acl::users::LatestUsers;
 use velodrome_config::{Config, rules};
 use velodrome_control::default_name;
 use velodrome_control::registry::Registry;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crossbeam_utils::CachePadded;
-use velodrome_access::users::LatestUsers;
+use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;

@@ -33,9 +33,9 @@ pub(crate) use subscriptions::{
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Publication {
     pub(crate) topic: Topic,
-    #[serde(with = "velodrome_data::shared")]
+    #[serde(with = "velodrome_commands::shared")]
     pub(crate) channel: Arc<[u8]>,
-    #[serde(with = "velodrome_data::shared")]
+    #[serde(with = "velodrome_commands::shared")]
     pub(crate) text: Arc<[u8]>,
     /// A keyspace notification from another node. Cluster-aware clients subscribe there too, so
     /// they must not receive it here.

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
-use velodrome_access::user::User;
+use velodrome_acl::user::User;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{PubSubCommand, Topic};
 use velodrome_protocol::glob;

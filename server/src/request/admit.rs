@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use velodrome_access::RateLimit;
+use velodrome_acl::RateLimit;
+use velodrome_commands as commands;
 use velodrome_control::status::JOIN_WAIT_MS_MAX;
-use velodrome_data as data;
 use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
@@ -229,7 +229,7 @@ impl Shard {
             && queues
             && !spec.flags.contains(flags::NO_MULTI)
         {
-            refused(data::OUT_OF_MEMORY)
+            refused(commands::OUT_OF_MEMORY)
         } else if let Some(verdict) = self.node_obstacle(spec, command.ok(), within, knows_busy) {
             verdict
         } else if !queues && command.is_ok_and(|it| uses_closed(closed, session.db(), spec, it))
@@ -259,7 +259,7 @@ impl Shard {
         {
             refused(text)
         } else if self.store.is_starved(&self.env) && does.contains(flags::DENYOOM) {
-            refused(data::OUT_OF_MEMORY)
+            refused(commands::OUT_OF_MEMORY)
         } else if disk == Some(Backpressure::Delay)
             || self.worker.is_pausing(&self.env)
                 && match within {

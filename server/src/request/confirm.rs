@@ -5,8 +5,8 @@
 //! them, and their replies wait too. Logs fail over independently, so a command may depend on one at
 //! most. It may write to that log, and read from others whatever a quorum has.
 
+use velodrome_atomics::ShardSet;
 use velodrome_ring::group_of;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
 use crate::mail::batch::Caller;

@@ -1,7 +1,7 @@
 //! Commands about the connection or the node, sent on their own or queued by `MULTI`. They are
 //! implemented in `admin/`, or by another thread.
 
-use velodrome_access::users::Edit;
+use velodrome_acl::users::Edit;
 use velodrome_control::Operation;
 use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand};
 use velodrome_protocol::resp::{Encoder, Proto, SimpleReply};

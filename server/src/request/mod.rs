@@ -39,9 +39,9 @@ mod sync;
 mod transact;
 mod unblock;
 
-use velodrome_access::audit::is_audited;
+use velodrome_acl::audit::is_audited;
+use velodrome_commands as commands;
 use velodrome_config::Consistency;
-use velodrome_data as data;
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -239,7 +239,7 @@ impl Shard {
                 &hashed
             }
         };
-        if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
+        if commands::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
             return self.forward_long(session, (shard, slot), spec, args);
         }
         if store.needs_acknowledgement(env, session.options().consistency, spec, slot) {

@@ -4,11 +4,11 @@
 //! it neither waits nor runs out of memory. This is what redis-py's `pipeline()` sends. Any other
 //! locks all queued and watched slots. Nothing runs unless every watched key is unchanged.
 
-use velodrome_data as data;
+use velodrome_atomics::ShardSet;
+use velodrome_commands as commands;
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::colocation::Slots;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode, Reply};
 
 use crate::limits::{INPUT_BYTES_ALWAYS, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX};
@@ -205,7 +205,7 @@ impl Shard {
         // Only a coordinator can undo the moving of data between shards.
         let moves_data = |command: Command<'_>| {
             matches!(command.route(), Route::Keys(keys) if self.only_shard_of(db, keys).is_none())
-                && !data::is_bulk(&command)
+                && !commands::is_bulk(&command)
         };
         queued.is_short()
             && !(queued.has_multi_key && decoded(queued).any(moves_data))
@@ -217,10 +217,10 @@ impl Shard {
     #[inline(never)]
     fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
-        for command in decoded(queued).filter(data::may_amplify) {
+        for command in decoded(queued).filter(commands::may_amplify) {
             let shard = self.env.routes.shard_of_key(db, keys_of(&command).next()?);
             let engine = self.acquired_store(shard).engine();
-            sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
+            sum = sum.checked_add(commands::growth_bytes_max(engine, &command, db, now_ms)?)?;
         }
         (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
     }
@@ -228,10 +228,10 @@ impl Shard {
     /// Whether a queued command is long with the keys as they are, or may become so.
     #[inline(never)]
     fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
-        decoded(queued).filter(data::may_be_long).any(|command| {
+        decoded(queued).filter(commands::may_be_long).any(|command| {
             let mut owners: ShardSet =
                 keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key)).collect();
-            queued.may_write() && data::may_be_long_on_short_value(&command)
+            queued.may_write() && commands::may_be_long_on_short_value(&command)
                 || owners.any(|shard| self.is_long_in(shard, &command, db))
         })
     }
@@ -343,7 +343,7 @@ fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>, slots: Slots
         }
         Some((command, Route::Keys(keys))) => {
             keys.iter().for_each(|(key, _)| queued.touch(slots.of(key)));
-            queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
+            queued.has_multi_key |= keys.len() > 1 && !commands::is_bulk(command);
             queued.needs_coordinator |= exceeds_step(command, keys, slots);
         }
         Some((command, _)) => {
@@ -351,8 +351,8 @@ fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>, slots: Slots
             queued.needs_own_node |= !runs_on_any_node(command);
         }
     }
-    queued.may_be_long |= command.is_some_and(data::may_be_long);
-    queued.may_amplify |= command.is_some_and(data::may_amplify);
+    queued.may_be_long |= command.is_some_and(commands::may_be_long);
+    queued.may_amplify |= command.is_some_and(commands::may_amplify);
 }
 
 /// The commands of a transaction that needs no coordinator.

@@ -4,12 +4,12 @@
 //! those that it can borrow (`shard/loans.rs`). A store that is busy is worth a short wait. Otherwise
 //! the command is forwarded if one shard has all its keys, and is a transaction if not.
 
-use velodrome_data as data;
+use velodrome_atomics::ShardSet;
+use velodrome_commands as commands;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode};
 
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
@@ -191,7 +191,7 @@ impl Shard {
         let (is_own, writes) = (only == Some(self.env.id), spec.flags.contains(flags::WRITE));
         let written_bytes = if writes { args.lens().sum() } else { 0 };
         if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
-            || only.is_none() && !data::is_bulk(command) && !fails_only_at_first_write(command)
+            || only.is_none() && !commands::is_bulk(command) && !fails_only_at_first_write(command)
         {
             return Err(Obstacle::Other);
         }
@@ -254,7 +254,7 @@ impl Shard {
     /// non-blocking form, whereas a transaction would copy pages for its undo log.
     pub(super) fn plan_pop(&mut self, session: &Session, call: &Call<'_>) -> Plan {
         let slots = self.env.routes.slots(session.db());
-        let keys = data::blocking_keys(&call.command).filter(|keys| {
+        let keys = commands::blocking_keys(&call.command).filter(|keys| {
             self.is_in_order(session)
                 && keys.len() <= KEYS_PER_OP_MAX
                 && !self.store.replication().spans_logs(keys.iter().map(|it| slots.of(it.0)))
@@ -268,7 +268,7 @@ impl Shard {
         // Only the command knows what to make of an empty stream, or of a key of another type.
         let mut blocks =
             !(stores.dependency.is_doubtful() || matches!(call.command, Command::ReadStreams(_)));
-        for (key, condition) in data::wait_conditions(&call.command) {
+        for (key, condition) in commands::wait_conditions(&call.command) {
             let engine = self.acquired_store(self.env.routes.shard_of(slots.of(key))).engine();
             let key = engine.hasher().key(session.db(), slots.of(key), key);
             if condition.is_consuming() && condition.available(engine, &key, &ctx) > 0 {
@@ -288,7 +288,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         if let Some(shard) = only.filter(|_| self.loans.has_any())
-            && !data::is_bulk(&call.command)
+            && !commands::is_bulk(&call.command)
             && !self.env.metrics.command_times.is_fast(call.spec, call.args)
         {
             self.shed_loans(shard, wire);
@@ -327,8 +327,8 @@ impl Shard {
     fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
         let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
         let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
-        data::has_long_values(stores)
-            && data::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
+        commands::has_long_values(stores)
+            && commands::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
     }
 
     /// Whether an MGET on one shard would decompress so much that it must be spread over turns. One
@@ -337,7 +337,7 @@ impl Shard {
         let (items, raw_bytes) = self.store.engine().compressed();
         let (Command::MGet { keys }, 1..) = (command, items) else { return false };
         let (decompressed, all) = if shard == self.env.id {
-            data::value_lengths(self.store.engine_mut(), keys, db, self.env.ctx.now_ms)
+            commands::value_lengths(self.store.engine_mut(), keys, db, self.env.ctx.now_ms)
         } else {
             // Assumes that the values on other shards are like this shard's.
             let len = keys.len() * (raw_bytes / items) as usize;

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use velodrome_access::permission::Denial;
-use velodrome_data::ZeroCopyValue;
+use velodrome_acl::permission::Denial;
+use velodrome_commands::ZeroCopyValue;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;

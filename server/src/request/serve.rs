@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use velodrome_data::{self as data, ZeroCopyValue};
+use velodrome_atomics::ShardSet;
+use velodrome_commands::{self as commands, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Keys, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Position, Reply};
 
 use crate::cluster::replication::{Groups, Unavailable};
@@ -48,7 +48,7 @@ impl Shard {
         let hasher = self.store.engine().hasher();
         let key = key.filter(|it| spec.routes_by_key && hasher.is_in(it, it.db));
         let locks = &mut self.store.participants().locks;
-        if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
+        if key.is_some() && !commands::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
         } else if self.is_barrier(request.caller.db, spec, command) {
             let call = Call::of_client(spec, command, args);

@@ -3,11 +3,13 @@
 //! A step tells the consumers of effects who runs what (`Store::observe`), runs the command, and
 //! charges the turn for compression. It checks no permission, takes no lock and records nothing.
 
-use velodrome_data::{self as data, ExecContext, Failure, Operation, Output, ZeroCopyValue};
+use velodrome_atomics::ShardSet;
+use velodrome_commands::{
+    self as commands, ExecContext, Failure, Operation, Output, ZeroCopyValue,
+};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
-use velodrome_sync::ShardSet;
 
 use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
@@ -81,7 +83,7 @@ impl Step<'_> {
         save_written_keys(engine, (self.spec, self.command), self.db, self.ctx);
         let (start, codec_ns) = (out.written_len(), engine.codec_ns());
         let mut tail = match self.key {
-            Some(key) => data::on_key(engine, self.command, key, self.ctx, out),
+            Some(key) => commands::on_key(engine, self.command, key, self.ctx, out),
             None => self.run_any(engine, out).unwrap_or_else(|| {
                 out.error(UNKNOWN);
                 None
@@ -106,7 +108,7 @@ impl Step<'_> {
         let run = |engine: &mut Engine| {
             out.bytes().truncate(start);
             let ran = self.run_any(engine, out);
-            (ran, data::lacked_memory(self.command, out.written_from(start)))
+            (ran, commands::lacked_memory(self.command, out.written_from(start)))
         };
         let (ran, _) = store.run_journaled(env, participant, self.writes(), run, |it| it.1);
         env.budget.record_codec_time(codec_ns, store.engine().codec_ns());
@@ -115,7 +117,7 @@ impl Step<'_> {
 
     #[inline(never)]
     fn run_any(&self, engine: &mut Engine, out: &mut Encoder<'_>) -> Option<Option<ZeroCopyValue>> {
-        data::run(engine, self.command, self.key, self.db, self.ctx, out)
+        commands::run(engine, self.command, self.key, self.db, self.ctx, out)
     }
 
     /// As in Redis, a command without the flag `denyoom` is never refused for lack of memory, so
@@ -128,20 +130,20 @@ impl Step<'_> {
         out: &mut Encoder<'_>,
     ) -> Option<ZeroCopyValue> {
         let error = &out.written_from(start)[1..];
-        let may_exceed = match error.starts_with(data::KEPT_FULL.as_bytes()) {
+        let may_exceed = match error.starts_with(commands::KEPT_FULL.as_bytes()) {
             _ if self.is_admitted => true,
-            true => !data::may_grow_database(self.spec),
+            true => !commands::may_grow_database(self.spec),
             false => {
                 !self.spec.flags.contains(flags::DENYOOM)
-                    || error.starts_with(data::OUT_OF_MEMORY.as_bytes())
+                    || error.starts_with(commands::OUT_OF_MEMORY.as_bytes())
                         && (may_exceed_quota(engine)
                             || is_full_of_replicas(
                                 engine,
-                                data::written_database(self.command, self.db),
+                                commands::written_database(self.command, self.db),
                             ))
             }
         };
-        if !(may_exceed && data::is_out_of_memory(error)) {
+        if !(may_exceed && commands::is_out_of_memory(error)) {
             return None;
         }
         out.bytes().truncate(start);
@@ -219,7 +221,13 @@ impl Shard {
             }
             None => {
                 self.save_for_exports(step, stores.all);
-                data::on_keys(&mut self.acquired_stores(), step.command, step.db, step.ctx, out);
+                commands::on_keys(
+                    &mut self.acquired_stores(),
+                    step.command,
+                    step.db,
+                    step.ctx,
+                    out,
+                );
                 None
             }
         };
@@ -285,7 +293,7 @@ pub(crate) fn apply(
     let writes = if operation.writes() { Writes::OneKey } else { Writes::Nothing };
     let run = |engine: &mut Engine| operation.apply(engine, ctx, op.request.caller.proto);
     let lacks_memory = |result: &Result<_, Failure>| {
-        result.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
+        result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
     };
     let events_len = participant.journal().events.len();
     let output = store.run_journaled(env, participant, writes, run, lacks_memory);
@@ -311,7 +319,7 @@ pub(super) fn get_long_value(
     if !replies_directly(session) {
         return false;
     }
-    let Some(value) = data::get_in_place(engine, key, DIRECT_SEND_BYTES_MIN, ctx) else {
+    let Some(value) = commands::get_in_place(engine, key, DIRECT_SEND_BYTES_MIN, ctx) else {
         return false;
     };
     env.metrics.reply_bytes = reply_now(session, wire, value);

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use hashbrown::HashSet;
-use velodrome_access::RateLimit;
-use velodrome_access::user::User;
+use velodrome_acl::RateLimit;
+use velodrome_acl::user::User;
 use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;

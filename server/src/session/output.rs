@@ -3,7 +3,7 @@
 
 use std::io::IoSlice;
 
-use velodrome_data::ZeroCopyValue;
+use velodrome_commands::ZeroCopyValue;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;

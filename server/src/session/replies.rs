@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use velodrome_data::ZeroCopyValue;
+use velodrome_commands::ZeroCopyValue;
 use velodrome_transactions::Reply;
 
 use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;

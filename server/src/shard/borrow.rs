@@ -1,6 +1,6 @@
 //! A shard as a lender and as a borrower; `loans.rs` describes the mechanism.
 
-use velodrome_sync::ShardSet;
+use velodrome_atomics::ShardSet;
 use velodrome_transactions::Mode;
 
 use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS, STORE_RETRIES_MAX};

@@ -3,7 +3,7 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, search indexes, the
 //! append-only log and replication. No command needs to know about them.
 
-use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
+use velodrome_commands::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED, JobUsage};
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::colocation::{Colocation, Slots};

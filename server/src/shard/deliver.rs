@@ -1,7 +1,7 @@
 //! Processes batches from other shards: requests to run, replies to this shard's requests, and
 //! messages.
 
-use velodrome_data::Output;
+use velodrome_commands::Output;
 use velodrome_net::ConnId;
 use velodrome_scripts::sha1_of;
 use velodrome_transactions::{Position, Reply};

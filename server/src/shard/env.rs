@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
+use velodrome_atomics::ShardSet;
+use velodrome_commands::{ExecContext, ResultLimit};
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
-use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
@@ -18,7 +19,6 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::planner::CONTACT_MS_MAX;
 use velodrome_ring::replication::Level;
 use velodrome_ring::settings::Settings;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;

@@ -3,7 +3,7 @@
 //! Every path that runs a write calls this first: a step (`request/step.rs`), and an operation of a transaction where
 //! it fills its undo log.
 
-use velodrome_data::{self as data, ExecContext};
+use velodrome_commands::{self as commands, ExecContext};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_protocol::command::{Command, Spec, flags};
 
@@ -41,7 +41,7 @@ pub(crate) fn save_keys_if(
         _ => None,
     };
     let target = target.filter(|db| usize::from(*db) < DATABASES_MAX);
-    let written = data::written_keys(command);
+    let written = commands::written_keys(command);
     for key in keys_of(command).take(written.end).skip(written.start).filter(|key| is_here(key)) {
         std::iter::once(db).chain(target).for_each(|db| save_key(engine, db, key, ctx));
     }
@@ -55,7 +55,8 @@ pub(crate) fn save_key(engine: &mut Engine, db: u8, key: &[u8], ctx: &ExecContex
     }
     let mut exports = std::mem::take(&mut engine.effects_mut().exports);
     let reader = &*engine;
-    exports
-        .save(db, key, |out| data::dump_item(reader, &data::hash_key(reader, db, key), ctx, out));
+    exports.save(db, key, |out| {
+        commands::dump_item(reader, &commands::hash_key(reader, db, key), ctx, out)
+    });
     engine.effects_mut().exports = exports;
 }

@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use velodrome_data::Engines;
+use velodrome_commands::Engines;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;

@@ -15,9 +15,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
 use crossbeam_utils::CachePadded;
-use velodrome_data::Engines;
+use velodrome_atomics::{LoanCell, ShardSet, Unavailable};
+use velodrome_commands::Engines;
 use velodrome_net::Waker;
-use velodrome_sync::{LoanCell, ShardSet, Unavailable};
 
 use crate::mail::routes::Routes;
 use crate::planted::Bug;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use velodrome_access::users::LatestUsers;
+use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_control::registry::{IndexRegistry, ScriptStore};
 use velodrome_control::status;

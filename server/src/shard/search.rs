@@ -1,6 +1,6 @@
 //! A shard's search indexes: their definitions, their memory, and the scans of queries.
 
-use velodrome_data::{Failure, ZeroCopyValue};
+use velodrome_commands::{Failure, ZeroCopyValue};
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::Encoder;
 use velodrome_search::{Indexes, Progress, Scan, Source};

@@ -111,14 +111,14 @@ pub(crate) enum Invalidation {
     /// A key that this client has read.
     Read {
         client: u64,
-        #[serde(with = "velodrome_data::shared")]
+        #[serde(with = "velodrome_commands::shared")]
         key: Arc<[u8]>,
     },
     /// A key that matches a BCAST prefix. `by` is the client that changed it, if that client set
     /// NOLOOP.
     Prefixed {
         by: u64,
-        #[serde(with = "velodrome_data::shared")]
+        #[serde(with = "velodrome_commands::shared")]
         key: Arc<[u8]>,
     },
 }
@@ -236,4 +236,4 @@ pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
 
 /// Reference-counted bytes that can be serialised inside a collection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct SharedBytes(#[serde(with = "velodrome_data::shared")] pub(crate) Arc<[u8]>);
+pub(crate) struct SharedBytes(#[serde(with = "velodrome_commands::shared")] pub(crate) Arc<[u8]>);

@@ -1,9 +1,9 @@
 //! Commands that name no key: those on all shards, and those about the connection.
 
-use velodrome_access::audit::is_audited;
+use velodrome_acl::audit::is_audited;
+use velodrome_commands::{self as commands, Failure};
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
-use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
@@ -220,7 +220,7 @@ async fn compose(attempt: &mut Attempt, call: &Call<'_>, parts: Vec<Vec<u8>>, re
 async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
     let is_memcached = matches!(attempt.proto(), Proto::Memcached(_));
     if matches!(call.command, Command::Memcached(_)) && !is_memcached {
-        return Err(data::ONLY_MEMCACHED.into());
+        return Err(commands::ONLY_MEMCACHED.into());
     }
     // The parts are numbers and errors, which are easier to merge in RESP.
     let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };

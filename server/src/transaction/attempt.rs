@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hashbrown::HashSet;
-use velodrome_access::user::User;
-use velodrome_data::{
+use velodrome_acl::user::User;
+use velodrome_commands::{
     EachKey, ExecContext, Failure, FastPaths, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY,
     Operation, Output, ZeroCopyValue, write_long_reply,
 };
@@ -372,7 +372,7 @@ impl Transaction for Attempt {
                 false
             }
             // Only a coordinator can pause while it merges or sorts.
-            _ if velodrome_data::merges_or_sorts(command)
+            _ if velodrome_commands::merges_or_sorts(command)
                 && first_slot(command, slots).is_some_and(is_here) =>
             {
                 false
@@ -381,7 +381,7 @@ impl Transaction for Attempt {
             Route::Keys(keys) => {
                 let first = self.shard_of(self.slots().of(keys.key(0)));
                 // A long bulk command is cut into pieces, so that other clients run in between.
-                let is_long = keys.len() > KEYS_PER_OP_MAX && velodrome_data::is_bulk(command);
+                let is_long = keys.len() > KEYS_PER_OP_MAX && velodrome_commands::is_bulk(command);
                 let runs_key_by_key =
                     matches!(command, Command::MGet { .. } | Command::PackedKeys { .. });
                 !is_long

@@ -3,7 +3,7 @@
 //! Every pass over the keys is made in steps, so a command on many does not stall its shard.
 
 use velodrome_collections::steps;
-use velodrome_data::{EachKey, Failure, ZeroCopyValue};
+use velodrome_commands::{EachKey, Failure, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Encoded, Encoder};

@@ -1,6 +1,6 @@
 //! How the answers of several shards become one reply.
 
-use velodrome_data::{combine_big, combine_hot, combine_tree};
+use velodrome_commands::{combine_big, combine_hot, combine_tree};
 use velodrome_metrics::{hot_keys, hot_transactions, latency_report, merge};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, ExportCommand,

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use velodrome_commands::{self as commands, Keyspace};
 use velodrome_config::Consistency;
-use velodrome_data::{self as data, Keyspace};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{
@@ -395,7 +395,7 @@ impl Coordinator {
         &self,
         attempt: &mut Attempt,
         outcome: &Outcome,
-    ) -> Result<Option<data::Failure>, Abort> {
+    ) -> Result<Option<commands::Failure>, Abort> {
         let (commit, commits) = attempt.rounds.decide(attempt.origin.caller).await?;
         match commits {
             Some(true) => self.announce(attempt, outcome),
@@ -486,7 +486,7 @@ async fn run_commands(
 
 /// The error if a command is refused for lack of memory.
 fn memory_error(attempt: &Attempt, call: &Call<'_>) -> Option<&'static str> {
-    data::may_need_memory(call.spec).then(|| attempt.memory_error(call.spec, call.args))?
+    commands::may_need_memory(call.spec).then(|| attempt.memory_error(call.spec, call.args))?
 }
 
 /// The same for the commands of an `EXEC`, each in the database that is selected by then.

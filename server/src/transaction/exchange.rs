@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
+use velodrome_commands::{ExecContext, PairLimits};
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
-use velodrome_data::{ExecContext, PairLimits};
 use velodrome_engine::DatabaseSet;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 use velodrome_collections::steps;
+use velodrome_commands as commands;
 use velodrome_config::cluster_wide;
-use velodrome_data as data;
 use velodrome_engine::{DATABASES_MAX, DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
@@ -166,7 +166,7 @@ impl Job {
     /// Whether the job is a command that treats each key by itself, so that it works across nodes.
     pub(crate) fn has_independent_keys(&self) -> bool {
         self.command().is_some_and(|(_, command)| {
-            data::has_independent_keys(&command) || matches!(command, Command::Watch { .. })
+            commands::has_independent_keys(&command) || matches!(command, Command::Watch { .. })
         })
     }
 
@@ -177,7 +177,7 @@ impl Job {
 
     /// Whether the job is a command that asks each of its shards once.
     pub(crate) fn has_one_round(&self) -> bool {
-        let is_bulk = self.command().is_some_and(|(_, command)| data::is_bulk(&command));
+        let is_bulk = self.command().is_some_and(|(_, command)| commands::is_bulk(&command));
         is_bulk && self.has_independent_keys()
     }
 
@@ -249,7 +249,7 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>, slots: Slots) -> Lock
         (_, Route::Key(key)) => LockSet::one(slots.of(key), mode_of(spec)),
         (_, Route::Slot(slot)) => LockSet::one(slot, Mode::Shared),
         (_, Route::Keys(keys)) => {
-            let written = data::written_keys(command);
+            let written = commands::written_keys(command);
             let lock = |at| (slots.of(keys.key(at)), Mode::of(written.contains(&at)));
             let mut locks: LockSet = (0..keys.len()).map(lock).collect();
             if uses_other_slots(command, slots) {
@@ -334,7 +334,7 @@ pub(crate) fn slots_in(command: &Command<'_>, known: u16, slots: Slots) -> Small
 pub(crate) fn uses_other_slots(command: &Command<'_>, slots: Slots) -> bool {
     match command {
         Command::Sort { keys, sort } => {
-            data::sort_reads_other_slots(sort, slots.of(keys.key(keys.len() - 1)))
+            commands::sort_reads_other_slots(sort, slots.of(keys.key(keys.len() - 1)))
         }
         Command::Move { .. } | Command::Copy { .. } => {
             slot_in_other_database(command, slots).is_some()
@@ -370,7 +370,7 @@ pub(crate) fn uses_closed(closed: Databases, db: u8, spec: &Spec, command: &Comm
         Command::Exec | Command::Watch { .. } => closed.contains(db),
         _ => {
             spec.touches_keys()
-                && (closed.contains(db) || closed.contains(data::written_database(command, db)))
+                && (closed.contains(db) || closed.contains(commands::written_database(command, db)))
         }
     }
 }
@@ -423,8 +423,9 @@ pub(super) fn is_cluster_wide(parameter: &[u8], caller: &Caller) -> bool {
 /// Whether a command that is sent while `selected` is would add to one of the `full` databases.
 #[inline]
 pub(crate) fn writes_to(full: DatabaseSet, selected: u8, spec: &Spec, args: Args<'_>) -> bool {
-    let written = || spec.decode(args).map_or(selected, |it| data::written_database(&it, selected));
-    !full.is_empty() && !data::moves_element(spec) && full.contains(written())
+    let written =
+        || spec.decode(args).map_or(selected, |it| commands::written_database(&it, selected));
+    !full.is_empty() && !commands::moves_element(spec) && full.contains(written())
 }
 
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
-use velodrome_data::{LongPacked, Removal, Reversal};
+use velodrome_commands::{LongPacked, Removal, Reversal};
 use velodrome_engine::{Change as EngineChange, Effect, Lookups};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::cluster::group_of;

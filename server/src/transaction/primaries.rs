@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use velodrome_commands::{Failure, ZeroCopyValue};
 use velodrome_config::Consistency;
-use velodrome_data::{Failure, ZeroCopyValue};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use velodrome_commands::{Action, Failure, ItemTransfer, Keyspace, NO_DATABASE, Operation, Output};
 use velodrome_config::Consistency;
-use velodrome_data::{Action, Failure, ItemTransfer, Keyspace, NO_DATABASE, Operation, Output};
 use velodrome_engine::{Cursor, is_database_slot};
 use velodrome_protocol::command::{Spec, find};
 use velodrome_protocol::resp::{Args, Encoded, Proto};

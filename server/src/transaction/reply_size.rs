@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use velodrome_data::{OverBudget, ResultLimit, ZeroCopyValue};
+use velodrome_commands::{OverBudget, ResultLimit, ZeroCopyValue};
 
 /// A result of any size fits after this many bytes, so that any one key can be read.
 const NEGLIGIBLE_BYTES: usize = 16 << 10;

@@ -554,7 +554,7 @@ impl Rounds {
         // The other node sees only a push, which its limit would refuse.
         let moves_job = |op: &Op| {
             self.view.kept_databases.contains(op.request.caller.db)
-                && op.spec.is_some_and(velodrome_data::moves_element)
+                && op.spec.is_some_and(velodrome_commands::moves_element)
         };
         let (locks, is_admitted) =
             ((&step.locks).into(), self.is_admitted || step.ops.iter().all(moves_job));

@@ -3,7 +3,7 @@
 use std::iter;
 use std::sync::Arc;
 
-use velodrome_data::Failure;
+use velodrome_commands::Failure;
 use velodrome_protocol::command::{Command, SearchCommand, find};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};

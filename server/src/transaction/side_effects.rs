@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use velodrome_access::audit::OBJECT_BYTES_MAX;
-use velodrome_access::permission::{Context, Denial};
+use velodrome_acl::audit::OBJECT_BYTES_MAX;
+use velodrome_acl::permission::{Context, Denial};
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::ArgumentBuffer;

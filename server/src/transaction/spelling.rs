@@ -1,7 +1,7 @@
 //! Operations for another node, which are spelt as commands.
 
+use velodrome_commands::{Output, WireOperation, WireReply};
 use velodrome_control::features::Features;
-use velodrome_data::{Output, WireOperation, WireReply};
 use velodrome_protocol::command::flags;
 use velodrome_transactions::Reply;
 

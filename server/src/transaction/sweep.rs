@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use velodrome_data::TreeLevel;
+use velodrome_commands::TreeLevel;
 use velodrome_engine::{Cursor, Item};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use hashbrown::{DefaultHashBuilder, Equivalent, HashMap};
 use indexmap::{IndexMap, IndexSet};
-use velodrome_data::WaitCondition;
+use velodrome_commands::WaitCondition;
 use velodrome_net::ConnId;
 use velodrome_ring::SLOT_COUNT;
 

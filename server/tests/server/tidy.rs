@@ -10,35 +10,35 @@ use crate::sources::{collect_sources, imports, read_modules};
 /// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
 /// The server may use all of them, and none may use it.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    ("bench", "engine net protocol ring sync tls"),
+    ("bench", "atomics engine net protocol ring tls"),
     ("client", "launcher"),
     ("engine", "collections sample"),
     ("engine/collections", "sample"),
     ("net", ""),
     ("protocol", ""),
     ("ring", ""),
-    ("server/access", "config data protocol ring"),
+    ("server/crates/acl", "commands config protocol ring"),
     (
-        "server/cli",
-        "access config control data engine metrics monitoring net process protocol ring storage tls tuning",
+        "server/crates/cli",
+        "acl commands config control engine metrics monitoring net process protocol ring storage tls tuning",
     ),
-    ("server/commit", ""),
-    ("server/data", "collections engine protocol ring"),
-    ("server/config", "engine protocol ring tuning"),
-    ("server/control", "access config process protocol ring tls"),
+    ("server/crates/git-commit", ""),
+    ("server/crates/commands", "collections engine protocol ring"),
+    ("server/crates/config", "engine protocol ring tuning"),
+    ("server/crates/control", "acl config process protocol ring tls"),
     (
-        "server/http",
-        "access collections config control data engine metrics monitoring process protocol ring storage tls",
+        "server/crates/http",
+        "acl collections commands config control engine metrics monitoring process protocol ring storage tls",
     ),
-    ("server/scripts", "protocol"),
-    ("server/search", "collections data engine protocol ring sample"),
-    ("server/metrics", "access engine protocol"),
-    ("server/monitoring", "config engine metrics process protocol ring"),
-    ("server/process", "config engine tuning"),
-    ("server/storage", "engine process"),
-    ("server/sync", ""),
-    ("server/tls", "config"),
-    ("server/transactions", "access collections data engine protocol ring scripts"),
+    ("server/crates/scripts", "protocol"),
+    ("server/crates/search", "collections commands engine protocol ring sample"),
+    ("server/crates/metrics", "acl engine protocol"),
+    ("server/crates/monitoring", "config engine metrics process protocol ring"),
+    ("server/crates/process", "config engine tuning"),
+    ("server/crates/storage", "engine process"),
+    ("server/crates/atomics", ""),
+    ("server/crates/tls", "config"),
+    ("server/crates/transactions", "acl collections commands engine protocol ring scripts"),
     ("tests/launcher", "net sample"),
     ("tests/sample", ""),
     ("tuning", ""),
@@ -50,10 +50,10 @@ const SANS_IO: [&str; 8] = [
     "engine/collections",
     "protocol",
     "ring",
-    "server/data",
-    "server/scripts",
-    "server/search",
-    "server/transactions",
+    "server/crates/commands",
+    "server/crates/scripts",
+    "server/crates/search",
+    "server/crates/transactions",
 ];
 
 /// Paths that the sans-I/O crates must not use.
@@ -88,10 +88,10 @@ const DUTIES: [(&str, &[&str]); 4] = [
     (
         "request/step.rs",
         &[
-            "data::run(",
-            "data::on_key",
-            "data::on_shard(",
-            "data::get_in_place(",
+            "commands::run(",
+            "commands::on_key",
+            "commands::on_shard(",
+            "commands::get_in_place(",
             "operation.apply(",
         ],
     ),
@@ -171,7 +171,7 @@ fn sans_io_crates_use_no_io_or_clock() {
 fn each_duty_of_the_request_path_has_one_place() {
     let (mut files, mut violations) = (Vec::new(), Vec::new());
     collect_sources(&workspace().join("server/src"), &mut files);
-    collect_sources(&workspace().join("server/transactions/src"), &mut files);
+    collect_sources(&workspace().join("server/crates/transactions/src"), &mut files);
     files.retain(|file| !file.iter().any(|part| part == "simulation"));
     for file in &files {
         let text = fs::read_to_string(file).expect("the file can be read");
@@ -212,11 +212,13 @@ fn slots_come_from_the_routes() {
 #[test]
 fn only_its_own_code_names_a_packed_type() {
     let mut files = Vec::new();
-    for directory in ["engine/src", "server/src", "server/cli/src", "server/data/src"] {
+    for directory in
+        ["engine/src", "server/src", "server/crates/cli/src", "server/crates/commands/src"]
+    {
         collect_sources(&workspace().join(directory), &mut files);
     }
     // The last two pass settings to a type.
-    let homes = ["/data/src/types/", "/data/src/lib.rs", "/store/packed.rs"];
+    let homes = ["/commands/src/types/", "/commands/src/lib.rs", "/store/packed.rs"];
     files.retain(|file| !homes.iter().any(|home| file.to_string_lossy().contains(home)));
     for file in files {
         let text = fs::read_to_string(&file).expect("the file can be read").to_lowercase();
@@ -232,7 +234,7 @@ fn only_its_own_code_names_a_packed_type() {
 #[test]
 fn permissions_are_checked_in_one_place() {
     let mut files = Vec::new();
-    collect_sources(&workspace().join("server/access/src"), &mut files);
+    collect_sources(&workspace().join("server/crates/acl/src"), &mut files);
     for file in files {
         let text = fs::read_to_string(&file).expect("the file can be read");
         assert!(!text.contains("pub fn check"), "{}: use `User::authorize`", file.display());

@@ -10,7 +10,7 @@
 //! To add a policy, add a variant to `Policy` and to `Policy::ALL`. The compiler flags most other
 //! matches, but not `can_evict_all` and `walks_queues`. `PolicyState` defines what the access field
 //! means: `initial_access` sets it, `on_access` updates it on a hit, and `score` reads it to rank
-//! items. Also list the policy in the help text of `eviction` in `server/config/src/settings.rs`.
+//! items. Also list the policy in the help text of `eviction` in `server/crates/config/src/settings.rs`.
 
 mod ghost;
 mod lfu;

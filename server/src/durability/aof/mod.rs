@@ -29,12 +29,12 @@ use std::time::Duration;
 use crossbeam_queue::SegQueue;
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
+use velodrome_atomics::ShardSet;
 use velodrome_config::FsyncPolicy;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
 use velodrome_storage::writer::Cut;
-use velodrome_sync::ShardSet;
 
 pub(crate) use self::progress::Durability;
 use self::progress::Progress;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use crossbeam_utils::CachePadded;
-use velodrome_sync::ShardSet;
+use velodrome_atomics::ShardSet;
 
 use crate::mail::mailbox::Mailboxes;
 

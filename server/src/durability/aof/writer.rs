@@ -12,13 +12,13 @@ use std::io;
 use std::sync::atomic::{Ordering, fence};
 
 use parking_lot::Mutex;
+use velodrome_atomics::ShardSet;
 use velodrome_config::FsyncPolicy;
 use velodrome_engine::aof;
 use velodrome_engine::limits::FRAME_BYTES_MAX;
 use velodrome_storage::disk::Disk;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::writer::{Cut, Writer, is_disk_full};
-use velodrome_sync::ShardSet;
 
 use super::{Aof, Durability, Queued, SharedWriter};
 use crate::durability::records::Records;

@@ -1,6 +1,6 @@
 //! What the threads that use a store one after the other must know of each other.
 
-use velodrome_sync::ShardSet;
+use velodrome_atomics::ShardSet;
 use velodrome_transactions::Position;
 
 use crate::limits::MAINTENANCE_STEPS_PER_LOAN_MAX;

@@ -1,7 +1,7 @@
 //! Tells blocked clients, tracking clients and subscribers of changes to keys.
 
+use velodrome_commands::{ExecContext, hash_key, wait_conditions};
 use velodrome_config::Consistency;
-use velodrome_data::{ExecContext, hash_key, wait_conditions};
 use velodrome_protocol::command::Topic;
 
 use crate::mail::batch::{BlockRequest, Caller, Message};

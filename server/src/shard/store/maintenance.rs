@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 
-use velodrome_data::memcached_expiry_time;
+use velodrome_commands::memcached_expiry_time;
 use velodrome_engine::Progress;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::memcached::Expiry;

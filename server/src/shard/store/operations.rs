@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use velodrome_commands::{self as commands, ExecContext, Failure, Operation};
 use velodrome_config::Consistency;
-use velodrome_data::{self as data, ExecContext, Failure, Operation};
 use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
@@ -185,8 +185,9 @@ impl Store {
     pub(crate) fn are_long(&mut self, db: u8, keys: &Keys<'_>, now_ms: u64) -> bool {
         let Stats { live_bytes, items, .. } = self.engine.stats();
         let usual_bytes = (live_bytes / items.max(1)) as usize * keys.len();
-        (data::has_long_values(&self.engine) || usual_bytes > VALUE_BYTES_PER_OP_MAX)
-            && data::value_lengths(&mut self.engine, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
+        (commands::has_long_values(&self.engine) || usual_bytes > VALUE_BYTES_PER_OP_MAX)
+            && commands::value_lengths(&mut self.engine, keys, db, now_ms).1
+                > VALUE_BYTES_PER_OP_MAX
     }
 
     /// Continues a sweep for a part of the time slice. Returns whether it has written its reply.
@@ -231,7 +232,7 @@ impl Store {
         bytes: &[u8],
         now_ms: u64,
     ) -> bool {
-        let key = data::hash_key(&self.engine, caller.db, bytes);
+        let key = commands::hash_key(&self.engine, caller.db, bytes);
         let found = self.engine.peek(&key, now_ms).map(|item| item.expires_at_ms);
         let watch = &mut self.engine.effects_mut().watch;
         let bytes_max = env.client_budget.table_bytes_max(watch.memory_bytes());
@@ -250,7 +251,7 @@ impl Store {
     ) -> Range<u16> {
         let from = Cursor(scan.cursor & CURSOR_MASK);
         let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
-        let mut page = data::Page::default();
+        let mut page = commands::Page::default();
         let next = page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
         let next = next.unwrap_or(Cursor::at(end));
         page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, out);
@@ -324,7 +325,7 @@ impl Store {
         let reads = spec.flags.contains(flags::READONLY)
             || matches!(spec.name, "getex" | "getdel" | "getset");
         for key in keys {
-            let hashed = data::hash_key(&self.engine, db, key);
+            let hashed = commands::hash_key(&self.engine, db, key);
             if self.engine.peek(&hashed, env.ctx.now_ms).is_none() {
                 self.engine.effects_mut().events.add_absent(key);
                 if reads {

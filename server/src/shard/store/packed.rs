@@ -1,7 +1,7 @@
 //! The settings of packed types, which their commands find beside the engine.
 
+use velodrome_commands::{BloomDefaults, PackedSettings};
 use velodrome_config::BloomConfig;
-use velodrome_data::{BloomDefaults, PackedSettings};
 
 use crate::shard::env::Env;
 use crate::shard::store::Store;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use velodrome_data::{self as data, Backlog, GroupBacklog};
+use velodrome_commands::{self as commands, Backlog, GroupBacklog};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::names::printable;
 use velodrome_monitoring::queues::{
@@ -83,7 +83,7 @@ impl Store {
 
     fn backlog(&self, env: &Env, db: u8, key: &[u8], listed_max: usize) -> Option<Backlog> {
         let key = self.engine.hasher().key(db, env.routes.slots(db).of(key), key);
-        data::backlog(&self.engine, &key, listed_max, &env.ctx)
+        commands::backlog(&self.engine, &key, listed_max, &env.ctx)
     }
 }
 

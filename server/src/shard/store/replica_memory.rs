@@ -18,7 +18,7 @@
 //! Kept or spared items can fill one shard while the others have a cache to evict. Those then report a shortage
 //! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
 
-use velodrome_data::OUT_OF_MEMORY;
+use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect, Policy};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;

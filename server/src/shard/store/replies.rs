@@ -3,7 +3,7 @@
 //! A reply leaves once the log and enough replicas have what its request did, if the client or the node wants that.
 
 use smallvec::SmallVec;
-use velodrome_data::ZeroCopyValue;
+use velodrome_commands::ZeroCopyValue;
 use velodrome_protocol::command::Command;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};

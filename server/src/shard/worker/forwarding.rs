@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use hashbrown::HashMap;
-use velodrome_data::{self as data, ZeroCopyValue};
+use velodrome_commands::{self as commands, ZeroCopyValue};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
@@ -117,7 +117,7 @@ impl WaitingRequest {
     /// Whether it may become a transaction, so that the rest of its batch would only queue again.
     fn ends_batch(&self) -> bool {
         !self.spec.routes_by_key
-            || self.spec.decode(self.args.all()).is_ok_and(|it| data::may_be_long(&it))
+            || self.spec.decode(self.args.all()).is_ok_and(|it| commands::may_be_long(&it))
     }
 }
 

@@ -26,7 +26,7 @@ mod waits;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use velodrome_access::Access;
+use velodrome_acl::Access;
 use velodrome_control::Operation;
 
 use crate::mail::batch::Ticket;

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use velodrome_access::audit::first_secret_arg;
+use velodrome_acl::audit::first_secret_arg;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use velodrome_access::initial_user;
-use velodrome_access::permission::{Context, Denial};
-use velodrome_access::user::{DEFAULT, User};
+use velodrome_acl::initial_user;
+use velodrome_acl::permission::{Context, Denial};
+use velodrome_acl::user::{DEFAULT, User};
 use velodrome_protocol::command::{CommandError, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 

@@ -8,8 +8,8 @@
 //! ```
 
 use smallvec::SmallVec;
+use velodrome_commands::{WaitCondition, wait_conditions};
 use velodrome_config::Consistency;
-use velodrome_data::{WaitCondition, wait_conditions};
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::group_of;

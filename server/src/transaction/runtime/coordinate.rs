@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
+use velodrome_commands::{CommandEffects as _, Event, PairLimits};
 use velodrome_control::Operation;
-use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
     Command, ConfigCommand, LatencyCommand, MemcachedCommand, Spec, flags,

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use smallvec::SmallVec;
-use velodrome_access::user::User;
+use velodrome_acl::user::User;
+use velodrome_atomics::ShardSet;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
-use velodrome_data::{
+use velodrome_commands::{
     EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
     ZeroCopyValue, hash_key, written_database,
 };
@@ -24,7 +25,6 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
 use velodrome_scripts::ScriptRun;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::{
     Call, CallError, Interpreter, LockSet, Mode, Position, Reply, Resume, Source, Transaction,
     exec, run_script, try_blocking,

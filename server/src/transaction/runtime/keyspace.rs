@@ -2,8 +2,8 @@
 //!
 //! The cursors are those of `transaction/all_shards.rs`, which reads every other page.
 
-use velodrome_data::Page;
-use velodrome_data::limits::SCAN_ITEMS_MAX;
+use velodrome_commands::Page;
+use velodrome_commands::limits::SCAN_ITEMS_MAX;
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::Scan;
 use velodrome_protocol::resp::Encoder;

@@ -4,8 +4,8 @@
 //! meanwhile. A read only takes a snapshot here, from which its coordinator writes the reply
 //! without a lock. A removal, and a command of a packed type, proceed in steps under their lock.
 
-use velodrome_data::{
-    self as data, ExecContext, Failure, ItemTransfer, LongPacked, Output, PackedRun, Removal,
+use velodrome_commands::{
+    self as commands, ExecContext, Failure, ItemTransfer, LongPacked, Output, PackedRun, Removal,
 };
 use velodrome_engine::{Key, LargeRequest};
 use velodrome_protocol::command::{Command, Route};
@@ -24,13 +24,13 @@ impl Shard {
     /// Whether a command on keys of the current store is too long to run at once.
     #[inline]
     pub(crate) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
-        data::is_long(self.store.engine(), command, db, self.env.ctx.now_ms)
+        commands::is_long(self.store.engine(), command, db, self.env.ctx.now_ms)
     }
 
     /// The same for the store of a shard, which has been acquired.
     pub(crate) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
         let now_ms = self.env.ctx.now_ms;
-        data::is_long(self.acquired_store(shard).engine(), command, db, now_ms)
+        commands::is_long(self.acquired_store(shard).engine(), command, db, now_ms)
     }
 
     /// The long operation that a participant's command is, if any.
@@ -51,7 +51,7 @@ impl Shard {
         }
         // A snapshot cannot be sent to another node.
         let is_read =
-            !participant.speaks_commands && data::is_long_read(engine, command, db, now_ms);
+            !participant.speaks_commands && commands::is_long_read(engine, command, db, now_ms);
         is_read.then_some(LongOperation::Read)
     }
 
@@ -65,7 +65,7 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
-        let key = data::hash_key(self.store.engine(), caller.db, bytes);
+        let key = commands::hash_key(self.store.engine(), caller.db, bytes);
         if let LongOperation::Packed { work, began_ns } = long {
             let call = (command, &key, caller);
             return self.run_packed(participant, (work, *began_ns), call, ctx, wire);
@@ -110,7 +110,7 @@ impl Shard {
         {
             self.step_packed(work, wire)?;
             let (engine, key) =
-                (self.store.engine(), data::hash_key(self.store.engine(), caller.db, key));
+                (self.store.engine(), commands::hash_key(self.store.engine(), caller.db, key));
             return Ok(OpResult::Output(
                 work.finish_trial(engine, &key, ctx).map(|()| Output::Done),
             ));
@@ -157,7 +157,7 @@ impl Shard {
             work.finish(engine, command, key, ctx, &mut Encoder::new(&mut bytes, caller.proto))
         };
         let lacks_memory = |result: &Result<_, Failure>| {
-            result.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
+            result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
         };
         let value = store.run_journaled(env, participant, writes, finish, lacks_memory);
         let value = value.map_err(Stop::Failed)?;

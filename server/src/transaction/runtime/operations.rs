@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use velodrome_data::{self as data, ExecContext, Failure};
+use velodrome_commands::{self as commands, ExecContext, Failure};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::SLOT_COUNT;
@@ -257,7 +257,7 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         (ctx, minds_eviction): (&ExecContext, bool),
         out: &mut Encoder<'_>,
-    ) -> Result<Option<Option<data::ZeroCopyValue>>, Stop> {
+    ) -> Result<Option<Option<commands::ZeroCopyValue>>, Stop> {
         self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
         let (db, lookups_before) = (op.request.caller.db, participant.lookups);
         let step = Step { spec, command, key: None, db, ctx, is_admitted: true };

@@ -3,7 +3,7 @@
 //! A `Run` is a transaction by itself, for a command that needs no locks across shards. The steps of
 //! a distributed transaction (`distributed.rs`) are spelt in the same way.
 
-use velodrome_data::{
+use velodrome_commands::{
     Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_grow_database,
 };
 use velodrome_protocol::command::{Spec, find, flags};

@@ -4,7 +4,7 @@
 //! also has replicas, whose groups commit at other times. So each primary exchanges its keys one by
 //! one, as ordinary changes of a transaction.
 
-use velodrome_data::{Action, ExecContext, NO_DATABASE, Operation, Output};
+use velodrome_commands::{Action, ExecContext, NO_DATABASE, Operation, Output};
 use velodrome_engine::{Cursor, Item, SLOT_COUNT};
 
 use crate::cluster::replication::Unavailable;

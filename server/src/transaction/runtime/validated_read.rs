@@ -1,12 +1,12 @@
 //! A node's part of a read without locks (`transaction/validated_read.rs`), in stores that it acquires.
 
 use smallvec::SmallVec;
+use velodrome_atomics::ShardSet;
+use velodrome_commands::{Engines, hash_key};
 use velodrome_control::features::Features;
-use velodrome_data::{Engines, hash_key};
 use velodrome_engine::is_string_tag;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
-use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode, Source};
 
 use crate::limits::{KEYS_PER_OP_MAX, STORE_RETRIES_MAX, VALUE_BYTES_PER_OP_MAX};

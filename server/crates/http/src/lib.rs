@@ -1,0 +1,278 @@
+//! HTTP: the REST API, metrics and the dashboard.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `backend` | the interface to the node |
+//! | `listener` | accepts connections |
+//! | `guard` | authentication, CSRF protection and rate limits |
+//! | `gateway` | runs commands on the shards |
+//! | `observer` | samples metrics once a second; history, `/alerts` and `/metrics` |
+//! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
+//! | `text`, `field_names`, `envelope` | what a client meant by its body: encoding, field names, raw or JSON |
+//! | `cache`, `keyspace` | single-key and multi-key routes |
+//! | `cluster`, `node` | status and administration |
+//! | `differences` | compares the settings of all nodes |
+//! | `clients` | lists, throttles and disconnects clients |
+//! | `queues` | lists and streams with their backlog |
+//! | `nodes` | lets a route cover other nodes |
+//! | `invitation` | invites standalone nodes into the cluster |
+//! | `console`, `upstash` | arbitrary commands, for the dashboard and for Upstash clients |
+//! | `snapshots`, `json_snapshot` | saves and loads snapshots, including legacy JSON files |
+//! | `pages` | the dashboard and `/` |
+//! | `docs` | the OpenAPI document and `/docs` |
+//!
+//! Everything runs on one dedicated low-priority thread, so a flood of requests cannot starve the
+//! shards or the control thread, whose heartbeats maintain cluster membership.
+//!
+//! Release builds abort on panic, which would lose the cached data, so no input may make a handler
+//! panic.
+
+mod backend;
+mod body;
+mod cache;
+mod clients;
+mod cluster;
+mod console;
+mod differences;
+mod docs;
+mod envelope;
+mod field_names;
+mod gateway;
+mod guard;
+mod invitation;
+mod json_snapshot;
+mod keyspace;
+mod listener;
+mod node;
+mod nodes;
+mod observer;
+mod pages;
+mod parse_error;
+mod problem;
+mod queues;
+mod snapshots;
+mod text;
+mod ttl;
+mod upstash;
+
+use std::convert::Infallible;
+use std::ops::Deref;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, FromRequestParts};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue};
+use axum::middleware::{from_fn, from_fn_with_state};
+use tokio::sync::watch;
+use tower::util::option_layer;
+use tower_http::compression::{CompressionLayer, CompressionLevel};
+use tower_http::cors::{AllowOrigin, Any, CorsLayer};
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use velodrome_acl::Sessions;
+use velodrome_config::Config;
+use velodrome_monitoring::observation::ClusterHealth;
+use velodrome_monitoring::prometheus::HttpCounters;
+use velodrome_process::clock::Clock;
+use velodrome_ring::cluster::Cluster;
+
+use crate::gateway::Gateway;
+use crate::guard::{RateLimits, allows_all};
+use crate::observer::Observer;
+
+pub use crate::backend::{Backend, CLIENT_ADDRESS};
+
+/// Maximum body size of an unauthenticated request, in bytes.
+const UNAUTHENTICATED_BODY_MAX: usize = 4096;
+
+/// State shared by all handlers.
+#[derive(Clone)]
+pub(crate) struct AppState(Arc<Shared>);
+
+pub(crate) struct Shared {
+    gateway: Gateway,
+    backend: Arc<dyn Backend>,
+    clock: Clock,
+    /// The startup configuration. `Backend::config` includes later changes.
+    config: Config,
+    sessions: Sessions,
+    rate_limits: RateLimits,
+    http_counters: HttpCounters,
+    observer: Observer,
+    /// Becomes true when the node shuts down.
+    stop: watch::Receiver<bool>,
+}
+
+impl Deref for AppState {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl FromRequestParts<Self> for AppState {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, app: &Self) -> Result<Self, Infallible> {
+        Ok(app.clone())
+    }
+}
+
+impl Shared {
+    fn name(&self) -> &str {
+        self.backend.identity().name
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        self.clock.now_ms().saturating_sub(self.backend.identity().started_ms)
+    }
+
+    fn cluster(&self) -> Arc<Cluster> {
+        self.backend.cluster(&self.config)
+    }
+
+    fn cluster_health(&self, cluster: &Cluster) -> ClusterHealth {
+        ClusterHealth::of(cluster, &self.backend.health().observation.vitals)
+    }
+
+    fn needs_password(&self) -> bool {
+        self.backend.users().get().anonymous_user().is_none()
+    }
+}
+
+/// A handle to the HTTP thread.
+pub struct Http {
+    stop: watch::Sender<bool>,
+    thread: JoinHandle<()>,
+}
+
+/// Starts the HTTP thread on these listening sockets, each paired with whether it uses TLS. The thread
+/// calls `init_thread` first.
+///
+/// # Errors
+/// Returns a one-line message for the operator.
+pub fn start(
+    config: &Config,
+    backend: Arc<dyn Backend>,
+    clock: Clock,
+    sockets: Vec<(OwnedFd, bool)>,
+    init_thread: Box<dyn FnOnce() + Send>,
+) -> Result<Http, String> {
+    let failed = |error| format!("the HTTP thread could not start: {error}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(failed)?;
+    let (stop, stopping) = watch::channel(false);
+    let app = AppState(Arc::new(Shared {
+        gateway: Gateway::new(backend.clone()),
+        backend,
+        clock,
+        config: config.clone(),
+        sessions: Sessions::default(),
+        rate_limits: RateLimits::new(config.http_rate_max),
+        http_counters: HttpCounters::default(),
+        observer: Observer::default(),
+        stop: stopping,
+    }));
+    let body = move || {
+        init_thread();
+        runtime.block_on(async {
+            // These tasks end with the runtime.
+            tokio::spawn(observer::observe(app.clone()));
+            tokio::spawn(observer::watch_nodes(app.clone()));
+            tokio::spawn(invitation::invite_local_peers(app.clone()));
+            if let Err(error) = listener::serve(&app, sockets, router(&app)).await {
+                tracing::error!(%error, "cannot serve the HTTP port");
+            }
+        });
+    };
+    let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
+    Ok(Http { stop, thread })
+}
+
+impl Http {
+    /// Stops the thread, after draining in-flight requests for a few seconds at most.
+    pub fn stop(self) {
+        // Sending fails only if the thread has already exited, and has reported why.
+        let _ = self.stop.send(true);
+        if self.thread.join().is_err() {
+            tracing::error!("the HTTP thread panicked");
+        }
+    }
+}
+
+/// Waits until the node shuts down.
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    // The sender lives as long as the node.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Builds the router with all routes and their documentation.
+fn router(app: &AppState) -> Router {
+    let (api, description) = api(app);
+    api.merge(pages::routes())
+        .merge(docs::routes(description))
+        .fallback(pages::not_found)
+        .method_not_allowed_fallback(pages::method_not_allowed)
+        .layer(option_layer(cors(&app.config.cors_origins)))
+        .layer(from_fn_with_state(app.clone(), guard::wrap_request))
+        .with_state(app.clone())
+}
+
+/// Builds the CORS layer for these origins.
+fn cors(origins: &[String]) -> Option<CorsLayer> {
+    if origins.is_empty() {
+        return None;
+    }
+    let listed = origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
+    let allowed = match allows_all(origins) {
+        true => AllowOrigin::any(),
+        false => AllowOrigin::list(listed),
+    };
+    let layer = CorsLayer::new()
+        .allow_origin(allowed)
+        .allow_methods(Any)
+        .allow_headers([
+            AUTHORIZATION,
+            CONTENT_TYPE,
+            IF_MATCH,
+            IF_NONE_MATCH,
+            HeaderName::from_static("x-api-key"),
+            HeaderName::from_static("x-consistency-level"),
+        ])
+        .expose_headers([ETAG]);
+    Some(layer)
+}
+
+fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
+    // Metrics and history compress well. The layer skips event streams.
+    let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
+    // These routes bypass the shards' ACL checks, so they need a check of their own.
+    let metrics_routes = OpenApiRouter::new()
+        .merge(cluster::metrics_routes())
+        .merge(node::metrics_routes())
+        .merge(snapshots::metrics_routes())
+        .merge(observer::metrics_routes().layer(gzip))
+        .route_layer(from_fn(guard::require_metrics_access));
+    let authenticated = metrics_routes
+        .merge(cache::routes())
+        .merge(keyspace::routes())
+        .merge(cluster::routes())
+        .merge(node::routes())
+        .merge(differences::routes())
+        .merge(clients::routes())
+        .merge(queues::routes())
+        .merge(snapshots::routes())
+        .merge(console::routes())
+        .merge(upstash::routes())
+        .route_layer(from_fn_with_state(app.clone(), guard::require_user));
+    // Unauthenticated routes get a small body limit.
+    let public_routes =
+        node::public_routes().layer(DefaultBodyLimit::max(UNAUTHENTICATED_BODY_MAX));
+    let limit = DefaultBodyLimit::max(app.config.http_body_max as usize);
+    authenticated.merge(public_routes).layer(limit).split_for_parts()
+}
