@@ -2,7 +2,6 @@
 
 mod address;
 mod builder;
-mod compat;
 mod connection;
 mod entry;
 mod error;
@@ -33,8 +32,6 @@ use tokio::task::{JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use builder::Builder;
-#[allow(deprecated)]
-pub use compat::*;
 pub use connection::Connection;
 pub use error::{BoxError, Error};
 #[cfg(feature = "encryption")]

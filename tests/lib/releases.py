@@ -14,10 +14,9 @@ import platform
 import subprocess
 import tempfile
 
-# The oldest release that may share a cluster with this one, the last whose nodes report no flags, and the latest.
-OLDEST_PEER = "9101214"
-WITHOUT_FLAGS = "7bf77a9"
-LATEST = "c433c76"
+# The release that may share a cluster with this one, and the one before it, which is refused.
+PREVIOUS = "c433c76"
+OUTDATED = "7bf77a9"
 
 CLONE = pathlib.Path(__file__).parents[2]
 CACHE = pathlib.Path(os.environ.get("VELODROME_RELEASES") or pathlib.Path.home() / ".cache/velodrome/releases")

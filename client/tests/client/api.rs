@@ -1,6 +1,6 @@
 //! A program written against the stable API. It must compile unchanged: add to it, but edit nothing.
 
-#![allow(deprecated, dead_code)]
+#![allow(dead_code)]
 
 use std::fmt::{Debug, Display};
 use std::io;
@@ -10,8 +10,7 @@ use std::time::Duration;
 use velodrome_client::redis::aio::ConnectionLike;
 use velodrome_client::redis::{AsyncCommands, RedisError};
 use velodrome_client::{
-    BoxError, Builder, Cache, ClientTlsConfig, Connection, EncryptionKeys, Error, Keys, Options,
-    Stats, TlsCertificates, Ttl, Typed, WriteBehind,
+    BoxError, Builder, Cache, Connection, EncryptionKeys, Error, Stats, Ttl, Typed, WriteBehind,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -32,7 +31,6 @@ implements!(Cache: Clone + Debug);
 implements!(Connection: Clone + ConnectionLike + AsyncCommands);
 implements!(EncryptionKeys: Clone + Debug);
 implements!(Error: Clone + std::error::Error + From<RedisError>);
-implements!(Options: Clone + Debug + Default);
 implements!(Stats: Copy + Debug + Default + Eq);
 implements!(Ttl: Copy + Debug + PartialEq + From<Duration>);
 implements!(Typed<u8>: Clone);
@@ -45,23 +43,13 @@ fn configure() {
     let _: fn(&str) -> Result<Cache, Error> = Cache::new;
     let _: fn(&str) -> Builder = Cache::builder;
     let _: fn() -> Cache = Cache::in_memory;
-    let _: fn(&str, Options) -> Result<Cache, Error> = Cache::with_options;
     let _: [fn(Builder, Duration) -> Builder; 2] = [Builder::timeout, Builder::load_timeout];
     let _: [fn(Builder, usize) -> Builder; 2] = [Builder::connections, Builder::near_bytes];
     let _: fn(Builder, EncryptionKeys) -> Builder = Builder::encrypt;
     let _: fn(Builder) -> Result<Cache, Error> = Builder::build;
-    let _: fn(u8, &[u8; 32]) -> Keys = EncryptionKeys::new;
-    let _: fn(Keys, u8, &[u8; 32]) -> EncryptionKeys = Keys::reads;
+    let _: fn(u8, &[u8; 32]) -> EncryptionKeys = EncryptionKeys::new;
+    let _: fn(EncryptionKeys, u8, &[u8; 32]) -> EncryptionKeys = EncryptionKeys::reads;
     let _: Builder = Cache::builder("").trust("").trust(vec![0]).identify("", vec![0]);
-    let client_tls = Some(ClientTlsConfig { client_cert: vec![0], client_key: vec![0] });
-    let _ = Options {
-        timeout: SECOND,
-        patience: SECOND,
-        connections: 1_usize,
-        near_bytes: 1_usize,
-        keys: None::<Keys>,
-        certificates: Some(TlsCertificates { client_tls, root_cert: None }),
-    };
 }
 
 fn read_and_write(cache: &Cache, key: &str, ttl: impl Into<Ttl> + Copy + Send) {
@@ -75,7 +63,6 @@ fn read_and_write(cache: &Cache, key: &str, ttl: impl Into<Ttl> + Copy + Send) {
     yields::<()>(cache.set_many::<u8>([(key, 1)], ttl));
     yields::<u8>(cache.get_with::<u8, io::Error, _>(key, ttl, load));
     yields::<Option<u8>>(cache.optionally_get_with::<u8, BoxError, _>(key, ttl, find));
-    yields::<Option<u8>>(cache.get_or_load::<u8, BoxError>(key, ttl, find()));
     yields::<()>(cache.write_through::<str, &str>(key, "unsized", ttl, async { Ok(()) }));
 
     let save = async |_: Vec<(String, u8)>| Ok(());

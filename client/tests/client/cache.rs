@@ -874,24 +874,3 @@ fn tls_installs_a_crypto_provider() {
     Cache::new("rediss://127.0.0.1").unwrap();
     assert!(rustls::crypto::CryptoProvider::get_default().is_some());
 }
-
-/// Code written for earlier versions must still compile and work.
-#[allow(deprecated)]
-#[tokio::test]
-async fn deprecated_names_still_work() {
-    use velodrome_client::{Keys, Options};
-    let node = start_node();
-    let options = Options {
-        timeout: DEADLINE,
-        patience: DEADLINE,
-        connections: 2,
-        near_bytes: 1 << 20,
-        keys: Some(Keys::new(1, &[7; 32])),
-        certificates: None,
-    };
-    let cache = Cache::with_options(&node.url(), options).unwrap();
-    let load = async { Ok::<_, Error>(Some(1)) };
-    assert_eq!(cache.get_or_load("k", HOUR, load).await.unwrap(), Some(1));
-    let load = async { std::fs::read_to_string("/nonexistent").map(Some) };
-    assert!(matches!(cache.get_or_load("f", HOUR, load).await, Err(Error::Source(_))));
-}

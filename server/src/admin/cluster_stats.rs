@@ -35,8 +35,8 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         expired: published.expired,
         ops_per_second: published.commands_per_s,
         connections: published.sessions,
-        cpu_us: Some(published.cpu_us),
-        cross_slot_commands: Some(published.cross_slot_commands),
+        cpu_us: published.cpu_us,
+        cross_slot_commands: published.cross_slot_commands,
         replica_lags: lags.map(|(member, lag)| (member.node.to_string(), (*lag).into())).collect(),
     };
     let (name, id) = (node_state.name.clone(), node_state.node.to_string());

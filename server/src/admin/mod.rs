@@ -192,7 +192,7 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.bulk_str(&(ms * 1000).to_string());
         }
         Command::Gauges => {
-            let diagnosis = Some(node_state.health().diagnosis(&node_state.name));
+            let diagnosis = node_state.health().diagnosis(&node_state.name);
             out.bulk_str(&json(&GaugesReply {
                 reading: node_state.read_metrics(ctx.now_ms),
                 diagnosis,

@@ -6,7 +6,6 @@
 use std::sync::{Arc, Once};
 
 use velodrome_control::Operation;
-use velodrome_control::features::Features;
 use velodrome_protocol::command::SentinelCommand;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
@@ -409,7 +408,7 @@ fn refer(env: &mut Env, session: &Session, topology: &Topology) {
     let shard = env.routes.peer_of(master.info.member).map(|peer| peer.addresses.start);
     if master.node() == env.node_state.node {
         env.node_state.referrals.lock().add(host, env.ctx.now_ms);
-    } else if let Some(shard) = shard.filter(|it| env.supports(*it, Features::REFERRALS)) {
+    } else if let Some(shard) = shard.filter(|it| env.has_link(*it)) {
         env.send(shard, Message::Referral { host });
     }
 }

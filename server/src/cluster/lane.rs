@@ -30,8 +30,7 @@ use crate::cluster::links::{frame_header, write_frame};
 use crate::cluster::pieces::Pieces;
 use crate::cluster::slices::Transfers;
 use crate::mail::batch::{
-    BatchEntry, ForwardedRequest, LockRequest, Message, MessageBatch, OpKind, Ticket,
-    TransactionBatch,
+    BatchEntry, ForwardedRequest, Message, MessageBatch, OpKind, Ticket, TransactionBatch,
 };
 use crate::mail::distributed::RemoteStep;
 use crate::mail::groups::SHARED_LOG;
@@ -233,9 +232,9 @@ impl BulkLane {
     /// must stay in order.
     fn accepts_message(&self, message: &Message) -> bool {
         let len = match message {
-            Message::Lock(LockRequest { batch: Some(batch), .. })
-            | Message::Run { batch, .. }
-            | Message::RemoteStep(RemoteStep { batch, .. }) => payload_len(batch),
+            Message::Run { batch, .. } | Message::RemoteStep(RemoteStep { batch, .. }) => {
+                payload_len(batch)
+            }
             Message::Fetched { item: Some(item), .. } => item.value_len(),
             Message::Publish { publication, .. } if self.is_queued(PUBSUB) => return true,
             Message::Publish { publication, .. } => publication.len(),

@@ -13,10 +13,8 @@
 
 use std::collections::BTreeSet;
 
-use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Reply;
 
@@ -46,10 +44,8 @@ pub(crate) struct Links {
     pub(crate) lanes_bytes: usize,
     /// The number of values sent to other nodes in slices.
     pub(crate) sliced_count: u64,
-    /// How many nodes are linked; `None` if one lacks [`Features::ANY_SENDER`].
-    peer_count: Option<usize>,
-    /// The members whose latest link lacked [`Features::PACKED`]. One that is down may return as it was.
-    pub(crate) old_members: BTreeSet<NodeId>,
+    /// How many nodes are linked.
+    peer_count: usize,
 }
 
 impl Default for Links {
@@ -60,8 +56,7 @@ impl Default for Links {
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
             sliced_count: 0,
-            peer_count: Some(0),
-            old_members: BTreeSet::new(),
+            peer_count: 0,
         }
     }
 }
@@ -70,7 +65,6 @@ impl Default for Links {
 pub(crate) struct Link {
     pub(crate) conn: ConnId,
     pub(crate) peer: Member,
-    pub(crate) features: Features,
     pub(crate) number: u16,
     /// An incomplete received frame.
     pub(crate) received: Vec<u8>,
@@ -122,7 +116,7 @@ impl Link {
     ) {
         if let Some(mut large) = self.lane.split_off_large(batch) {
             large.append_cores(to);
-            let transfers = self.slice_sender.detach(&mut large, (to, self.features), sliced_count);
+            let transfers = self.slice_sender.detach(&mut large, to, sliced_count);
             self.lane.push(transfers, &mut large, (to, from));
         }
         if !batch.is_empty() {
@@ -150,12 +144,11 @@ impl Links {
     /// Must be called after a link was added or removed.
     pub(crate) fn count_peers(&mut self) {
         let peers: BTreeSet<Member> = self.all.iter().map(|link| link.peer).collect();
-        let are_current = self.all.iter().all(|it| it.features.contains(Features::ANY_SENDER));
-        self.peer_count = are_current.then_some(peers.len());
+        self.peer_count = peers.len();
     }
 
     #[inline]
-    pub(crate) fn peer_count(&self) -> Option<usize> {
+    pub(crate) fn peer_count(&self) -> usize {
         self.peer_count
     }
 

@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use velodrome_collections::Kind;
-use velodrome_control::features::Features;
 use velodrome_engine::{Effect, LargeValue, LongValue, ValueBuilder, ValueSlices, Version};
 use velodrome_ring::replication::BACKLOG_BYTES_MAX;
 
@@ -35,18 +34,16 @@ pub(crate) struct SliceSender {
 }
 
 impl SliceSender {
-    /// Takes the large values out of a batch for core `to` of a node with these features. `count`
-    /// supplies the transfer numbers.
+    /// Takes the large values out of a batch for core `to`. `count` supplies the transfer numbers.
     pub(crate) fn detach(
         &mut self,
         batch: &mut MessageBatch,
-        (to, features): (u16, Features),
+        to: u16,
         count: &mut u64,
     ) -> Transfers {
         let mut transfers = Transfers { first_number: *count, ..Transfers::default() };
-        let slices_all = features.contains(Features::ALL_SLICES);
         batch.for_each_carrier(|carrier| match carrier {
-            Carrier::Change { change, is_appended } if slices_all => {
+            Carrier::Change { change, is_appended } => {
                 change.detach(&mut |write, value, is_recorded| {
                     // A record that is retransmitted together with its commit would never be there.
                     let may_refer = is_appended && value.flat_len() > BACKLOG_BYTES_MAX;
@@ -56,20 +53,15 @@ impl SliceSender {
                     }
                 });
             }
-            Carrier::Change { change, .. } => {
-                if change.is_large_collection() {
-                    change.detach(&mut |_, value, _| transfers.push(value.clone()));
-                }
-            }
-            Carrier::Item(item) if slices_all => {
+            Carrier::Item(item) => {
                 item.detach(SLICED_VALUE_BYTES).into_iter().for_each(|it| _ = transfers.push(it));
             }
-            Carrier::Reply(reply) if slices_all && reply.value.len() >= SLICED_VALUE_BYTES => {
+            Carrier::Reply(reply) if reply.value.len() >= SLICED_VALUE_BYTES => {
                 if let Ok(empty) = LargeValue::of(b"") {
                     transfers.push_reply(std::mem::replace(&mut reply.value, Arc::new(empty)));
                 }
             }
-            Carrier::Item(_) | Carrier::Reply(_) | Carrier::Clock(_) => {}
+            Carrier::Reply(_) | Carrier::Clock(_) => {}
         });
         *count += transfers.values.len() as u64;
         transfers

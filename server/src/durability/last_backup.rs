@@ -58,7 +58,6 @@ impl LastBackup {
         struct Metrics {
             backup: BackupStatus,
         }
-        // Earlier releases send none.
         let Ok(Metrics { backup }) = serde_json::from_slice(metrics) else { return };
         let mut status = self.status.lock();
         if backup.reported_ms > status.reported_ms {

@@ -26,7 +26,7 @@ use crate::mail::client::{Client, Introduction};
 use crate::mail::distributed::{CommitRequest, LockShards, Read, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
-use crate::mail::records::{OldReport, Records};
+use crate::mail::records::Records;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
@@ -45,17 +45,6 @@ pub(crate) struct TransactionId {
     pub(crate) table_index: u32,
     /// Distinguishes the transactions that have used this index.
     pub(crate) serial: u32,
-}
-
-/// The slots of a [`LockRequest`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum SlotSet {
-    /// One slot: a command on one key.
-    One(u16),
-    /// Several slots, ascending and without duplicates.
-    Many(Vec<u16>),
-    /// Every slot of the shard: FLUSHALL, DBSIZE and KEYS inside a transaction.
-    All,
 }
 
 /// Tells the requesting shard where a reply belongs.
@@ -148,7 +137,7 @@ pub(crate) struct Request {
 /// The operations that one transaction executes on one shard.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct TransactionBatch {
-    /// Release 9101214 expects it on the wire.
+    /// The wire format has this field.
     pub(crate) unused: u16,
     pub(crate) args: ArgumentBuffer,
     pub(crate) ops: Vec<BatchOp>,
@@ -180,19 +169,9 @@ pub(crate) enum OpKind {
     Trial,
 }
 
-/// The slot locks that release 9101214 requests of one shard; see `Shard::accept_lock`.
+/// Takes the place of a message that is no longer sent, because a variant's position is its tag.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct LockRequest {
-    pub(crate) transaction: TransactionId,
-    pub(crate) slots: SlotSet,
-    /// The client whose watched keys must be unchanged.
-    pub(crate) watcher: Option<u64>,
-    /// Operations to run as soon as the locks are granted, if this is the last shard to be locked.
-    /// The locks are released afterwards unless `keep_locks` is set.
-    pub(crate) batch: Option<TransactionBatch>,
-    /// Keep the locks after the batch, because another round follows.
-    pub(crate) keep_locks: bool,
-}
+pub(crate) enum Retired {}
 
 /// Registers a blocked client with its keys on another node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -217,32 +196,36 @@ pub(crate) struct Quota {
 /// client tracking and control.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Requests slot locks, optionally with a batch to run. Only release 9101214 sends it.
-    Lock(LockRequest),
-    /// Reply to [`Message::Lock`]: the sender may go on.
-    Locked { transaction: TransactionId, watch_ok: bool },
-    /// Reply to [`Message::Lock`]: it is refused.
-    LockQueueFull { transaction: TransactionId },
-    /// Runs a batch as a transaction by itself. `keep_locks` is unused.
+    Retired0(Retired),
+    Retired1(Retired),
+    Retired2(Retired),
+    /// Runs a batch as a transaction by itself.
     Run {
         transaction: TransactionId,
         batch: TransactionBatch,
-        keep_locks: bool,
+        unused_flag: bool,
         /// Its offset from the position of the message batch, within a node.
         #[serde(skip)]
         offset: u32,
     },
     /// The item that a transaction has fetched; `None` if the key does not exist.
-    Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
-    /// Follows a [`Message::Lock`], and is ignored.
-    Unlock { transaction: TransactionId, unused: u16 },
+    Fetched {
+        transaction: TransactionId,
+        part: u32,
+        item: Option<ItemTransfer>,
+    },
+    Retired5(Retired),
     /// Removes all keys that a client watches.
-    Unwatch { watcher: u64 },
+    Unwatch {
+        watcher: u64,
+    },
     /// Replication traffic, by group.
     Replication(Vec<GroupMessage>),
     /// The sender is running out of memory for its replicas of the receiver's groups and lacks
     /// `bytes`. 0 ends the shortage.
-    MemoryShortage { bytes: u64 },
+    MemoryShortage {
+        bytes: u64,
+    },
     /// A pub/sub message. `count` is set if the sender is counting receivers.
     Publish {
         publication: Publication,
@@ -252,21 +235,33 @@ pub(crate) enum Message {
     /// Client-side caching invalidations for clients of the receiving shard.
     Invalidate(Vec<Invalidation>),
     /// A tracking client has disconnected.
-    StopTracking { client: u64 },
+    StopTracking {
+        client: u64,
+    },
     /// The prefixes that clients of the sending shard track in broadcast mode.
     TrackPrefixes(Vec<SharedBytes>),
     /// The sending node's clock. It precedes any expiry time on the link.
-    Clock { now_ms: u64 },
+    Clock {
+        now_ms: u64,
+    },
     /// A primary requests a read lease from a shard that replicates its groups.
-    LeaseRequest { requested_ms: u64 },
+    LeaseRequest {
+        requested_ms: u64,
+    },
     /// Reply to [`Message::LeaseRequest`].
     LeaseGrant(Promise),
     /// A client is blocked on keys of the receiving shard.
     Block(BlockRequest),
     /// The client is no longer blocked.
-    Unblock { client: u64 },
+    Unblock {
+        client: u64,
+    },
     /// A key that the client is blocked on may be ready.
-    KeyReady { conn: ConnId, client: u64, key: SharedBytes },
+    KeyReady {
+        conn: ConnId,
+        client: u64,
+        key: SharedBytes,
+    },
     /// Part of a large collection, sent ahead of the replication message that writes it.
     Slice(Slice),
     /// Locks and operations of a distributed transaction.
@@ -274,21 +269,34 @@ pub(crate) enum Message {
     /// Locks of a distributed transaction on shards of the receiver's node.
     LockShards(LockShards),
     /// Reply to both, from each shard: the groups that the transaction has changed there so far.
-    StepEnded { transaction: TransactionId, outcome: Result<GroupSet, Veto> },
+    StepEnded {
+        transaction: TransactionId,
+        outcome: Result<GroupSet, Veto>,
+    },
     /// A phase of an atomic commit.
     Commit(CommitRequest),
     /// Ends a distributed transaction on the receiver.
-    Finish { transaction: TransactionId, commits: bool },
+    Finish {
+        transaction: TransactionId,
+        commits: bool,
+    },
     /// The sender has locks for this attempt. If that is over, the reply is [`Message::Finish`].
-    Probe { transaction: TransactionId },
+    Probe {
+        transaction: TransactionId,
+    },
     /// Asks whether the receiver's node has subscribers. Only a node without any replies.
-    HasSubscribers { asked_ms: u64 },
+    HasSubscribers {
+        asked_ms: u64,
+    },
     /// Reply to [`Message::HasSubscribers`].
-    NoSubscribers { asked_ms: u64 },
-    /// Something to log about a client of the receiver. Only release 0.2.0 sends it.
-    Report { conn: ConnId, client: u64, report: OldReport },
+    NoSubscribers {
+        asked_ms: u64,
+    },
+    Retired28(Retired),
     /// A Sentinel client on this host has been given the address of the receiver's node.
-    Referral { host: IpAddr },
+    Referral {
+        host: IpAddr,
+    },
     /// A script for the cache of the receiver's node.
     Script {
         #[serde(with = "serde_bytes")]
@@ -305,9 +313,14 @@ pub(crate) enum Message {
     /// Reads of items that the receiver replicates, as `velodrome_engine::Access`.
     Accesses(Vec<u64>),
     /// Asks a replica for an fsync, for a `WAITAOF` on this core of the sender's node.
-    Fsync { core: u16, id: u64 },
+    Fsync {
+        core: u16,
+        id: u64,
+    },
     /// Reply to [`Message::Fsync`].
-    Fsynced { id: u64 },
+    Fsynced {
+        id: u64,
+    },
     /// Reads keys of any shards of the receiver's node without locks.
     Read(Read),
     // Add new inter-node messages here (see `server/crates/control/src/features.rs`).
@@ -321,38 +334,69 @@ pub(crate) enum Message {
     StepResults(StepResults),
     /// Ends a transaction on the receiver.
     #[serde(skip)]
-    End { transaction: TransactionId, ending: Ending },
+    End {
+        transaction: TransactionId,
+        ending: Ending,
+    },
     /// A queued command about the connection, which runs once the session is not in use.
     #[serde(skip)]
-    OnConnection { transaction: TransactionId, part: u32, args: ArgumentBuffer },
+    OnConnection {
+        transaction: TransactionId,
+        part: u32,
+        args: ArgumentBuffer,
+    },
     /// A client of this node is blocked on keys of the receiver.
     #[serde(skip)]
     Park(Parked),
     /// Asks whether a blocked client may be served. If so, it cannot time out until the release.
     #[serde(skip)]
-    Claim { blocked: TransactionId, ticket: Ticket, is_servable: bool },
+    Claim {
+        blocked: TransactionId,
+        ticket: Ticket,
+        is_servable: bool,
+    },
     /// Ends a claim, with the client's reply if it was served.
     #[serde(skip)]
-    Release { blocked: TransactionId, reply: Option<Reply> },
+    Release {
+        blocked: TransactionId,
+        reply: Option<Reply>,
+    },
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
-    LongReply { conn: ConnId, reply_index: u32, reply: Reply },
+    LongReply {
+        conn: ConnId,
+        reply_index: u32,
+        reply: Reply,
+    },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),
     /// Reply to [`Message::Publish`]: the number of subscribers that received it.
     #[serde(skip)]
-    Published { number: u32, receivers: u32 },
+    Published {
+        number: u32,
+        receivers: u32,
+    },
     /// An invalidation that client `from` redirects to client `to`. A `key` of `None` invalidates
     /// all keys.
     #[serde(skip)]
-    RedirectInvalidation { from: u64, to: u64, keys: Option<Vec<Arc<[u8]>>> },
+    RedirectInvalidation {
+        from: u64,
+        to: u64,
+        keys: Option<Vec<Arc<[u8]>>>,
+    },
     /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
     #[serde(skip)]
-    RedirectBroken { from: u64, to: u64 },
+    RedirectBroken {
+        from: u64,
+        to: u64,
+    },
     /// An accepted socket that the receiving shard will serve.
     #[serde(skip)]
-    Adopt { socket: OwnedFd, listener: ListenerKind },
+    Adopt {
+        socket: OwnedFd,
+        listener: ListenerKind,
+    },
     /// Slots have moved between shards.
     #[serde(skip)]
     #[cfg_attr(not(test), expect(dead_code, reason = "the simulation moves slots under load"))]
@@ -360,7 +404,10 @@ pub(crate) enum Message {
     /// A batch from a remote shard that arrived on one of the sender's links but is addressed to
     /// the receiver.
     #[serde(skip)]
-    Remote { from: u16, batch: Box<MessageBatch> },
+    Remote {
+        from: u16,
+        batch: Box<MessageBatch>,
+    },
     /// The remote shards at these addresses have become unreachable.
     #[serde(skip)]
     NodeLost(Range<u16>),
@@ -481,7 +528,6 @@ impl Message {
                 | Self::Publish { .. }
                 | Self::Published { .. }
                 | Self::Invalidate(_)
-                | Self::Report { .. }
                 | Self::Records(_)
                 | Self::Adopt { .. }
                 | Self::MemoryRequest

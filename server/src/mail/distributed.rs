@@ -57,7 +57,7 @@ pub(crate) struct LockShards {
 }
 
 /// One node's part of a read without locks (`transaction/validated_read.rs`). The answer is the version of
-/// its keys as a bulk string, another with their age in nanoseconds if both nodes have `Features::READ_AGES`,
+/// its keys as a bulk string, another with their age in nanoseconds,
 /// and the command's reply; or an error if it takes locks after all.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Read {

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use velodrome_acl::permission::{Context, Reason};
 use velodrome_metrics::slow_log::{Excerpt, Thresholds};
-use velodrome_protocol::command::{CommandLog, Spec, find_full};
+use velodrome_protocol::command::{Spec, find_full};
 
 use crate::mail::client::{Audit, Identity};
 
@@ -79,15 +79,7 @@ pub(crate) enum Counted {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Name(pub(crate) Option<&'static Spec>);
 
-/// What release 0.2.0 sends in place of records.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum OldReport {
-    Command { amounts: Vec<(CommandLog, u64)>, excerpt: Excerpt },
-    Audit { command: Name },
-}
-
-/// What the shards of other nodes want recorded, and have not been sent. It is indexed by address,
-/// and has nothing for a release that takes no records.
+/// What the shards of other nodes want recorded, and have not been sent. It is indexed by address.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteRecords(Vec<Option<(Thresholds, Records)>>);
 

@@ -14,8 +14,7 @@ use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::replication::Message as ReplicationMessage;
 
 use crate::mail::batch::{
-    BatchEntry, Caller, ForwardedRequest, LockRequest, Message, MessageBatch, NO_SLOT, OpKind,
-    TransactionBatch,
+    BatchEntry, Caller, ForwardedRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
 };
 use crate::mail::distributed::{LockShards, RemoteStep};
 use crate::mail::groups::SHARED_LOG;
@@ -169,7 +168,6 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
 
 fn operations_of(message: &mut Message) -> Option<&mut TransactionBatch> {
     match message {
-        Message::Lock(request) => request.batch.as_mut(),
         Message::Run { batch, .. } | Message::RemoteStep(RemoteStep { batch, .. }) => Some(batch),
         _ => None,
     }
@@ -189,8 +187,7 @@ fn validate_request(request: &mut ForwardedRequest, args: &ArgumentBuffer, slots
 /// and client ids are rewritten to the receiver's addresses. Returns whether it is valid.
 fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
     match message {
-        Message::Lock(LockRequest { transaction, watcher, .. })
-        | Message::RemoteStep(RemoteStep { transaction, watcher, .. })
+        Message::RemoteStep(RemoteStep { transaction, watcher, .. })
         | Message::LockShards(LockShards { transaction, watcher, .. }) => {
             transaction.shard = from;
             *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
@@ -218,7 +215,6 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             return read.args.is_valid() && validate_caller(&mut read.caller, from);
         }
         Message::Client(it) => it.identity.id = remote_client_id(it.identity.id, from),
-        Message::Report { client, .. } => *client = local_client_id(*client),
         Message::Records(records) => {
             for record in &mut records.others {
                 match record {
@@ -230,10 +226,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             }
         }
         // These have no ids, or ones that only their sender interprets.
-        Message::Locked { .. }
-        | Message::LockQueueFull { .. }
-        | Message::Unlock { .. }
-        | Message::MemoryShortage { .. }
+        Message::MemoryShortage { .. }
         | Message::Publish { .. }
         | Message::TrackPrefixes(_)
         | Message::Clock { .. }
@@ -254,7 +247,12 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::Accesses(_)
         | Message::Thresholds(_) => {}
         // These never leave their node.
-        Message::Step(_)
+        Message::Retired0(_)
+        | Message::Retired1(_)
+        | Message::Retired2(_)
+        | Message::Retired5(_)
+        | Message::Retired28(_)
+        | Message::Step(_)
         | Message::StepResults(_)
         | Message::End { .. }
         | Message::OnConnection { .. }

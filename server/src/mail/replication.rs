@@ -235,11 +235,6 @@ impl Change {
         self.large().is_some() || self.encoded_parts().any(Effect::may_amplify)
     }
 
-    /// Whether it is a single write of a large collection.
-    pub(crate) fn is_large_collection(&self) -> bool {
-        matches!(self.large(), Some(Large::Write { value: LongValue::Collection(_), .. }))
-    }
-
     /// The changes that it consists of, if it is not large.
     #[inline]
     fn encoded_parts(&self) -> impl Iterator<Item = &[u8]> {

@@ -108,13 +108,8 @@ impl MonitorThread {
             Some(NetworkPath { peer, is_silent, answered, lost, round_trip_us, clock_offset_ms })
         });
         versions.insert(node_state.node, version::text().to_owned());
-        // A node that has not reported yet may not have been connected to either.
-        let is_known =
-            |node: &&NodeId| versions.contains_key(*node) || self.health.peers.contains_key(*node);
-        let version =
-            |node: &NodeId| Some((name_if_up(cluster, *node)?, versions.get(node).cloned()));
-        let versions: BTreeMap<_, _> =
-            cluster.nodes.keys().filter(is_known).filter_map(version).collect();
+        let named = |(node, version)| Some((name_if_up(cluster, node)?, version));
+        let versions: BTreeMap<_, _> = versions.into_iter().filter_map(named).collect();
         let vitals = node_state.vitals();
         let replicas = cluster.nodes.iter().map(|(node, it)| {
             (

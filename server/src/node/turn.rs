@@ -366,20 +366,16 @@ impl<W: Wire> Turn<W> {
                     admin::adopt_settings(&mut self.shard, &cluster);
                     drop(receipt);
                 }
-                ShardEvent::Control(ControlEvent::Link {
-                    peer,
-                    link,
-                    features,
-                    socket,
-                    session,
-                }) => match self.wire.adopt(socket, session.map(|session| *session)) {
-                    Ok(conn) => self.shard.linked(conn, (peer, features), link),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot register a connection to another node");
-                        let lost = ControlRequest::LinkLost { peer, link };
-                        self.shard.env.control_requests.push(lost);
+                ShardEvent::Control(ControlEvent::Link { peer, link, socket, session }) => {
+                    match self.wire.adopt(socket, session.map(|session| *session)) {
+                        Ok(conn) => self.shard.linked(conn, peer, link),
+                        Err(error) => {
+                            tracing::warn!(%error, "cannot register a connection to another node");
+                            let lost = ControlRequest::LinkLost { peer, link };
+                            self.shard.env.control_requests.push(lost);
+                        }
                     }
-                },
+                }
                 ShardEvent::Client(socket) => self.adopt_from_thread(socket, false),
                 ShardEvent::Importer(socket) => self.adopt_from_thread(socket, true),
                 ShardEvent::Export { ticket, client, part } => {

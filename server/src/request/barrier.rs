@@ -124,13 +124,7 @@ impl Shard {
         if !is_sent {
             return None;
         }
-        match self.env.link_end(home) {
-            Some((end, _)) => Some((end, slot)),
-            None if !self.env.has_link(home) => Some((home, slot)),
-            // Release 0.2.0 knows neither what the client may do nor what it reads.
-            None if !session.is_unrestricted() || session.tracking().is_some() => None,
-            None => Some(home).zip(first).filter(|_| spec.flags.contains(flags::RUNS_SCRIPT)),
-        }
+        Some((self.env.link_end(home).map_or(home, |(end, _)| end), slot))
     }
 
     /// The cache of the client's node must learn a script, and decides whether it exists.

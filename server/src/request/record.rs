@@ -23,7 +23,7 @@ use velodrome_transactions::{Reply, Source};
 use crate::mail::batch::{Message, NO_SLOT, Request};
 use crate::mail::client::{Client, Identity};
 use crate::mail::packed_exec;
-use crate::mail::records::{Counted, Name, OldReport, Record, Records, Tally, Timing};
+use crate::mail::records::{Counted, Name, Record, Records, Tally, Timing};
 use crate::mail::step::Op;
 use crate::pubsub::MessageOrigin;
 use crate::pubsub::events::{Side, put_sources_first};
@@ -407,16 +407,6 @@ impl Shard {
             Record::Audit(Name(spec), audit) => spec.into_iter().for_each(|it| audit.write(it)),
             Record::Monitored { lines, dropped } => {
                 self.worker.clients_mut().monitor_buffer.append(&lines, dropped)
-            }
-        }
-    }
-
-    pub(crate) fn take_old_report(&mut self, client: Identity, report: OldReport) {
-        match report {
-            OldReport::Command { amounts, excerpt } => self.write_logs(client, &excerpt, amounts),
-            OldReport::Audit { command } => {
-                let client = self.client_of(client);
-                command.0.inspect(|spec| self.audit(&client, spec, Source::Script));
             }
         }
     }

@@ -12,7 +12,7 @@ use velodrome_transactions::{Call, Position, Reply};
 use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::{CHUNK_BYTES, LOCK_PATIENCE_MS};
 use crate::mail::batch::{Message, MessageBatch, NO_SLOT, Request, makes_calls};
-use crate::mail::client::{Client, Identity};
+use crate::mail::client::Client;
 use crate::mail::records::{Counted, Name};
 use crate::mail::{Delivery, packed_exec};
 use crate::request::confirm::Deferral;
@@ -74,19 +74,10 @@ impl Shard {
         // Another node's request has no position before it runs, so loans may move that.
         let may_borrow = !self.env.routes.is_local(from);
         let start = if may_borrow { Start::Now } else { Start::At(self.env.mail.order.current()) };
-        let anonymous;
-        let client = match client_of(request, clients) {
-            client if client.is_some() || !makes_calls(call.spec) => client,
-            _ if self.env.mail.records.thresholds_of(from).is_some() => {
-                return self.answer_rejection(from, request, Some(call.spec), DISCONNECTED);
-            }
-            // Release 0.2.0 forwards only for users with all permissions.
-            _ => {
-                let identity = Identity::anonymous(request.reply_place().0, request.caller.client);
-                anonymous = Arc::new(Client::new(identity, from, None, false));
-                Some(&anonymous)
-            }
-        };
+        let client = client_of(request, clients);
+        if client.is_none() && makes_calls(call.spec) {
+            return self.answer_rejection(from, request, Some(call.spec), DISCONNECTED);
+        }
         let origin = Origin { caller: request.caller, client, client_shard: from, may_borrow };
         let only_reads = call.spec.flags.contains(flags::READONLY);
         match self.try_at_once(call, &origin, wire) {

@@ -17,7 +17,7 @@ impl Shard {
     /// its commands.
     #[inline]
     pub(crate) fn shares_stores(&self) -> bool {
-        self.env.allowed_routes.borrow && !self.restricted && self.env.links.peer_count().is_some()
+        self.env.allowed_routes.borrow && !self.restricted
     }
 
     /// Whether a borrower would overtake what waits here: a message to this shard, a request that is

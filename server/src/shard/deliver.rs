@@ -9,7 +9,6 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
-use crate::mail::client::Identity;
 use crate::mail::mailbox::Endpoint;
 use crate::mail::step::OpResult;
 use crate::session::Session;
@@ -353,9 +352,6 @@ impl Shard {
                 self.accept_finish(transaction, commits, wire)
             }
             Message::Probe { transaction } => self.accept_probe(from, transaction),
-            Message::Lock(request) => self.accept_lock(request, wire),
-            // `Lock` takes no locks, and this release sends none.
-            Message::Unlock { .. } | Message::Locked { .. } | Message::LockQueueFull { .. } => {}
             Message::Run { transaction, batch, offset, .. } => {
                 self.accept_run(transaction, batch, base.map(|it| it.plus(offset)), wire);
             }
@@ -392,9 +388,6 @@ impl Shard {
             Message::LongReply { conn, reply_index, reply } => {
                 self.env.metrics.cross_shard_commands += u64::from(from != self.env.id);
                 self.take_long_reply(conn, reply_index, reply, wire);
-            }
-            Message::Report { conn, client, report } => {
-                self.take_old_report(Identity::anonymous(conn, client), report)
             }
             Message::Accesses(words) => self.store.repeat_accesses(&words),
             Message::Fsync { core, id } => self.store.fsync_for(&mut self.env, from, (core, id)),

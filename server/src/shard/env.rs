@@ -8,7 +8,6 @@ use velodrome_atomics::ShardSet;
 use velodrome_commands::{ExecContext, ResultLimit};
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
-use velodrome_control::features::Features;
 use velodrome_engine::DATABASES_MAX;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
@@ -284,22 +283,15 @@ impl Env {
         self.any_link(address, |_| true)
     }
 
-    /// Whether the node at this address is this one, or is linked and has a feature.
-    pub(crate) fn supports(&self, address: u16, feature: Features) -> bool {
-        self.routes.is_local(address) || self.any_link(address, |it| it.features.contains(feature))
-    }
-
     /// The shard at the other end of the link to an address, and that address's core. It takes the requests
-    /// for its whole node, so that a pipeline stays in one batch. `None` for release 0.2.0.
+    /// for its whole node, so that a pipeline stays in one batch. `None` without a link.
     #[inline]
     pub(crate) fn link_end(&self, address: u16) -> Option<(u16, u8)> {
         let Peer { member, addresses, .. } = self.routes.peer(address)?;
         // Batches leave over the newest link.
         let link = self.links.all.iter().rfind(|link| link.peer == *member)?;
         let end = addresses.start + link.number % addresses.len() as u16;
-        link.features
-            .contains(Features::CALLERS)
-            .then_some((end, (address - addresses.start) as u8))
+        Some((end, (address - addresses.start) as u8))
     }
 
     /// Whether requests for this address can be sent at the moment.

@@ -4,13 +4,12 @@
 use std::ops::Range;
 
 use velodrome_control::ControlRequest;
-use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::callers::Callers;
 use crate::cluster::lane::{BulkLane, CHUNK};
-use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
+use crate::cluster::links::{HEADER_LEN, Link, write_frame};
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
     EXPEDITE_CONNECTIONS_MIN, FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS,
@@ -28,13 +27,8 @@ use crate::tracking::Invalidation;
 const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
-    /// Registers a new link to another node, with the features that the node supports.
-    pub(crate) fn linked(
-        &mut self,
-        conn: ConnId,
-        (peer, features): (Member, Features),
-        number: u16,
-    ) {
+    /// Registers a new link to another node.
+    pub(crate) fn linked(&mut self, conn: ConnId, peer: Member, number: u16) {
         if self.env.links.to(peer).next().is_some() {
             // Requests move to the new link, and must not overtake those on the old one.
             self.worker.drain_pipelines();
@@ -43,7 +37,6 @@ impl Shard {
         self.env.links.all.push(Link {
             conn,
             peer,
-            features,
             number,
             received: Vec::new(),
             chunks: Vec::new(),
@@ -62,11 +55,6 @@ impl Shard {
             corked_turns: 0,
         });
         self.env.links.count_peers();
-        match features.contains(Features::PACKED) {
-            true => self.env.links.old_members.remove(&peer.node),
-            false => self.env.links.old_members.insert(peer.node),
-        };
-        self.store.configure_packed(&self.env);
         self.store.replica_reconnected(&mut self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
@@ -243,7 +231,7 @@ impl Shard {
                     batch.prepend_message(Message::Clock { now_ms });
                     may_wait = false;
                 }
-                if !batch.requests.is_empty() && link.features.contains(Features::CALLERS) {
+                if !batch.requests.is_empty() {
                     link.callers.send(batch, self.env.thresholds);
                 }
                 if !batch.is_empty() {
@@ -316,13 +304,6 @@ impl Shard {
             }
         }
         alive.into_iter().for_each(|peer| self.store.record_liveness(&mut self.env, peer));
-        let Links { all, old_members, .. } = &mut self.env.links;
-        if let Some(cluster) = self.env.routes.cluster.as_ref().filter(|_| !old_members.is_empty())
-        {
-            let is_linked = |node| all.iter().any(|link| link.peer.node == node);
-            old_members.retain(|node| cluster.nodes.contains_key(node) || is_linked(*node));
-            self.store.configure_packed(&self.env);
-        }
     }
 
     /// Handles a closed link. Requests sent over it may have been lost, and so may replies that

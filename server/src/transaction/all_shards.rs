@@ -3,7 +3,6 @@
 use velodrome_acl::audit::is_audited;
 use velodrome_commands::{self as commands, Failure};
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
@@ -158,8 +157,7 @@ async fn configure_cluster(
         reply.extend(&outcome.bytes, None);
         return Ok(());
     }
-    let is_committed = Encoded(&outcome.bytes).integer() > 0;
-    let own = pairs.iter().filter(|(name, _)| !(is_committed && is_cluster_wide(name, &caller)));
+    let own = pairs.iter().filter(|(name, _)| !is_cluster_wide(name, &caller));
     let words = own.flat_map(|(name, value)| [name, value.unwrap_or_default()]);
     let mut args = ArgumentBuffer::default();
     args.push(call.args.iter().take(2).chain(words));
@@ -237,9 +235,7 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
         shards.retain(|it| *it == attempt.rounds.view().shard || attempt.host.has_clients(*it));
     }
     if matches!(call.command, Command::Info { .. }) {
-        let features_of = |shard| attempt.rounds.view().features_of(shard);
-        shards
-            .retain(|shard| features_of(*shard).is_some_and(|it| it.contains(Features::SETTINGS)));
+        shards.retain(|shard| attempt.rounds.view().reaches(*shard));
     }
     attempt.rounds.require(&locks);
     if call.spec.flags.contains(flags::WRITE) {

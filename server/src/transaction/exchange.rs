@@ -14,7 +14,6 @@ use std::task::{Context, Poll};
 use smallvec::SmallVec;
 use velodrome_commands::{ExecContext, PairLimits};
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_engine::DatabaseSet;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
@@ -115,8 +114,8 @@ pub(crate) enum Wake {
 pub(crate) struct View {
     pub(crate) shard: u16,
     pub(crate) routes: Arc<Routes>,
-    /// The nodes that can be sent to, and what they support.
-    pub(crate) links: Vec<(Member, Features)>,
+    /// The nodes that can be sent to.
+    pub(crate) links: Vec<Member>,
     pub(crate) ctx: ExecContext,
     pub(crate) collection_seed: u64,
     pub(crate) pair_limits: PairLimits,
@@ -141,17 +140,9 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// What the node at this address supports; `None` if it cannot be reached.
-    pub(super) fn features_of(&self, shard: u16) -> Option<Features> {
-        if self.routes.is_local(shard) {
-            return Some(Features::SUPPORTED);
-        }
-        let member = self.routes.peer(shard)?.member;
-        self.links.iter().find(|(other, _)| *other == member).map(|(_, features)| *features)
-    }
-
     pub(super) fn reaches(&self, shard: u16) -> bool {
-        self.features_of(shard).is_some()
+        self.routes.is_local(shard)
+            || self.routes.peer(shard).is_some_and(|peer| self.links.contains(&peer.member))
     }
 
     pub(super) fn level_of(&self, caller: &Caller) -> Consistency {

@@ -599,7 +599,7 @@ impl Rounds {
     fn send(&mut self, shard: u16, mut step: TransactionStep) {
         if !(self.is_isolated() && self.view.routes.is_local(shard)) {
             let (transaction, batch) = (self.attempt, self.batch_of(shard, step));
-            let message = Message::Run { transaction, batch, keep_locks: false, offset: 0 };
+            let message = Message::Run { transaction, batch, unused_flag: false, offset: 0 };
             return self.exchange.get().send(shard, message);
         }
         let mut exchange = self.exchange.get();
@@ -611,7 +611,7 @@ impl Rounds {
     }
 
     fn batch_of(&mut self, shard: u16, step: TransactionStep) -> TransactionBatch {
-        self.spelling.spell(&self.exchange, step, self.view.features_of(shard))
+        self.spelling.spell(&self.exchange, step)
     }
 
     /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].

@@ -1,7 +1,6 @@
 //! Operations for another node, which are spelt as commands.
 
 use velodrome_commands::{Output, WireOperation, WireReply};
-use velodrome_control::features::Features;
 use velodrome_protocol::command::flags;
 use velodrome_transactions::Reply;
 
@@ -22,7 +21,6 @@ impl Spelling {
         &mut self,
         exchange: &ExchangeHandle,
         step: TransactionStep,
-        features: Option<Features>,
     ) -> TransactionBatch {
         let TransactionStep { mut args, ops, .. } = step;
         let mut batch_ops = Vec::with_capacity(ops.len());
@@ -48,12 +46,6 @@ impl Spelling {
                         WireOperation::Put(item) => (OpKind::Put(item), named()),
                         WireOperation::Remove => (OpKind::Remove, named()),
                         WireOperation::Command(words) => (OpKind::Run, words),
-                        // An older node rejects the command as unknown.
-                        WireOperation::Trial(words)
-                            if features.is_some_and(|it| !it.contains(Features::PACKED)) =>
-                        {
-                            (OpKind::Run, words)
-                        }
                         WireOperation::Trial(words) => (OpKind::Trial, words),
                     };
                     request.args = args.push(words.iter().map(Vec::as_slice));
@@ -61,11 +53,9 @@ impl Spelling {
                 }
                 Task::FindReady { .. } => unreachable!("other nodes serve their own waiters"),
             };
-            let is_uncounted = !counts_lookups
-                && features.is_some_and(|it| it.contains(Features::UNCOUNTED_READS));
             let kind = match kind {
-                OpKind::Run if is_uncounted => OpKind::RunUncounted,
-                OpKind::Fetch if is_uncounted => OpKind::FetchToMove,
+                OpKind::Run if !counts_lookups => OpKind::RunUncounted,
+                OpKind::Fetch if !counts_lookups => OpKind::FetchToMove,
                 kind => kind,
             };
             batch_ops.push(BatchOp { request, kind });

@@ -17,7 +17,6 @@ use std::iter;
 
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_protocol::command::{Command, Keys, Spec};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder};
 use velodrome_transactions::Reply;
@@ -102,9 +101,8 @@ impl<'a> ValidatedRead<'a> {
             pieces[at].indexes.push(index);
             piece_of.push(at);
         }
-        let is_able =
-            |it: &Piece| view.features_of(it.to).is_some_and(|it| it.contains(Features::READS));
-        let applies = pieces.iter().any(|it| it.to != view.shard) && pieces.iter().all(is_able);
+        let applies = pieces.iter().any(|it| it.to != view.shard)
+            && pieces.iter().all(|it| view.reaches(it.to));
         applies.then_some(Self { exchange, id, caller, spec, keys, pieces, piece_of })
     }
 

@@ -6,7 +6,6 @@
 //! is up.
 
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
 use velodrome_transactions::Reply;
@@ -90,12 +89,9 @@ impl Wait {
             if level == Consistency::One && !first_primaries.iter().all(|it| is_up(&it.0)) {
                 break;
             }
-            // Release 0.2.0 cannot be asked for an fsync.
             let asks_for_fsyncs =
                 self.local_fsync.is_some() && view.promise != Some(Durability::Synced);
-            let counts_replicas = !asks_for_fsyncs
-                || view.promise.is_some()
-                    && view.links.iter().all(|(_, it)| it.contains(Features::VITALS));
+            let counts_replicas = !asks_for_fsyncs || view.promise.is_some();
             let others = if counts_replicas { other_replicas(&view, groups) } else { 0 };
             // A write that was acknowledged has reached its level, even if its primary is silent.
             let replicas = match level {
@@ -170,7 +166,7 @@ impl Wait {
                 Ticket::TransactionPart { transaction: id, part: exchange.get().add_part() };
             let request = Request { ticket, caller, slot: NO_SLOT, args };
             batch.ops.push(BatchOp { request, kind: OpKind::Run });
-            let run = Message::Run { transaction: attempt, batch, keep_locks: false, offset: 0 };
+            let run = Message::Run { transaction: attempt, batch, unused_flag: false, offset: 0 };
             exchange.get().send(shard, run);
         }
         exchange.get().round_until_ms = Some(until_ms.saturating_add(WAIT_GRACE_MS));

@@ -403,7 +403,6 @@ ISOLATED_CHECKS = {
         for mode in (None, "together", "spread")
     },
     "backup: interrupted": backups.starts_again_or_says_that_it_is_fuzzy,
-    "backup: older nodes": backups.older_nodes_refuse_a_point_in_time,
     "backup: schedule and alert": backups.runs_unattended_and_alerts,
     "backup: users": backups.restore_names_what_changes,
     "backup: other tools": backups.is_loaded_or_recognised,

@@ -21,7 +21,6 @@ from cluster.operating import http_get
 from harness import Skipped, equal, eventually, seed
 from node import HOST, Cluster, Node, NodeConfig, ServerProcess, free_port
 from raw_client import RawClient
-from releases import OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 90
 # Three pages of SCAN.
@@ -298,17 +297,6 @@ def starts_again_or_says_that_it_is_fuzzy(velodrome: str) -> None:
         equal(conn.call("EXPORT", "CHANGES", 1, 1)[-1000:], first[-1000:], "a repeated round")
         conn.call("DEL", *values)
         assert b"raise client-memory-max" in conn.call("EXPORT", "CHANGES", 1, 2), "the images are bounded"
-
-
-def older_nodes_refuse_a_point_in_time(velodrome: str) -> None:
-    with Cluster(release_binary(OLDEST_PEER), shards=1) as cluster:
-        cluster[0].replace(velodrome)
-        cluster.wait_until_healthy()
-        with RawClient(cluster[0]) as conn:
-            eventually(lambda: b"older release" in conn.call("EXPORT", "BEGIN", 1), WAIT_MAX_S, "it is refused")
-            equal(conn.call("EXPORT", "REPORT", "COMPLETE"), b"+OK\r\n")
-        open_accounts(cluster[1])
-        cluster.wait_until_healthy()
 
 
 def runs_unattended_and_alerts(velodrome: str) -> None:

@@ -9,7 +9,7 @@ from cluster import failover
 from harness import equal, eventually
 from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient, encode
-from releases import OLDEST_PEER, WITHOUT_FLAGS, release_binary
+from releases import OUTDATED, release_binary
 
 WAIT_MAX_S = 30
 FOLLOW_WAIT_MAX_S = 90
@@ -134,11 +134,10 @@ def follows_its_clients(velodrome: str) -> None:
 
 def older_node_is_refused(velodrome: str) -> None:
     with Cluster(velodrome, shards=1) as cluster:
-        for release, feature in ((OLDEST_PEER, "--primaries"), (WITHOUT_FLAGS, "settings that follow flags")):
-            with joining_node(cluster, release_binary(release)) as old:
-                refusal = f"does not support {feature}"
-                eventually(lambda node=old, text=refusal: text in node.process.log(), WAIT_MAX_S, "it is refused")
-            equal(len(cluster.status()["nodes"]), 3)
+        with joining_node(cluster, release_binary(OUTDATED)):
+            refusal = "upgrade all nodes to 0.3.0 first"
+            eventually(lambda: any(refusal in it.process.log() for it in cluster.nodes), WAIT_MAX_S, "it is refused")
+        equal(len(cluster.status()["nodes"]), 3)
 
 
 def busy_script_rejects_only_redis_clients(velodrome: str) -> None:

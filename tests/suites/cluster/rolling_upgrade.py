@@ -1,9 +1,9 @@
-"""Upgrades clusters of the three previous releases node by node, under a load of transactions, scripts and queues.
+"""Upgrades clusters of the previous release node by node, under a load of transactions, scripts and queues.
 
     tests/run target/release/velodrome upgrade
 
 No acknowledged write may be lost, no transaction torn and no request left hanging, and a client that retries a SET
-once must see no error. Takes about two minutes and needs redis-py. `lib/releases.py` finds the releases.
+once must see no error. Takes about two minutes and needs redis-py. `lib/releases.py` finds the release.
 """
 
 import argparse
@@ -18,7 +18,7 @@ import tomllib
 import redis
 
 from cluster.failover import Writer, check_counters
-from cluster.settings import check_during_upgrade, cli, files, values
+from cluster.settings import check_during_upgrade
 from cluster.upgrade_load import Client, Load
 from cluster.upgrade_workloads import (
     Batches,
@@ -35,7 +35,7 @@ from cluster.upgrade_workloads import (
 from harness import Tally, equal, eventually
 from node import Cluster
 from raw_client import RawClient
-from releases import LATEST, OLDEST_PEER, WITHOUT_FLAGS, release_binary
+from releases import PREVIOUS, release_binary
 
 WORKSPACE = pathlib.Path(__file__).parents[3] / "Cargo.toml"
 SHARDS = 4
@@ -60,54 +60,40 @@ class RetryingClient:
             self.clients[0].set(key, value)
 
 
-def from_the_oldest_peer(velodrome):
-    previous = release_binary(OLDEST_PEER)
-    with Cluster(previous, shards=SHARDS) as cluster:
-        upgrade(cluster, previous, velodrome)
+def replacements_of(previous, velodrome):
+    """Each node's index with its next binary. Rollback must work until the last node is upgraded."""
+    return [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]
 
 
-def from_the_latest_release(velodrome):
-    previous = release_binary(LATEST)
-    with Cluster(previous) as cluster, upgraded_with_one_primary(cluster, previous, velodrome):
-        pass
-
-
-@contextlib.contextmanager
-def upgraded_with_one_primary(cluster, previous, velodrome):
-    """Upgrades all nodes, with one rollback on the way. The load goes on until the block ends."""
-    keys = [f"{{tag}}{number}" for number in range(SHARDS)]
+def with_one_primary(velodrome):
+    previous, keys = release_binary(PREVIOUS), [f"{{tag}}{number}" for number in range(SHARDS)]
     workloads = [Transfers(keys), MovedJobs(keys), PoppedJobs(keys), Batches(), UntaggedKeys(), RestrictedScripts()]
-    with retrying_writers(cluster), Load(cluster, workloads, tolerates_failover=True) as load:
-        for index, binary in [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]:
+    with (
+        Cluster(previous) as cluster,
+        retrying_writers(cluster),
+        Load(cluster, workloads, tolerates_failover=True) as load,
+    ):
+        for index, binary in replacements_of(previous, velodrome):
             load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
             cluster[index].process.terminate()
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
-        yield
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
 
 
-def from_a_release_without_flags(velodrome):
-    """With a kept database whose setting has no known origin afterwards."""
-    previous = release_binary(WITHOUT_FLAGS)
-    with files('keep_databases = "1"') as [path], Cluster(previous, flags=lambda _: [f"--config={path}"]) as cluster:
-        path.write_text('keep_databases = "1,2"')
-        with upgraded_with_one_primary(cluster, previous, velodrome):
-            overridden = (
-                "--keep-databases '1,2' on node-1, node-2, node-3 has no effect: the cluster's '1' overrides it."
-            )
-            eventually(lambda: overridden in cli(cluster[0], "settings").stdout, 30, "the flags are named")
-            equal(cli(cluster[0], "unset", "keep-databases").returncode, 0)
-            equal(values(cluster.nodes, "keep-databases"), ["1,2"] * 3)
+def with_spread_primaries(velodrome):
+    previous = release_binary(PREVIOUS)
+    with Cluster(previous, shards=SHARDS, flags=lambda _: ["--primaries=spread"]) as cluster:
+        upgrade(cluster, previous, velodrome)
 
 
 def upgrade(cluster, previous, velodrome):
     # Only keys with a common hash tag are atomic through a failover. Each node begins as the primary of one tag.
     tagged = [[f"{tags[0]}{number}" for number in range(SHARDS)] for tags in tags_by_node(cluster, "tagged")]
     workloads = [kind(keys) for keys in tagged for kind in (Transfers, MovedJobs, PoppedJobs)]
-    # Rollback must work until the last node is upgraded.
-    replacements = [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]
-    build, upgraded = build_of(velodrome), set()
+    replacements = replacements_of(previous, velodrome)
+    builds = [build_of(previous)] * 3
+    equal(build_of(velodrome)[0], tomllib.loads(WORKSPACE.read_text())["workspace"]["package"]["version"])
     with (
         retrying_writers(cluster),
         Load(cluster, [*workloads, Batches(), UntaggedKeys()], tolerates_failover=True) as load,
@@ -119,16 +105,15 @@ def upgrade(cluster, previous, velodrome):
             cluster[index].process.terminate()
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
-            upgraded = upgraded - {index} if binary == previous else upgraded | {index}
-            check_versions(cluster, upgraded, build)
+            builds[index] = build_of(binary)
+            check_versions(cluster, builds)
             # From the rollback on, each combination of versions occurs once.
             if phase >= replacements.index((1, previous)):
                 check_cross_shard_commands(cluster, f"phase{phase}")
             equal(cluster.status()["primaries"], "spread")
-            check_during_upgrade(cluster, is_complete=phase == len(replacements) - 1)
-            with RawClient(cluster[0]) as conn:
-                reply = conn.call("CLUSTER", "PRIMARIES", "TOGETHER")
-            equal(b"older release" in reply, phase < len(replacements) - 1, reply)
+            check_during_upgrade(cluster, ("allkeys-lfu", "allkeys-lru")[phase % 2])
+        with RawClient(cluster[0]) as conn:
+            conn.call("CLUSTER", "PRIMARIES", "TOGETHER")
         eventually(lambda: any(it["primaries"] == 512 for it in cluster.status()["nodes"]), 30, "one primary")
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
 
@@ -138,17 +123,15 @@ def build_of(velodrome):
     printed = subprocess.run([velodrome, "--version"], capture_output=True, text=True, check=True).stdout
     found = re.fullmatch(r"velodrome (\S+) \(([0-9a-f]{8})\)\n", printed)
     assert found, printed
-    equal(found[1], tomllib.loads(WORKSPACE.read_text())["workspace"]["package"]["version"])
     return found.groups()
 
 
-def check_versions(cluster, upgraded, build):
-    """Each upgraded node reports its own build and that of the other upgraded ones, and none for the rest."""
-    expected = [build if index in upgraded else (None, None) for index in range(3)]
-    for index in upgraded:
+def check_versions(cluster, builds):
+    """Each node reports its own build and that of the others."""
+    for index, build in enumerate(builds):
         with redis.Redis(port=cluster[index].port) as conn:
             nodes = lambda: json.loads(conn.execute_command("CLUSTER", "STATUS"))["nodes"]
-            eventually(lambda: [(it["version"], it["commit"]) for it in nodes()] == expected, 30, f"builds {expected}")
+            eventually(lambda: [(it["version"], it["commit"]) for it in nodes()] == builds, 30, f"builds {builds}")
         with RawClient(cluster[index]) as conn:
             fields = "velodrome_version:{}\r\nvelodrome_commit:{}\r\n".format(*build)
             assert fields.encode() in conn.call("INFO", "server")
@@ -201,9 +184,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
     tally, velodrome = Tally(), parser.parse_args().velodrome
-    tally.run(f"from {OLDEST_PEER}", from_the_oldest_peer, velodrome)
-    tally.run(f"from {WITHOUT_FLAGS}", from_a_release_without_flags, velodrome)
-    tally.run(f"from {LATEST}", from_the_latest_release, velodrome)
+    tally.run("spread primaries", with_spread_primaries, velodrome)
+    tally.run("one primary", with_one_primary, velodrome)
     tally.close()
 
 

@@ -370,13 +370,11 @@ def secret_rotates(velodrome: str) -> None:
         eventually(lambda: "rejected a node" in cluster[0].process.log(), WAIT_MAX_S, "the old secret is refused")
 
 
-def check_during_upgrade(cluster: Cluster, *, is_complete: bool) -> None:
-    """Node-1 runs this release, and node-3 the previous one until the upgrade is complete."""
-    equal(call(cluster[0], "CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"), OK)
-    found = values([cluster[0], cluster[2]], "maxmemory-policy")
-    equal(found, ["allkeys-lfu", "allkeys-lfu" if is_complete else "allkeys-lru"])
-    equal(b"older release" in call(cluster[0], "CLUSTER", "REPLICATION", 3), not is_complete)
-    equal("node-3" in json.loads(call(cluster[0], "CLUSTER", "SETTINGS"))["missing"], not is_complete)
+def check_during_upgrade(cluster: Cluster, policy: str) -> None:
+    """Node-1 runs this release, and node-3 may run the previous one."""
+    equal(call(cluster[0], "CONFIG", "SET", "maxmemory-policy", policy), OK)
+    equal(values(cluster.nodes, "maxmemory-policy"), [policy] * 3)
+    equal(json.loads(call(cluster[0], "CLUSTER", "SETTINGS"))["missing"], [])
     assert b"db0:keys=" in call(cluster[0], "INFO", "keyspace")
 
 

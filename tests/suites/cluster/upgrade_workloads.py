@@ -286,7 +286,7 @@ class Batches:
 
 
 class RelaxedBatches:
-    """Commands on independent keys of one node at consistency level `one`, for which release 9101214 asks for locks."""
+    """Commands on independent keys of one node at consistency level `one`, which take no locks."""
 
     WAIT_MAX_S = 20
 

@@ -22,7 +22,7 @@ from faults.cluster import CLIENT_PORT, RECOVERY_S_MAX, NamespacedCluster, build
 from faults.runner import clock_skew_prefix, mount_small_disks, slow_disk_prefix
 from faults.sickness import full_disk
 from harness import equal, eventually
-from releases import OLDEST_PEER, release_binary
+from releases import PREVIOUS, release_binary
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # An overloaded host may really have these.
@@ -258,16 +258,17 @@ def outage(operator: Operator, cluster: NamespacedCluster) -> None:
 
 
 def mixed_versions(binary: str, alert_s_max: float, directory: pathlib.Path) -> None:
-    """Needs a cluster of its own, because no earlier release can join one of this release."""
+    """Needs a cluster of its own, which begins on the previous release."""
     directory.mkdir()
-    cluster = NamespacedCluster(binary, directory, ["--shards=1"], previous_binary=release_binary(OLDEST_PEER))
+    cluster = NamespacedCluster(binary, directory, ["--shards=1"], previous_binary=release_binary(PREVIOUS))
     operator = Operator(cluster, alert_s_max)
     cluster.stop([0], signal.SIGTERM)
     cluster.start(0)
     cluster.require_healthy()
     operator.injects("one node is upgraded")
-    metric = 'velodrome_node_version{node="n2",version="unknown"}'
-    operator.asks_doctor(0, operator.sees("mixed-versions", "before 0.2.0 on n1, n2", metric))
+    version = subprocess.check_output([release_binary(PREVIOUS), "--version"], text=True).split(maxsplit=1)[1].strip()
+    metric = f'velodrome_node_version{{node="n2",version="{version}"}}'
+    operator.asks_doctor(0, operator.sees("mixed-versions", f"{version} on n1, n2", metric))
 
 
 def main() -> None:

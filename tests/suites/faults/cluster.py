@@ -96,8 +96,7 @@ class NamespacedCluster:
         command += [f"--bind={self.addresses[node]}", "--insecure", f"--cluster-secret-file={self.secret}"]
         command += [f"--node-id=n{node}", f"--data-dir={self.data_directory(node)}"]
         command += [f"--join={others}" if join else f"--peers={others}", *self.flags]
-        # The previous release lacks the flag, and always spreads.
-        if not self.previous_binary and not any(flag.startswith("--primaries") for flag in self.flags):
+        if not any(flag.startswith("--primaries") for flag in self.flags):
             command.append("--primaries=spread")
         prefix = [*self.nsenter(node), *self.prefixes.get(node, [])]
         self.processes[node] = ServerProcess(command, self.directory / f"n{node}.log", prefix=prefix)

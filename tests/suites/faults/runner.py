@@ -19,7 +19,7 @@ from faults.scenarios import SCENARIOS
 from faults.verdict import Verdict
 from faults.workloads import Workloads
 from faults.workloads.self_test import test_checkers
-from releases import OLDEST_PEER, release_binary
+from releases import PREVIOUS, release_binary
 
 SHOWN_MAX = 3
 
@@ -35,7 +35,7 @@ class Runner:
         if self.scenario.has_workloads:
             self.options["flags"].append("--read-preference=nearest")
         if self.scenario.starts_on_previous_release:
-            self.options["previous_binary"] = release_binary(OLDEST_PEER)
+            self.options["previous_binary"] = release_binary(PREVIOUS)
         if self.scenario.has_clock_skew:
             self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
         if self.scenario.has_slow_disks:
@@ -59,8 +59,7 @@ class Runner:
         nodes = [node for node in cluster.running() if node != leader or not scenario.spares_leader]
         load = Load(cluster, self.name, number, nodes, seed=self.seed, **scenario.load)
         try:
-            spans_nodes = not scenario.starts_on_previous_release
-            workloads = Workloads(load, spans_nodes=spans_nodes) if scenario.has_workloads else None
+            workloads = Workloads(load) if scenario.has_workloads else None
             time.sleep(scenario.warmup_s)
             scenario.inject(cluster, load, self.rng)
             cluster.require_healthy()

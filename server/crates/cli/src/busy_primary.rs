@@ -46,17 +46,17 @@ struct Load {
 }
 
 impl Load {
-    /// `None` if the node has restarted in between, or its release does not report enough.
+    /// `None` if the node has restarted in between.
     fn between(
         before: &StatsCounters,
         after: &StatsCounters,
         shards: u16,
         is_primary: bool,
     ) -> Option<Self> {
-        let used_us = after.cpu_us?.checked_sub(before.cpu_us?)?;
+        let used_us = after.cpu_us.checked_sub(before.cpu_us)?;
         let elapsed_us = after.uptime_ms.checked_sub(before.uptime_ms)? * 1000;
         let cpu_percent = (used_us * 100).checked_div(elapsed_us * u64::from(shards))?.min(100);
-        Some(Self { is_primary, cpu_percent, cross_slot_commands: after.cross_slot_commands? })
+        Some(Self { is_primary, cpu_percent, cross_slot_commands: after.cross_slot_commands })
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
         let check = |primary_ms: u64, replica_ms: u64, cross_slot_commands| {
             let at = |uptime_ms, cpu_ms: u64| StatsCounters {
                 uptime_ms,
-                cpu_us: Some(cpu_ms * 1000),
+                cpu_us: cpu_ms * 1000,
                 cross_slot_commands,
                 ..StatsCounters::default()
             };
@@ -91,11 +91,10 @@ mod tests {
                 |ms, is_primary| Load::between(&at(9000, 70), &at(9500, 70 + ms), 2, is_primary);
             problem("a", &[load(replica_ms, false)?, load(primary_ms, true)?])
         };
-        let text = check(950, 300, Some(0)).expect("advice");
+        let text = check(950, 300, 0).expect("advice");
         assert!(text.contains("use 95 %") && text.contains("at most 30 %"), "{text}");
-        assert_eq!(check(500, 100, Some(0)), None, "the primary has CPU to spare");
-        assert_eq!(check(950, 900, Some(0)), None, "the replica has none");
-        assert_eq!(check(950, 300, Some(1)), None, "a command has spanned slots");
-        assert_eq!(check(950, 300, None), None, "an earlier release does not count those");
+        assert_eq!(check(500, 100, 0), None, "the primary has CPU to spare");
+        assert_eq!(check(950, 900, 0), None, "the replica has none");
+        assert_eq!(check(950, 300, 1), None, "a command has spanned slots");
     }
 }

@@ -151,8 +151,6 @@ struct NodeInfo {
     is_waiting: bool,
     /// `None` if the node cannot report its alerts to this user.
     diagnosis: Option<Diagnosis>,
-    /// The node's release reports no alerts on this port.
-    lacks_alerts: bool,
     /// The transactions that often span nodes.
     hot_transactions: Vec<HotTransaction>,
     /// The metrics of all nodes, if the user may read them.
@@ -160,7 +158,7 @@ struct NodeInfo {
     commands: Vec<CommandLatency>,
     /// The lines of MEMORY DOCTOR.
     memory: String,
-    /// `None` if the node does not support MEMORY FORECAST, as in earlier releases.
+    /// `None` if the node refuses MEMORY FORECAST.
     sizes: Option<SizingReport>,
     /// Commands that the user lacks permission to run.
     denied: Vec<&'static str>,
@@ -208,8 +206,7 @@ impl NodeInfo {
         });
         Ok(Self {
             is_open: is_open.unwrap_or(false),
-            lacks_alerts: matches!(diagnosis, Some(None)),
-            diagnosis: diagnosis.flatten(),
+            diagnosis,
             hot_transactions: hot_transactions.unwrap_or_default(),
             settings: settings.unwrap_or_else(|| assumed_settings(&info)),
             info,
@@ -236,12 +233,12 @@ impl NodeInfo {
     }
 }
 
-/// The node's next diagnosis, which includes all that has happened so far. `None` from an earlier release.
-fn fresh_diagnosis(connection: &mut Connection) -> Result<Option<Diagnosis>, RequestError> {
+/// The node's next diagnosis, which includes all that has happened so far.
+fn fresh_diagnosis(connection: &mut Connection) -> Result<Diagnosis, RequestError> {
     let parse = |reply: &Value<'_>| serde_json::from_slice::<GaugesReply>(reply.as_bytes()?).ok();
     let GaugesReply { reading, mut diagnosis } = connection.call_with(&["GAUGES"], parse)?;
     for _ in 0..DIAGNOSIS_POLLS_MAX {
-        if diagnosis.as_ref().is_none_or(|it| it.at_ms > reading.at_ms) {
+        if diagnosis.at_ms > reading.at_ms {
             break;
         }
         std::thread::sleep(DIAGNOSIS_POLL_INTERVAL);
@@ -278,7 +275,6 @@ fn assumed_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String>
 fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
     let checks = [
         not_joined,
-        earlier_release,
         memory_full,
         smallest_node,
         clients,
@@ -326,16 +322,6 @@ fn alerts(node_info: &NodeInfo, explained: &[Finding]) -> Vec<Finding> {
 fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
     let kind = KINDS.iter().find(|kind| node_info.is_waiting && kind.name == "not-joined")?;
     Some(finding(Severity::Severe, NOT_JOINED, kind.cure).explaining(kind.name))
-}
-
-fn earlier_release(node_info: &NodeInfo) -> Option<Finding> {
-    node_info.lacks_alerts.then(|| {
-        finding(
-            Severity::Serious,
-            "The node runs a release before 0.2.0, so its cluster, disk and network were not checked.",
-            "Connect to an upgraded node, or run the doctor of the node's own release.",
-        )
-    })
 }
 
 /// Reports a node that fills up long before the others, because placement cannot give it fewer groups.

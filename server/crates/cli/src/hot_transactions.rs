@@ -19,7 +19,7 @@ pub(crate) struct HotTransaction {
 }
 
 impl HotTransaction {
-    /// The most frequent ones. There are none while a node of an earlier release rejects the request.
+    /// The most frequent ones.
     pub(crate) fn query(connection: &mut Connection) -> Result<Vec<Self>, RequestError> {
         let parse = |entry: &Value<'_>| {
             Some(Self {

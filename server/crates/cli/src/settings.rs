@@ -70,10 +70,7 @@ pub(crate) fn show(report: &SettingsReport) -> String {
         text += &format!("On node {node}, {}.\n", unapplied.differences);
     }
     if !report.missing.is_empty() {
-        text += &format!(
-            "Down or on an older release, and not compared: {}.\n",
-            report.missing.join(", ")
-        );
+        text += &format!("Down, and not compared: {}.\n", report.missing.join(", "));
     }
     text
 }

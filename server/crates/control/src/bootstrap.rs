@@ -26,7 +26,6 @@ use super::peer::{Peer, connect};
 use super::raft_log::{Owner, RaftLog};
 use super::state_machine::{self, Proposal, RaftNode, StateMachine};
 use super::{election, raft, recovery, users};
-use crate::features::Features;
 
 /// The interval between probes of the peers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -87,7 +86,7 @@ pub(crate) async fn join_or_create(
             }
             Discovery::NoCluster { others } if may_create => {
                 if local.started_at.elapsed() >= CALL_WAIT {
-                    return create_cluster(local, &others).await;
+                    return create_cluster(local, others).await;
                 }
                 sleep_until(local.started_at + CALL_WAIT).await;
                 continue;
@@ -106,7 +105,7 @@ enum Discovery {
     /// These peers belong to a cluster.
     Cluster(Vec<(String, Hello)>),
     /// All peers responded, none belongs to a cluster, and this node has the smallest id.
-    NoCluster { others: Vec<Features> },
+    NoCluster { others: usize },
     /// Another node will create the cluster, or a peer is unusable for this reason.
     Waiting(Option<String>),
 }
@@ -161,8 +160,7 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
         if problem.is_some() || responses.iter().any(|(_, other)| other.node <= own_id) {
             return Ok(Discovery::Waiting(problem));
         }
-        let others = responses.iter().map(|(_, it)| it.features).collect();
-        return Ok(Discovery::NoCluster { others });
+        return Ok(Discovery::NoCluster { others: responses.len() });
     };
     if members.iter().any(|(_, other)| other.cluster != first.cluster) {
         return Err("the peers belong to different clusters: check --peers and --join".to_owned());
@@ -210,7 +208,7 @@ async fn join(
         peer.clone().call_within(JOIN_TIMEOUT, Request::ToLeader { command, forwarded: false })
     };
     let settings = local.config.users.settings();
-    if settings.protects_default() && member.features.contains(Features::VITALS) {
+    if settings.protects_default() {
         let Some(cluster) = current_state(&peer, local).await else {
             return Ok(Err(NO_LEADER.to_owned()));
         };
@@ -267,15 +265,12 @@ fn is_new(local: &LocalNode) -> bool {
     local.config.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
 }
 
-/// Creates a cluster with this node as its only member. Nodes with the features `others` will join.
-async fn create_cluster(
-    local: &Arc<LocalNode>,
-    others: &[Features],
-) -> Result<RaftContext, String> {
+/// Creates a cluster with this node as its only member. That many `others` will join.
+async fn create_cluster(local: &Arc<LocalNode>, others: usize) -> Result<RaftContext, String> {
     let cluster = calls::new_cluster_id()?;
     let raft_log = create_raft_log(local, cluster, FOUNDER)?;
     let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
-    context.nodes_expected = others.len() + 1;
+    context.nodes_expected = others + 1;
     let info = local.advertised_info();
     let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
     let initialised = context.raft.initialize(BTreeMap::from([(FOUNDER, node)])).await;
@@ -286,29 +281,18 @@ async fn create_cluster(
     elected.map_err(|error| failed(error.to_string()))?;
     let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
     context.write(local, begin_change.into()).await.map_err(failed)?;
-    if local.config.primaries == Primaries::Together
-        && others.iter().all(|features| features.contains(Features::PRIMARIES))
-    {
-        let together = Change::Primaries(Primaries::Together);
-        context.write(local, together.into()).await.map_err(failed)?;
-        if others.iter().all(|features| features.contains(Features::SHARED_LOG)) {
-            context.write(local, Change::AllowSharedLog.into()).await.map_err(failed)?;
-        }
-        // Older releases are shut out anyway, so no CONFIG SET has to find out who runs one.
-        if others.iter().all(|features| features.contains(Features::SETTINGS)) {
-            let none = SettingsEdit::Set(Default::default());
-            context.write(local, Change::Settings(none).into()).await.map_err(failed)?;
+    if local.config.primaries == Primaries::Together {
+        let no_settings = Change::Settings(SettingsEdit::Set(Default::default()));
+        for change in [Change::Primaries(Primaries::Together), Change::AllowSharedLog, no_settings]
+        {
+            context.write(local, change.into()).await.map_err(failed)?;
         }
     }
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;
-    if others.iter().all(|features| features.contains(Features::FLAGS)) {
-        let flags = Change::Flags(context.member, local.config.flags.clone());
-        context.write(local, flags.into()).await.map_err(failed)?;
-    }
-    if others.iter().all(|features| features.contains(Features::GROWTH)) {
-        context.write(local, Change::Busy(Default::default()).into()).await.map_err(failed)?;
-    }
+    let flags = Change::Flags(context.member, local.config.flags.clone());
+    context.write(local, flags.into()).await.map_err(failed)?;
+    context.write(local, Change::Busy(Default::default()).into()).await.map_err(failed)?;
     let users = Change::Users(local.config.users.get().to_cluster());
     context.write(local, users.into()).await.map_err(failed)?;
     for change in local.config.scripts.get().lessons() {

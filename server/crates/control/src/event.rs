@@ -13,8 +13,6 @@ use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::{Member, Proposal};
 use velodrome_ring::settings::Values;
 
-use crate::features::Features;
-
 /// An event that the control thread sends to a shard.
 #[derive(Debug)]
 pub enum ControlEvent {
@@ -31,8 +29,6 @@ pub enum ControlEvent {
         peer: Member,
         /// The connection's number.
         link: u16,
-        /// The features that the other node supports.
-        features: Features,
         /// The connection.
         socket: OwnedFd,
         /// Its TLS session, if any.
@@ -115,8 +111,7 @@ pub enum Operation {
     Replicas(i64),
     /// The cluster-wide settings and those of each node, as JSON.
     Settings,
-    /// Sets settings on all nodes. The reply is 1, or 0 if nothing was set because a member runs an
-    /// older release.
+    /// Sets settings on all nodes.
     Configure(Values),
     /// Leaves a cluster-wide setting to the nodes' flags again.
     Unset {

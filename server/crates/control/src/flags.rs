@@ -8,11 +8,10 @@ use velodrome_ring::cluster::{Change, Cluster};
 use velodrome_ring::flags::{COMPLETE_AOF, NodeFlags, UNCLEAN_CONFIRMED};
 use velodrome_ring::replication::Member;
 
+use super::catch_up;
 use super::local::{LocalNode, RaftContext, lock};
 use super::message::Response;
 use super::operate::{APPLY_TIMEOUT, NOT_APPLIED};
-use super::{catch_up, settings};
-use crate::features::Features;
 
 /// How often a node checks whether it has something new to report.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -31,31 +30,18 @@ pub enum Durability {
     Synced,
 }
 
-/// Keeps the report up to date. During an upgrade from 0.2.0, the first waits for the last node.
+/// Keeps the report up to date.
 pub(crate) async fn maintain(local: Arc<LocalNode>, context: RaftContext) {
     loop {
-        let cluster = context.machine.cluster();
-        // A founding member may have yet to join, and a node that is down may be rolled back.
-        let may_report = cluster.flags.is_some()
-            || !cluster.is_new()
-                && cluster.nodes.values().all(|node| !node.is_down)
-                && settings::member_without(Features::FLAGS, &local, &cluster).await.is_none();
-        if may_report && let Err(error) = report(&local, &context).await {
+        if let Err(error) = report(&local, &context).await {
             tracing::debug!(error, "could not commit this node's flags");
         }
         sleep(INTERVAL).await;
     }
 }
 
-/// Brings the report up to date, if the cluster takes any.
-pub(crate) async fn commit(local: &Arc<LocalNode>, context: &RaftContext) -> Result<(), String> {
-    match context.machine.cluster().flags {
-        Some(_) => report(local, context).await,
-        None => Ok(()),
-    }
-}
-
-async fn report(local: &Arc<LocalNode>, context: &RaftContext) -> Result<(), String> {
+/// Brings the report up to date.
+pub(crate) async fn report(local: &Arc<LocalNode>, context: &RaftContext) -> Result<(), String> {
     // Otherwise an earlier report could be committed last.
     let _turn = local.report_lock.lock().await;
     let (cluster, member) = (context.machine.cluster(), context.member);

@@ -25,7 +25,6 @@ use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext, lock};
 use super::probes::{self, Datagram, Now};
-use crate::features::Features;
 
 const MAC_BYTES: usize = 16;
 const HEADER_BYTES: usize = MAC_BYTES + 8;
@@ -169,13 +168,10 @@ impl Gossip {
         }
     }
 
-    /// Sends the next round of probes, to the nodes whose release answers them.
+    /// Sends the next round of probes.
     fn probe(&self, socket: &UdpSocket) {
-        let answers = |member: &Member| {
-            self.local.features_of(member.node).is_some_and(|it| it.contains(Features::PROBES))
-        };
         let others = self.members.iter().filter(|member| member.node != self.local.node());
-        let peers: Vec<Member> = others.copied().filter(answers).collect();
+        let peers: Vec<Member> = others.copied().collect();
         let round = lock(&self.local.probes).next_round(&peers, Now::read());
         round.into_iter().for_each(|(node, probe)| self.send_probe(socket, node, probe));
     }

@@ -10,27 +10,20 @@ use velodrome_ring::cluster::Change;
 use velodrome_ring::colocation::Relocated;
 use velodrome_ring::growth::BusyMeter;
 
-use crate::features::Features;
 use crate::local::{LocalNode, RaftContext};
 use crate::message::{Request, Response};
-use crate::settings::member_without;
 
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Keeps the busy databases up to date while primaries are together. After an upgrade, the first
-/// report waits for the last node.
+/// Keeps the busy databases up to date while primaries are together.
 pub(crate) async fn report_busy(local: &Arc<LocalNode>, context: &RaftContext) {
     let (since, mut meter) = (Instant::now(), BusyMeter::default());
     loop {
         let cluster = context.machine.cluster();
         let (known, mut next) = (cluster.busy_databases(), None);
         if cluster.growth.is_none() {
-            // A node that is down may be rolled back.
-            let is_upgraded = cluster.flags.is_some()
-                && !cluster.is_new()
-                && cluster.nodes.values().all(|node| !node.is_down)
-                && member_without(Features::GROWTH, local, &cluster).await.is_none();
-            next = is_upgraded.then_some(known);
+            // The Raft log is from a release before 0.3.0, and gets its flags first.
+            next = cluster.flags.as_ref().map(|_| known);
         } else if cluster.is_together() {
             let now_ms = since.elapsed().as_millis() as u64;
             let mut counts = BTreeMap::from([(local.node(), local.shards.cross_group_writes())]);

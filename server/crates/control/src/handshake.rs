@@ -66,9 +66,9 @@ pub(crate) struct Hello {
     /// Encoded separately, after the struct.
     #[serde(skip)]
     pub(crate) features: Features,
-    /// Encoded after the features. Releases before 0.2.0 send none.
+    /// Encoded after the features.
     #[serde(skip)]
-    pub(crate) build: Option<Build>,
+    pub(crate) build: Build,
     /// Encoded after the build, with [`Features::CALLS`].
     #[serde(skip)]
     pub(crate) call: Option<Call>,
@@ -111,7 +111,7 @@ pub(crate) enum HandshakeError {
     #[error("it does not know this node yet")]
     UnknownMember,
     #[error(
-        "it runs a release older than 9101214, which cannot share a cluster with this one: upgrade all nodes to 9101214 first"
+        "it runs a release older than 0.3.0, which cannot share a cluster with this one: upgrade all nodes to 0.3.0 first"
     )]
     Outdated,
     #[error(
@@ -300,10 +300,7 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 
 fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
     let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
-    let body = body.and_then(|body| match &hello.build {
-        Some(build) => postcard::to_extend(&(build, &hello.call), body),
-        None => Ok(body),
-    });
+    let body = body.and_then(|body| postcard::to_extend(&(&hello.build, &hello.call), body));
     let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
     Ok([&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat())
 }
@@ -340,11 +337,10 @@ fn decode(body: &[u8]) -> postcard::Result<Hello> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
     let (features, rest) = Features::read(rest)?;
     let (build, call) = match rest {
-        [] => (None, None),
-        _ if features.contains(Features::CALLS) => {
-            postcard::from_bytes(rest).map(|(build, call)| (Some(build), call))?
-        }
-        _ => (Some(postcard::from_bytes(rest)?), None),
+        _ if features.contains(Features::CALLS) => postcard::from_bytes(rest)?,
+        _ if features.contains(Features::REQUIRED) => (postcard::from_bytes(rest)?, None),
+        // `check` refuses it, and names the cure.
+        _ => Default::default(),
     };
     Ok(Hello { features, build, call, ..hello })
 }
@@ -370,44 +366,38 @@ mod tests {
             purpose: Purpose::Link { number: 6, from: member(7, 8), to: member(9, 10) },
             wall_ms: 300,
             nonce: [11; 16],
-            features: Features::UNKNOWN,
-            build: None,
+            features: Features::REQUIRED,
+            build: Build::default(),
             call: None,
             knows_password: false,
         };
-        let previous_release =
-            [b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02", &[11; 16][..]].concat();
+        let fields = b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02";
+        let features_and_build = b"\xff\xff\xff\xff\xff\x3f\x00\x00";
+        let previous_release = [&fields[..], &[11; 16], features_and_build].concat();
+        assert_eq!(decode(&previous_release), Ok(hello.clone()));
         let hello_bytes = encode(&hello).expect("it is plain data");
         let body =
-            hello_bytes.strip_prefix(b"VELO\x04\x00\x28\x00").expect("magic, version, length");
-        assert_eq!(decode(body), Ok(hello.clone()));
-        assert_eq!(
-            body.strip_prefix(&previous_release[..]).map(<[u8]>::len),
-            Some(10),
-            "the rest is new"
-        );
-        let with_build = Hello { build: Some(Build::own()), ..hello.clone() };
-        let mut later = encode(&with_build).expect("it is plain data").split_off(8);
-        assert!(later.starts_with(body), "the build comes last");
+            hello_bytes.strip_prefix(b"VELO\x04\x00\x27\x00").expect("magic, version, length");
+        assert!(body.starts_with(&previous_release), "new fields come last");
+        let current = Hello { features: Features::SUPPORTED, build: Build::own(), ..hello };
+        let mut later = encode(&current).expect("it is plain data").split_off(8);
         later.extend(b"a field of a later release");
-        assert_eq!(decode(&later), Ok(with_build));
-        let features = Features::default();
-        assert_eq!(decode(&previous_release), Ok(Hello { features, ..hello }));
+        assert_eq!(decode(&later), Ok(current));
     }
 
     #[test]
-    fn release_older_than_9101214_is_refused() {
+    fn a_release_before_the_previous_one_is_refused() {
         let hello = |features: &[u8]| {
             let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], features].concat();
             decode(&body).expect("it is well-formed")
         };
-        let all_22 = hello(&[0xff, 0xff, 0xff, 0x01]);
-        assert_eq!(check(&all_22, &all_22), Ok(()));
-        for features in [&[][..], &[0xff, 0x1f], &[0xff, 0xff, 0x7f]] {
-            assert_eq!(check(&all_22, &hello(features)), Err(HandshakeError::Outdated));
+        let previous = hello(b"\xff\xff\xff\xff\xff\x3f\x00\x00");
+        assert_eq!(check(&previous, &previous), Ok(()));
+        for features in [&b""[..], b"\xff\xff\xff\x01", b"\xff\xff\xff\xff\x3f\x00\x00"] {
+            assert_eq!(check(&previous, &hello(features)), Err(HandshakeError::Outdated));
         }
         let refusal = HandshakeError::Outdated;
-        assert!(refusal.is_permanent() && refusal.to_string().ends_with("to 9101214 first"));
+        assert!(refusal.is_permanent() && refusal.to_string().ends_with("to 0.3.0 first"));
         assert_eq!(HandshakeError::of_code(refusal.code()), Err(HandshakeError::Version));
     }
 }

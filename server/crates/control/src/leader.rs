@@ -11,13 +11,12 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
-use super::features::Features;
 use super::handshake::{Process, Purpose};
 use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
-use super::{balance, recovery, settings, voters, weights};
+use super::{balance, recovery, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -158,19 +157,14 @@ async fn maintain_groups(local: &Arc<LocalNode>, context: &RaftContext) {
     }
 }
 
-/// Lets the logs of a sole primary merge once every member supports that.
+/// Lets the logs of a sole primary merge.
 async fn allow_shared_log(local: &Arc<LocalNode>, context: &RaftContext) {
     loop {
         context
             .machine
             .wait_until(|it| it.is_together() && it.logs.is_none() && !it.is_new())
             .await;
-        let cluster = context.machine.cluster();
-        // A node that is down may be rolled back.
-        if cluster.nodes.values().all(|node| !node.is_down)
-            && settings::member_without(Features::SHARED_LOG, local, &cluster).await.is_none()
-            && let Err(error) = context.write(local, Change::AllowSharedLog.into()).await
-        {
+        if let Err(error) = context.write(local, Change::AllowSharedLog.into()).await {
             tracing::debug!(%error, "could not allow a shared replication log");
         }
         tokio::time::sleep(TICK_INTERVAL).await;

@@ -46,7 +46,7 @@ mod catch_up;
 mod contact;
 mod election;
 mod event;
-pub mod features;
+mod features;
 mod flags;
 mod gossip;
 mod growth;
@@ -256,7 +256,7 @@ pub struct ControlHealth {
     pub slowest_write_us: u64,
     /// The network paths to the other nodes.
     pub paths: Vec<(NodeId, PathQuality)>,
-    /// The version and commit of the other nodes that have named them.
+    /// The version and commit of the other nodes that this one has reached.
     pub versions: BTreeMap<NodeId, String>,
     /// The failovers of groups that may have lost writes, which this node has decided as Raft leader.
     pub unclean_failovers: u64,

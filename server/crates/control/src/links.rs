@@ -15,13 +15,12 @@ use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, into_parts, socket_of};
 
-use super::handshake::{Hello, Purpose};
+use super::handshake::Purpose;
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
 use super::peer::connect;
 use super::reach::{HEAD_START, PeerConnection, reach};
 use crate::event::ControlEvent;
-use crate::features::Features;
 
 /// The initial reconnection delay, which doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -126,12 +125,12 @@ async fn keep_open(
         let purpose = Purpose::Link { number, from: own, to: peer.member };
         let head_start = if relayed.is_empty() { HEAD_START } else { Duration::ZERO };
         match reach(&local, peer.member.node, &peer.peer_address, purpose, head_start).await {
-            Ok(PeerConnection { stream, hello: Hello { features, .. }, is_relayed }) => {
+            Ok(PeerConnection { stream, is_relayed, .. }) => {
                 missing.remove(&number);
                 backoff = BACKOFF_MIN;
                 let socket = is_relayed.then(|| socket_of(&stream).as_fd().try_clone_to_owned());
                 relayed.extend(socket.and_then(Result::ok));
-                pass_to_shard(&local, (peer.member, features), number, stream);
+                pass_to_shard(&local, peer.member, number, stream);
             }
             Err(error) => {
                 tracing::debug!(peer = peer.name, number, refusal = %error, "could not open a link");
@@ -143,18 +142,13 @@ async fn keep_open(
 }
 
 /// Passes a link to the shard that serves it.
-pub(crate) fn pass_to_shard(
-    local: &LocalNode,
-    (peer, features): (Member, Features),
-    link: u16,
-    stream: PeerStream,
-) {
+pub(crate) fn pass_to_shard(local: &LocalNode, peer: Member, link: u16, stream: PeerStream) {
     // On failure the shorter control timeout remains, which only drops the link sooner.
     let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     match into_parts(stream) {
         Ok((socket, session)) => {
             let session = session.map(Box::new);
-            let event = ControlEvent::Link { peer, link, features, socket, session };
+            let event = ControlEvent::Link { peer, link, socket, session };
             local.shards.notify(link % local.shards.count(), event);
         }
         Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),

@@ -122,8 +122,6 @@ struct Contact {
     heard_at: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
-    /// What it supported at the last handshake.
-    features: Option<Features>,
 }
 
 /// What this node has learned by connecting to peers.
@@ -303,21 +301,18 @@ impl LocalNode {
             wall_ms: wall_ms(),
             nonce: self.nonce(),
             features: Features::SUPPORTED,
-            build: Some(Build::own()),
+            build: Build::own(),
             call: None,
             knows_password: false,
         }
     }
 
-    /// Records what a peer runs. After a rollback, it may no longer say.
+    /// Records what a peer runs.
     pub(crate) fn record_build(&self, other: &Hello) {
-        match other.build.clone() {
-            Some(build) => lock(&self.builds).insert(other.node, build),
-            None => lock(&self.builds).remove(&other.node),
-        };
+        lock(&self.builds).insert(other.node, other.build.clone());
     }
 
-    /// What the peers run, as far as they have said.
+    /// What the peers run, as far as this node has reached them.
     pub(crate) fn builds(&self) -> BTreeMap<NodeId, Build> {
         lock(&self.builds).clone()
     }
@@ -421,16 +416,6 @@ impl LocalNode {
     /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
-    }
-
-    /// Records what an authenticated node supports.
-    pub(crate) fn record_features(&self, hello: &Hello) {
-        lock(&self.contacts).entry(hello.node).or_default().features = Some(hello.features);
-    }
-
-    /// What a node supports; `None` if this process has never met it.
-    pub(crate) fn features_of(&self, node: NodeId) -> Option<Features> {
-        lock(&self.contacts).get(&node)?.features
     }
 
     /// Records that a node has just sent something.

@@ -16,7 +16,6 @@ use super::local::{LocalNode, RaftContext, lock};
 use super::message::Request;
 use super::{capacity, catch_up, recovery, settings, users, vitals};
 use crate::event::Operation;
-use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
 
 /// How long to wait for a committed change to be applied on this node.
@@ -116,7 +115,9 @@ pub(crate) async fn run(
         Operation::Primaries(primaries) => set_primaries(local, &cluster, primaries).await?,
         Operation::Replicas(replicas) => settings::set_replicas(local, &context, replicas).await?,
         Operation::Settings => settings::report(local, &cluster).await,
-        Operation::Configure(values) => return settings::configure(local, &context, values).await,
+        Operation::Configure(values) => {
+            return settings::configure(local, &context, values).await.map(|()| SimpleReply::Ok);
+        }
         Operation::Unset { parameter } => settings::unset(local, &context, &parameter).await?,
         Operation::Rewrite { is_cluster_wide } => {
             let rewritten = settings::rewrite(local, &cluster, is_cluster_wide).await;
@@ -200,24 +201,12 @@ async fn announce_loss(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) 
     local.broadcast(survivors, || Request::Abandon(lost), ABANDON_TIMEOUT).join_all().await;
 }
 
-/// Sets where primaries are placed, if every member can read that change. Describes the outcome.
+/// Sets where primaries are placed. Describes the outcome.
 async fn set_primaries(
     local: &Arc<LocalNode>,
     cluster: &Cluster,
     primaries: Primaries,
 ) -> Result<String, String> {
-    // After the first such change, no older node is admitted.
-    for NodeState { info, .. } in
-        cluster.peers(local.node()).filter(|_| cluster.primaries.is_none())
-    {
-        let hello = recovery::greet(local, info.member.node, &info.peer_address).await;
-        if !hello.is_some_and(|it| it.features.contains(Features::PRIMARIES)) {
-            let name = &info.name;
-            return Err(format!(
-                "node {name} is down or runs an older release: start or upgrade it"
-            ));
-        }
-    }
     local.commit(vec![Change::Primaries(primaries)]).await?;
     let replicas = cluster.layout.copies;
     Ok(match primaries {
@@ -254,11 +243,7 @@ async fn change_scripts(
     catch_up::wait_for_others(local, context).await;
     // The scripts of EVAL are not in the cluster state. By now, those that were in flight have arrived.
     if change == Lesson::Forget {
-        let has_shared = |state: &&NodeState| {
-            let features = local.features_of(state.info.member.node);
-            !state.is_down && features.is_some_and(|it| it.contains(Features::SCRIPTS))
-        };
-        let others = cluster.peers(local.node()).filter(has_shared);
+        let others = cluster.peers(local.node()).filter(|state| !state.is_down);
         local.broadcast(others, || Request::FlushScripts, APPLY_TIMEOUT).join_all().await;
     }
     Ok(())
@@ -270,13 +255,6 @@ async fn change_indexes(
     context: &RaftContext,
     edit: IndexEdit,
 ) -> Result<(), String> {
-    let cluster = context.machine.cluster();
-    // After the first such change, no older node is admitted.
-    if cluster.indexes.is_none()
-        && let Some(obstacle) = settings::member_without(Features::SEARCH, local, &cluster).await
-    {
-        return Err(obstacle.to_string());
-    }
     settings::commit(local, context, Change::Indexes(edit.clone())).await?;
     // If another node's change came first, this one had no effect, and fails again here.
     context.machine.cluster().indexes.clone().unwrap_or_default().edit(edit)

@@ -101,7 +101,6 @@ pub(crate) async fn authenticate(
     configure_socket(&stream)?;
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
     let other = handshake::initiate(&mut stream, local, &own).await?;
-    local.record_features(&other);
     local.record_build(&other);
     Ok((stream, other))
 }

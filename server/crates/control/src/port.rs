@@ -13,11 +13,10 @@ use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
-use super::message::{self, LeaderCommand, Request, Response};
+use super::message::{self, Request, Response};
 use super::peer::configure_socket;
 use super::{calls, links, raft, recovery, relay, settings};
 use crate::event::ControlRequest;
-use crate::features::Features;
 
 /// Maximum connections that are in their handshake or carry requests. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1024;
@@ -65,15 +64,14 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
             authorise(&local, other)
         };
         let other = handshake::reply(&mut stream, &local, &own, authorise).await?;
-        local.record_features(&other);
         Ok::<_, HandshakeError>((stream, other))
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok((stream, other @ Hello { purpose: Purpose::Control, .. }))) => {
             serve_requests(&local, &other, stream).await;
         }
-        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
-            links::pass_to_shard(&local, (from, features), number, stream);
+        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, .. }))) => {
+            links::pass_to_shard(&local, from, number, stream);
         }
         Ok(Err(error)) if error.is_permanent() => {
             tracing::warn!("rejected a node at {from}: {error}");
@@ -93,7 +91,7 @@ fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
 
 /// Serves requests until the connection closes.
 async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStream) {
-    let &Hello { node, features, .. } = other;
+    let node = other.node;
     let (incoming, outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
     let outgoing = Arc::new(Mutex::new(outgoing));
@@ -115,7 +113,7 @@ async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStrea
         let Ok(permit) = requests.clone().acquire_owned().await else { return };
         let (local, outgoing) = (local.clone(), outgoing.clone());
         tokio::spawn(async move {
-            let response = handle_request(&local, (node, features), request).await;
+            let response = handle_request(&local, node, request).await;
             // If the connection has closed, that also ends the loop above.
             let _ = message::send(&mut *outgoing.lock().await, id, response).await;
             drop(permit);
@@ -123,11 +121,7 @@ async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStrea
     }
 }
 
-async fn handle_request(
-    local: &Arc<LocalNode>,
-    (sender, features): (NodeId, Features),
-    request: Request,
-) -> Response {
+async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request) -> Response {
     match request {
         Request::Raft { cluster, to, rpc } => match local.context() {
             Some(context) if context.cluster == cluster && context.raft_id == to => {
@@ -135,11 +129,6 @@ async fn handle_request(
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
-        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
-            if let Some(name) = missing_feature(local, features) =>
-        {
-            Response::Failed(format!("its release does not support {name}: upgrade it"))
-        }
         Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
         Request::State { requester } => match local.context() {
             Some(context) => recovery::state(local, &context, requester),
@@ -174,19 +163,4 @@ async fn handle_request(
             Response::Done
         }
     }
-}
-
-/// What keeps a node with these features from reading this cluster's Raft log.
-fn missing_feature(local: &LocalNode, features: Features) -> Option<&'static str> {
-    let cluster = local.context()?.machine.cluster();
-    let uses = [
-        (cluster.primaries.is_some(), Features::PRIMARIES, "--primaries"),
-        (cluster.settings.is_some(), Features::SETTINGS, "cluster-wide settings"),
-        (cluster.indexes.is_some(), Features::SEARCH, "search indexes"),
-        (cluster.logs.is_some(), Features::SHARED_LOG, "a shared replication log"),
-        (cluster.flags.is_some(), Features::FLAGS, "settings that follow flags"),
-        (cluster.growth.is_some(), Features::GROWTH, "standbys and colocated databases"),
-    ];
-    let missing = uses.into_iter().find(|(is_used, it, _)| *is_used && !features.contains(*it));
-    missing.map(|(.., name)| name)
 }

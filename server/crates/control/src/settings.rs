@@ -1,7 +1,4 @@
 //! Cluster-wide settings and the replication factor: changes them, and compares the nodes.
-//!
-//! Release 9101214 cannot read these changes, and 0.2.0 cannot read a node's flags. So none is
-//! committed while such a release is a member, and it is not admitted after the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use velodrome_config::cluster_wide::{self, OverriddenFlag, Sharing};
-use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Change, Cluster, NodeState};
 use velodrome_ring::growth::STANDBY_CURE;
 use velodrome_ring::limits::COPIES_MAX;
@@ -21,7 +17,6 @@ use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
 use super::users::Unapplied;
 use super::{capacity, catch_up, recovery};
-use crate::features::Features;
 
 /// The name under which a node reports the fingerprints of its cluster secrets.
 pub const SECRET: &str = "cluster-secret";
@@ -29,7 +24,8 @@ pub const SECRET: &str = "cluster-secret";
 /// The name under which it reports an [`Unapplied`], as JSON.
 const UNAPPLIED: &str = "unapplied-users";
 
-const NEEDS_UPGRADE: &str = "a node runs an older release: finish the upgrade first";
+/// The Raft log of a release before 0.3.0 lacks two entries, which follow within a second of the start.
+const STARTING: &str = "the cluster is still starting: try again";
 
 /// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
 const WAIT_MAX: Duration = Duration::from_secs(4);
@@ -53,7 +49,7 @@ pub struct SettingsReport {
     /// The nodes whose `requirepass` or `aclfile` is not in force.
     #[serde(default)]
     pub unapplied: BTreeMap<String, Unapplied>,
-    /// The nodes that are down, did not respond, or run an older release.
+    /// The nodes that are down, or did not respond.
     pub missing: Vec<String>,
 }
 
@@ -127,7 +123,7 @@ pub(crate) async fn configure(
     local: &Arc<LocalNode>,
     context: &RaftContext,
     values: Values,
-) -> Result<SimpleReply, String> {
+) -> Result<(), String> {
     let failed = |reason| {
         format!("CONFIG SET failed - {reason}. On the cluster port it changes only this node")
     };
@@ -136,19 +132,9 @@ pub(crate) async fn configure(
         check_unclean_failover(&cluster).map_err(|it| format!("CONFIG SET failed - {it}"))?;
     }
     if values.contains_key(COLOCATE_DATABASES) && cluster.growth.is_none() {
-        return Err(format!("CONFIG SET failed - {NEEDS_UPGRADE}"));
+        return Err(format!("CONFIG SET failed - {STARTING}"));
     }
-    match find_obstacle(local, &cluster).await {
-        Some(obstacle @ Obstacle::Older(_)) => {
-            tracing::warn!("CONFIG SET changes only this node, because {obstacle}");
-            Ok(SimpleReply::Count(0))
-        }
-        Some(obstacle) => Err(failed(obstacle.to_string())),
-        None => {
-            let change = Change::Settings(SettingsEdit::Set(values));
-            commit(local, context, change).await.map_err(failed).map(|()| SimpleReply::Count(1))
-        }
-    }
+    commit(local, context, Change::Settings(SettingsEdit::Set(values))).await.map_err(failed)
 }
 
 /// `unclean-failover` changes only while every member learns of that. One that does not would go on
@@ -156,7 +142,7 @@ pub(crate) async fn configure(
 fn check_unclean_failover(cluster: &Cluster) -> Result<(), String> {
     match cluster.nodes.values().find(|node| node.is_down) {
         Some(node) => Err(is_down(node)),
-        None if cluster.flags.is_none() => Err(NEEDS_UPGRADE.to_owned()),
+        None if cluster.flags.is_none() => Err(STARTING.to_owned()),
         None => Ok(()),
     }
 }
@@ -176,7 +162,7 @@ pub(crate) async fn unset(
     let (cluster, is_shared) =
         (context.machine.cluster(), cluster_wide::sharing(name) == Some(Sharing::Always));
     if is_shared && cluster.flags.is_none() {
-        return Err(NEEDS_UPGRADE.to_owned());
+        return Err(STARTING.to_owned());
     }
     if cluster.settings.is_some() {
         commit(local, context, Change::Settings(SettingsEdit::Unset(name.to_owned()))).await?;
@@ -199,9 +185,6 @@ pub(crate) async fn set_replicas(
     // Its replicas could be the ones that stay.
     if let Some(node) = cluster.nodes.values().find(|node| node.is_down) {
         return Err(is_down(node));
-    }
-    if let Some(obstacle) = find_obstacle(local, &cluster).await {
-        return Err(obstacle.to_string());
     }
     capacity::check(local, &cluster, Change::Replicas(replicas)).await?;
     commit(local, context, Change::Replicas(replicas)).await?;
@@ -256,43 +239,6 @@ async fn save(local: &LocalNode, only: Option<Values>) -> Result<(), String> {
     saved.await.map_err(|error| error.to_string())?
 }
 
-/// A member because of which no change can be committed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Obstacle {
-    #[error("node {0} runs an older release: upgrade it")]
-    Older(String),
-    #[error("node {0} is down, and may run an older release: start it or forget it")]
-    Unknown(String),
-}
-
-async fn find_obstacle(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<Obstacle> {
-    match cluster.settings {
-        Some(_) => None,
-        None => member_without(Features::SETTINGS, local, cluster).await,
-    }
-}
-
-/// A member that lacks a feature, or may lack it.
-pub(crate) async fn member_without(
-    feature: Features,
-    local: &Arc<LocalNode>,
-    cluster: &Cluster,
-) -> Option<Obstacle> {
-    let mut obstacle = None;
-    for NodeState { info, .. } in cluster.peers(local.node()) {
-        let node = info.member.node;
-        if local.features_of(node).is_none() {
-            recovery::greet(local, node, &info.peer_address).await;
-        }
-        match local.features_of(node) {
-            Some(features) if features.contains(feature) => {}
-            Some(_) => return Some(Obstacle::Older(info.name.clone())),
-            None => obstacle = Some(Obstacle::Unknown(info.name.clone())),
-        }
-    }
-    obstacle
-}
-
 /// Commits a change that may be repeated, and waits until it is in effect on all nodes that are up.
 pub(crate) async fn commit(
     local: &Arc<LocalNode>,
@@ -327,7 +273,7 @@ pub(crate) async fn commit(
     Err("the change is committed, but not every node has applied it yet".to_owned())
 }
 
-/// Sends a request to the other nodes that are up and understand it. Returns the responses of all
+/// Sends a request to the other nodes that are up. Returns the responses of all
 /// other nodes, by name.
 async fn ask_others(
     local: &Arc<LocalNode>,
@@ -337,9 +283,7 @@ async fn ask_others(
     let mut calls = JoinSet::new();
     for NodeState { info, is_down, .. } in cluster.peers(local.node()) {
         let (name, node) = (info.name.clone(), info.member.node);
-        let understands = cluster.settings.is_some()
-            || local.features_of(node).is_some_and(|it| it.contains(Features::SETTINGS));
-        let peer = (understands && !is_down).then(|| local.peer(node, &info.peer_address));
+        let peer = (!is_down).then(|| local.peer(node, &info.peer_address));
         calls.spawn(async move {
             let Some(peer) = peer else { return (name, None) };
             (name, peer.call_within(RESPONSE_TIMEOUT, request()).await)

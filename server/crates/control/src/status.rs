@@ -40,8 +40,7 @@ pub struct Status {
     pub groups_copying: usize,
     /// Groups whose primary is about to move.
     pub groups_moving: usize,
-    /// The cluster's `--primaries`. Earlier releases do not report it.
-    #[serde(default)]
+    /// The cluster's `--primaries`.
     pub primaries: Primaries,
     /// The name of the primary of all groups, while primaries are together.
     pub primary: Option<String>,
@@ -76,7 +75,7 @@ pub struct NodeStatus {
     pub zone: Option<String>,
     /// `up`, `down`, `sick`, `recovering`, `leaving` or `handing over`.
     pub state: String,
-    /// `in sync`, or why its replicas are not. Releases up to 0.2.0 do not report it.
+    /// `in sync`, or why its replicas are not.
     pub sync: Option<String>,
     /// The age of the oldest write that it lacks.
     #[serde(default)]
@@ -95,8 +94,7 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// Groups that it is synchronising as a learner.
     pub learning: usize,
-    /// Its release, such as `0.2.0`. `None` for an earlier one, and until the reporting node has
-    /// reached it.
+    /// Its release, such as `0.3.0`. `None` until the reporting node has reached it.
     pub version: Option<String>,
     /// The git commit of its binary, if `version` is known.
     pub commit: Option<String>,
@@ -115,7 +113,7 @@ impl NodeStatus {
 }
 
 /// What a node runs. The handshake carries this, so its fields never change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
     version: String,
     commit: String,

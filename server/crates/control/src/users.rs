@@ -70,7 +70,7 @@ pub(crate) async fn edit(
         let record = Record { digest: digest_of_file(&file), revision };
         lock(&local.user_records).insert(FILE.to_owned(), record.to_string());
         let failed = |reason| format!("done, but a restart would load the file again: {reason}");
-        flags::commit(local, context).await.map_err(failed)?;
+        flags::report(local, context).await.map_err(failed)?;
     }
     Ok(reply)
 }
@@ -108,7 +108,7 @@ pub(crate) async fn apply_settings(local: &Arc<LocalNode>, context: &RaftContext
             Ok(users)
         };
         commit(local, context, next).await?;
-        flags::commit(local, context).await
+        flags::report(local, context).await
     };
     while let Err(error) = attempt().await {
         tracing::debug!(error, "could not commit this node's settings");

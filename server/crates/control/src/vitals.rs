@@ -19,7 +19,6 @@ use velodrome_ring::planner::YIELD_MS_MAX;
 use velodrome_ring::replication::Member;
 use velodrome_ring::vitals::{ClusterVitals, SyncState, Vitals};
 
-use crate::features::Features;
 use crate::local::{LocalNode, RaftContext, lock};
 use crate::message::{Request, Response};
 
@@ -77,7 +76,7 @@ pub(crate) async fn report(local: Arc<LocalNode>, context: RaftContext) {
         if Instant::now() >= due || !own.agree_with(&sent) {
             (sent, due) = (own, Instant::now() + REPORT_INTERVAL);
             let request = || Request::Vitals(context.member, sent.clone());
-            local.broadcast(peers(&local, &cluster), request, REPORT_INTERVAL).detach_all();
+            local.broadcast(cluster.peers(local.node()), request, REPORT_INTERVAL).detach_all();
         }
         calls.try_join_next();
         if calls.is_empty() && is_raft_hung(&local, &context) {
@@ -99,7 +98,7 @@ pub(crate) fn respond(local: &LocalNode, member: Member, vitals: Vitals) -> Resp
 pub(crate) async fn refresh(local: &Arc<LocalNode>, context: &RaftContext) -> BTreeSet<NodeId> {
     let (cluster, known) = (context.machine.cluster(), local.vitals());
     let Some(own) = known.of(context.member) else { return BTreeSet::new() };
-    let asked = || peers(local, &cluster).filter(|it| !it.is_down);
+    let asked = || cluster.peers(local.node()).filter(|it| !it.is_down);
     let mut silent: BTreeSet<NodeId> = asked().map(|it| it.info.member.node).collect();
     let request = || Request::Vitals(context.member, own.clone());
     let calls = local.broadcast(asked(), request, RESPONSE_TIMEOUT);
@@ -153,7 +152,7 @@ fn has_healthy_majority(context: &RaftContext, vitals: &ClusterVitals) -> bool {
 /// Adopts the newest state that another node has applied. The requests also show that this one is up.
 async fn fetch_state(local: Arc<LocalNode>, context: RaftContext, known: Arc<Cluster>) {
     let request = || Request::Committed { after: known.revision };
-    let mut calls = local.broadcast(peers(&local, &known), request, RESPONSE_TIMEOUT);
+    let mut calls = local.broadcast(known.peers(local.node()), request, RESPONSE_TIMEOUT);
     while let Some(response) = calls.join_next().await {
         if let Ok(Some(Response::Committed(Some(snapshot)))) = response
             && let Err(error) = context.machine.run_ahead(&snapshot)
@@ -161,11 +160,4 @@ async fn fetch_state(local: Arc<LocalNode>, context: RaftContext, known: Arc<Clu
             tracing::warn!(%error, "cannot read another node's cluster state");
         }
     }
-}
-
-/// The other nodes that understand these requests.
-fn peers<'a>(local: &'a LocalNode, cluster: &'a Cluster) -> impl Iterator<Item = &'a NodeState> {
-    cluster.peers(local.node()).filter(|state| {
-        local.features_of(state.info.member.node).is_some_and(|it| it.contains(Features::VITALS))
-    })
 }

@@ -152,9 +152,9 @@ struct NodeOverview {
     /// `null` if the node's HTTP port is disabled.
     url: Option<String>,
     is_down: bool,
-    /// The node's latest sample; `null` if it is not reporting or runs an older release.
+    /// The node's latest sample; `null` if it is not reporting.
     latest: Option<Sample>,
-    /// Its release and commit; `null` if it is down or runs a release before 0.2.0.
+    /// Its release and commit; `null` if it is down.
     version: Option<String>,
     /// The state of its data directory; `null` if it has none, or as for `version`.
     persistence: Option<Persistence>,
@@ -170,7 +170,7 @@ async fn overview(app: AppState) -> Json<Overview> {
         url: (node.info.http_port != 0).then(|| url_of(&app, &node.info)),
         is_down: node.is_down,
         latest: app.observer.latest_of(*id),
-        version: health.observation.versions.get(&node.info.name).cloned().flatten(),
+        version: health.observation.versions.get(&node.info.name).cloned(),
         persistence: match *id == app.backend.id() {
             true => health.observation.persistence.clone(),
             false => health.peers.get(id).and_then(|report| report.persistence.clone()),

@@ -23,7 +23,7 @@ struct ClusterSettings {
     /// The values in the cluster state, which override each node's own.
     cluster: BTreeMap<String, String>,
     differences: Vec<SettingDifference>,
-    /// The nodes that were not compared: they are down, or run an older release.
+    /// The nodes that were not compared: they are down, or did not respond.
     missing: Vec<String>,
 }
 

@@ -57,10 +57,10 @@ pub struct StatsCounters {
     pub ops_per_second: u64,
     /// Open client connections.
     pub connections: u64,
-    /// CPU time of the shards, in microseconds. Releases up to 0.2.0 do not report it.
-    pub cpu_us: Option<u64>,
-    /// Commands and transactions that used more than one slot. Releases up to 0.2.0 do not report it.
-    pub cross_slot_commands: Option<u64>,
+    /// CPU time of the shards, in microseconds.
+    pub cpu_us: u64,
+    /// Commands and transactions that used more than one slot.
+    pub cross_slot_commands: u64,
     /// How far each replica is behind this primary, by node ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replica_lags: BTreeMap<String, ReplicaLag>,
@@ -99,9 +99,8 @@ impl StatsCounters {
         self.expired += other.expired;
         self.ops_per_second += other.ops_per_second;
         self.connections += other.connections;
-        let sum = |one: Option<u64>, other| one.into_iter().chain(other).reduce(|a, b| a + b);
-        self.cpu_us = sum(self.cpu_us, other.cpu_us);
-        self.cross_slot_commands = sum(self.cross_slot_commands, other.cross_slot_commands);
+        self.cpu_us += other.cpu_us;
+        self.cross_slot_commands += other.cross_slot_commands;
         for (node, lag) in &other.replica_lags {
             let total = self.replica_lags.entry(node.clone()).or_default();
             total.writes += lag.writes;

@@ -45,7 +45,7 @@ pub struct Health {
 pub struct HealthReport {
     /// Its firing alerts.
     pub alerts: Vec<Alert>,
-    /// `None` without a data directory, and from releases before 0.2.0.
+    /// `None` without a data directory.
     pub persistence: Option<Persistence>,
     /// What it knows of the last backup.
     pub backup: BackupStatus,
@@ -59,8 +59,8 @@ pub struct GaugesReply {
     /// The metrics of each shard.
     #[serde(flatten)]
     pub reading: MetricsReading,
-    /// `None` from releases before 0.2.0.
-    pub diagnosis: Option<Diagnosis>,
+    /// The node's alerts.
+    pub diagnosis: Diagnosis,
 }
 
 /// What `doctor` reports.

@@ -40,8 +40,8 @@ pub struct Observation {
     pub standby_reason: Option<String>,
     /// The network paths to the other nodes that are up.
     pub paths: Vec<NetworkPath>,
-    /// The version of each node that is up, by name; `None` for a release before 0.2.0.
-    pub versions: BTreeMap<String, Option<String>>,
+    /// The version of each node that is up, by name.
+    pub versions: BTreeMap<String, String>,
     /// `None` without a data directory.
     pub persistence: Option<Persistence>,
     /// The outcome of the latest backups.

@@ -1,6 +1,5 @@
 //! Sends replicas some of the reads, so that a failover keeps the cache warm. They may be lost.
 
-use velodrome_control::features::Features;
 use velodrome_engine::Access;
 use velodrome_ring::group_of;
 
@@ -27,7 +26,7 @@ impl Store {
             for to in replicas.filter_map(|it| routes.replica_address(group_of(slot), *it)) {
                 if let Some(Message::Accesses(earlier)) = env.mail.outbox[to].last_message_mut() {
                     earlier.extend(words.clone());
-                } else if env.reaches(to) && env.supports(to, Features::VITALS) {
+                } else if env.reaches(to) {
                     env.send(to, Message::Accesses(words.clone().collect()));
                 }
             }

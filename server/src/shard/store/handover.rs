@@ -36,7 +36,7 @@ pub(super) struct Handover {
 
 /// The revision of the cluster state that a shard has, and how many nodes it is linked to.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct ClusterView(Option<(u64, Option<usize>)>);
+struct ClusterView(Option<(u64, usize)>);
 
 impl ClusterView {
     #[inline]

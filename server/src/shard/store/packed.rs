@@ -7,7 +7,7 @@ use crate::shard::env::Env;
 use crate::shard::store::Store;
 
 impl Store {
-    /// Must be called when the configuration or the release of a member has changed.
+    /// Must be called when the configuration has changed.
     pub(crate) fn configure_packed(&mut self, env: &Env) {
         self.engine.effects_mut().packed_settings = settings(env);
     }
@@ -16,7 +16,6 @@ impl Store {
 pub(super) fn settings(env: &Env) -> PackedSettings {
     let BloomConfig { error_rate, initial_size, expansion_factor } = env.config.bloom;
     PackedSettings {
-        has_old_members: !env.links.old_members.is_empty(),
         bloom: BloomDefaults { error_rate, capacity: initial_size, expansion: expansion_factor },
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use velodrome_control::features::Features;
 use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Level, Member, Outcome};
 
@@ -99,10 +98,7 @@ impl Store {
         let replicas = counts.fold(counted.replicas_max, usize::min);
         if !counted.reports_fsync || self.promise() == Some(Durability::Synced) || replicas == 0 {
             self.send_counts(env, &reply, &counted, replicas);
-        } else if self.aof.is_none()
-            || env.links.all.iter().any(|link| !link.features.contains(Features::VITALS))
-            || !(env.routes.is_local(reply.to) || env.has_link(reply.to))
-        {
+        } else if self.aof.is_none() || !(env.routes.is_local(reply.to) || env.has_link(reply.to)) {
             self.send_counts(env, &reply, &counted, 0);
         } else {
             self.fsync_waits.last_id += 1;
@@ -164,7 +160,7 @@ impl Store {
         is_over |= count.is_none_or(|it| it >= wanted);
         for (member, _) in have_all.into_iter().filter(|(_, has_all)| *has_all && !is_over) {
             let to = env.routes.peer_of(member).map(|peer| peer.addresses.start);
-            if let Some(to) = to.filter(|it| env.supports(*it, Features::VITALS))
+            if let Some(to) = to.filter(|it| env.has_link(*it))
                 && asked.insert(member)
             {
                 env.send(to, Message::Fsync { core: self.id, id });

@@ -33,8 +33,6 @@ use crate::transaction::relocation::is_displaced;
 
 /// The index in the connection ids of forwarded batches.
 const BATCH_CONN_INDEX: u32 = u32::MAX - 1;
-/// The index under which the previous release forwards the requests of all clients.
-const SHARED_CONN_INDEX: u32 = u32::MAX;
 /// The slot of the queue for a connection's requests whose keys are changing slots. Its later requests
 /// join that queue too, and all leave it one by one.
 const ANY_SLOT: u16 = u16::MAX;
@@ -101,11 +99,7 @@ pub(crate) fn is_forwarded(conn: ConnId) -> bool {
 
 impl QueueKey {
     fn of(from: u16, request: &Request) -> Self {
-        let (conn, reply_index) = request.reply_place();
-        // Such a request may be one that this shard has forwarded, and must not wait for itself.
-        let is_shared = conn.index() == SHARED_CONN_INDEX as usize;
-        let conn = if is_shared { ConnId::new(reply_index, SHARED_CONN_INDEX) } else { conn };
-        Self { from, conn, slot: request.slot }
+        Self { from, conn: request.reply_place().0, slot: request.slot }
     }
 }
 

@@ -4,7 +4,6 @@
 //! anywhere, its script's source precedes it once to each shard of another node. A new script also goes
 //! to all other nodes, because the next connection to the same address may reach any of them.
 
-use velodrome_control::features::Features;
 use velodrome_protocol::command::{Command, ScriptRef};
 
 use crate::mail::batch::Message;
@@ -15,7 +14,7 @@ impl Worker {
     /// Sends the script of a request ahead of it, unless the shard at `to` has it.
     pub(crate) fn send_script_of(&self, env: &mut Env, to: u16, command: &Command<'_>) {
         if matches!(command, Command::Eval { script: ScriptRef::Text(_) | ScriptRef::Sha1(_), .. })
-            && takes_scripts(env, to)
+            && env.reaches(to)
             && let Some(source) = self.host().take_unsent_source(command, to)
         {
             env.send(to, Message::Script { source: source.to_vec() });
@@ -27,14 +26,10 @@ impl Worker {
     pub(crate) fn broadcast_new_scripts(&self, env: &mut Env) {
         while let Some(source) = self.host().take_new_source() {
             for to in env.routes.clone().peers().iter().map(|peer| peer.addresses.start) {
-                if takes_scripts(env, to) {
+                if env.reaches(to) {
                     env.send(to, Message::Script { source: source.clone() });
                 }
             }
         }
     }
-}
-
-fn takes_scripts(env: &Env, to: u16) -> bool {
-    env.reaches(to) && env.supports(to, Features::SCRIPTS)
 }

@@ -54,7 +54,7 @@ impl Actor for Writer {
 /// Three nodes with this default level.
 fn cluster(level: Consistency) -> Sim {
     let mut sim = Sim::with_size(1, false, CHUNK_BYTES, 3..=3, 2..=2);
-    (sim.old_node, sim.delay_ms_max) = (None, 3);
+    (sim.has_separate_logs, sim.delay_ms_max) = (false, 3);
     for at in 0..3 {
         for shard in sim.shards_of(at) {
             shard.env.config.consistency = level;

@@ -17,7 +17,7 @@ fn cluster(seed: u64) -> SimCluster<Teller> {
     let nodes = if seed % 3 == 2 { 3..=3 } else { 3..=5 };
     // With such a seed, the bank's keys have no hash tags.
     let mut sim = SimCluster::with_size(6 * seed, seed % 2 == 1, CHUNK_BYTES, nodes, 1..=2);
-    (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
+    (sim.has_separate_logs, sim.wakeups) = (false, Wakeups::OnDemand);
     if seed % 3 == 2 {
         sim.bring_primaries_together();
     }

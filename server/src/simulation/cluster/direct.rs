@@ -19,7 +19,7 @@ const SHARDS: usize = 3;
 pub(super) fn cluster(seed: u64) -> (Sim, [String; 2]) {
     let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, SHARDS..=SHARDS);
     let tags: Vec<String> = (0..24).map(|number| format!("{{{number}}}")).collect();
-    (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
+    (sim.has_separate_logs, sim.wakeups) = (false, Wakeups::OnDemand);
     sim.serve_only(&tags);
     sim.run_until("cluster formation", Sim::is_fully_replicated);
     sim.advance_time(2 * RESYNC_QUIET_MS);

@@ -39,7 +39,7 @@ fn commands_with_a_non_leading_key_are_routed_from_every_node() {
 #[test]
 fn only_requests_wait_for_the_next_turn_and_only_while_clients_keep_sending() {
     let mut sim = SimCluster::<HistoryClient>::with_size(1, false, CHUNK_BYTES, 3..=3, 1..=1);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     let keys = [0, 1, 2].map(|at| sim.key_on_node(at));
     let long_write = format!("SET @1 {}", "x".repeat(LINK_CORK_BYTES_MAX / 2));

@@ -80,7 +80,7 @@ fn keys_are_not_listed_without_a_lease_and_a_quorum() {
     each_seed("unconfirmed keys", 2, |seed| {
         let mut sim =
             SimCluster::<HistoryClient>::with_size(seed, false, CHUNK_BYTES, 3..=3, 1..=2);
-        sim.old_node = None;
+        sim.has_separate_logs = false;
         if seed % 2 == 0 {
             sim.bring_primaries_together();
         }

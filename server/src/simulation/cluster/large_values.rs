@@ -63,7 +63,7 @@ fn move_values(sim: &mut SimCluster<HistoryClient>) -> (usize, usize) {
 fn a_moved_value_reaches_each_replica_once_and_in_slices() {
     each_seed("moved values", 2, |seed| {
         let mut sim = SimCluster::with_options(seed, true, 30_000);
-        (sim.old_node, sim.delay_ms_max) = (None, 1);
+        (sim.has_separate_logs, sim.delay_ms_max) = (false, 1);
         let (sliced, replicated) = move_values(&mut sim);
         // It may also travel to its coordinator, and from there to its new primary.
         let fetched_and_put = 2 * 2 * MOVES.len();
@@ -72,13 +72,6 @@ fn a_moved_value_reaches_each_replica_once_and_in_slices() {
             "{sliced} transfers"
         );
     });
-}
-
-#[test]
-fn large_values_move_through_a_node_that_takes_only_replicated_collections_in_slices() {
-    let mut sim = SimCluster::with_options(1, true, 30_000);
-    (sim.old_node, sim.delay_ms_max) = (Some(1), 1);
-    move_values(&mut sim);
 }
 
 #[test]

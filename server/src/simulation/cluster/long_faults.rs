@@ -45,7 +45,7 @@ enum Fault {
 
 fn cluster<A: Actor>(seed: u64, nodes: usize, is_durable: bool, keys: &[String]) -> SimCluster<A> {
     let mut sim = SimCluster::with_size(seed, is_durable, CHUNK_BYTES, nodes..=nodes, 1..=2);
-    (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
+    (sim.has_separate_logs, sim.wakeups) = (false, Wakeups::OnDemand);
     (sim.replace_after_ms, sim.planner) = (REPLACE_AFTER_MS, Planner::new(nodes, REPLACE_AFTER_MS));
     sim.serve_only(keys);
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);

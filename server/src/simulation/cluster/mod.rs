@@ -39,7 +39,6 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_config::{Consistency, ReadPreference};
-use velodrome_control::features::Features;
 use velodrome_control::{ControlEvent, ControlRequest};
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
@@ -174,8 +173,8 @@ pub(super) struct SimCluster<A> {
     regroups_until_ms: u64,
     /// Offset applied to all wall clocks.
     wall_offset_ms: i64,
-    /// The node that runs the previous release, if any.
-    pub(super) old_node: Option<usize>,
+    /// A sole primary keeps a log per group, as it does until the logs have merged.
+    pub(super) has_separate_logs: bool,
     /// Links send payloads of at least this size in chunks.
     chunk_bytes: usize,
     /// The most bytes that a link transfers in one step.
@@ -259,10 +258,10 @@ impl<A: Actor> SimCluster<A> {
         Self::with_options(seed, true, chunk_bytes_for(seed))
     }
 
-    /// A fully replicated cluster in which all nodes run the current release.
+    /// A fully replicated cluster.
     fn formed(seed: u64) -> Self {
         let mut sim = Self::with_options(seed, false, CHUNK_BYTES);
-        sim.old_node = None;
+        sim.has_separate_logs = false;
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         sim.advance_time(1_000);
         sim
@@ -370,12 +369,11 @@ impl<A: Actor> SimCluster<A> {
             aofs: is_durable.then(|| (0..count).map(|_| DataDir::default()).collect()),
             regroups_until_ms: 0,
             wall_offset_ms: 0,
-            old_node: None,
+            has_separate_logs: false,
             chunk_bytes,
             link_read_bytes_max: usize::MAX,
         };
-        sim.old_node =
-            Some(sim.rng.random_range(0..2 * count)).filter(|old_node| *old_node < count);
+        sim.has_separate_logs = sim.rng.random_range(0..2 * count) < count;
         let layout = sim.cluster.layout;
         sim.commit(Change::Begin { id: 1, layout });
         for at in 0..count {
@@ -402,10 +400,10 @@ impl<A: Actor> SimCluster<A> {
         Arc::new(routes)
     }
 
-    /// Makes one node the primary of all groups. They share a log, unless a node is too old for that.
+    /// Makes one node the primary of all groups. They may share a log.
     fn bring_primaries_together(&mut self) {
         self.commit(Change::Primaries(Primaries::Together));
-        if self.old_node.is_none() {
+        if !self.has_separate_logs {
             self.commit(Change::AllowSharedLog);
         }
     }
@@ -569,10 +567,6 @@ impl<A: Actor> SimCluster<A> {
         if self.partitions.contains(&(members[0].node, members[1].node)) {
             return;
         }
-        let features = match self.old_node {
-            Some(old_node) if [one, other].contains(&old_node) => Features::REQUIRED,
-            _ => Features::SUPPORTED,
-        };
         let ends = [(one, members[1]), (other, members[0])].map(|(at, peer)| {
             self.generation += 1;
             let node = self.nodes[at].as_mut().expect("the node is running");
@@ -580,7 +574,7 @@ impl<A: Actor> SimCluster<A> {
             let conn = ConnId::new(self.generation, conn_index);
             let turn = &mut node.shards.turns[number];
             turn.wire.open(conn);
-            turn.shard.linked(conn, (peer, features), number as u16);
+            turn.shard.linked(conn, peer, number as u16);
             LinkEnd { member: node.member, shard: number, conn, in_flight: VecDeque::new() }
         });
         self.links.push(Link { ends, is_cut: false });
@@ -1174,7 +1168,7 @@ fn malformed_chunks_close_their_link() {
         frame(CHUNK, &[u8::MAX; 8]),
     ];
     let mut sim = SimCluster::<HistoryClient>::with_options(0, false, CHUNK_BYTES);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     for bytes in malformed {
         sim.run_until("a link", |sim| sim.is_fully_replicated() && !sim.links[0].is_cut);
         let LinkEnd { member, shard, conn, .. } = sim.links[0].ends[0];

@@ -11,7 +11,7 @@ use crate::simulation::seeds::each_seed;
 fn cluster(seed: u64) -> SimCluster<HistoryClient> {
     let nodes = 3 + seed as usize % 3;
     let mut sim = SimCluster::with_size(seed, false, CHUNK_BYTES, nodes..=nodes, 1..=2);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     sim.bring_primaries_together();
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     sim.advance_time(1_000);

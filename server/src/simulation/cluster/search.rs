@@ -13,7 +13,7 @@ use crate::simulation::seeds::each_seed;
 fn searches_through_every_node_equal_a_scan_after_failovers() {
     each_seed("search in a cluster", 4, |seed| {
         let mut sim = SimCluster::with_size(seed, seed % 4 == 3, CHUNK_BYTES, 3..=4, 1..=2);
-        (sim.old_node, sim.wakeups) = (None, Wakeups::OnDemand);
+        (sim.has_separate_logs, sim.wakeups) = (false, Wakeups::OnDemand);
         if seed % 2 == 0 {
             sim.bring_primaries_together();
         }

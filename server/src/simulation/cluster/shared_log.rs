@@ -27,7 +27,7 @@ pub(super) fn cluster(seed: u64, shards: usize) -> (Sim, usize) {
 
 pub(super) fn cluster_with(seed: u64, shards: usize, set_up: fn(&mut Sim)) -> (Sim, usize) {
     let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, shards..=shards);
-    (sim.old_node, sim.wakeups, sim.delay_ms_max) = (None, Wakeups::OnDemand, 3);
+    (sim.has_separate_logs, sim.wakeups, sim.delay_ms_max) = (false, Wakeups::OnDemand, 3);
     set_up(&mut sim);
     sim.run_until("cluster formation", Sim::is_fully_replicated);
     sim.advance_time(2 * RESYNC_QUIET_MS);
@@ -313,7 +313,7 @@ fn a_transaction_that_is_half_sent_is_lost_whole() {
 #[test]
 fn a_power_loss_at_any_step_leaves_all_of_a_transaction_or_none() {
     let mut sim = Sim::with_size(0, true, CHUNK_BYTES, 3..=3, 3..=3);
-    (sim.old_node, sim.wakeups, sim.delay_ms_max) = (None, Wakeups::OnDemand, 1);
+    (sim.has_separate_logs, sim.wakeups, sim.delay_ms_max) = (false, Wakeups::OnDemand, 1);
     sim.bring_primaries_together();
     for steps in 1..20 {
         sim.run_until("the restart", Sim::is_fully_replicated);

@@ -12,7 +12,7 @@ const KEYS: usize = 300;
 
 fn formed(seed: u64, nodes: usize, shards: usize) -> Sim {
     let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, nodes..=nodes, shards..=shards);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     sim.advance_time(1_000);
     sim

@@ -35,7 +35,7 @@ fn cluster<A: Actor>(seed: u64, keys: &[String]) -> SimCluster<A> {
     let (nodes, shards) = if has_one_primary { (3..=3, 1..=3) } else { (3..=5, 1..=2) };
     let chunk_bytes = chunk_bytes_for(seed).max(200);
     let mut sim = SimCluster::with_size(seed, seed % 2 == 1, chunk_bytes, nodes, shards);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     if has_one_primary {
         sim.bring_primaries_together();
     }

@@ -19,7 +19,7 @@ const RACES: [(Bug, Race); 4] = [
 /// Three nodes, and a function that replaces `@n` with a key of node n. All three keys are `old`.
 fn three_nodes(seed: u64) -> (SimCluster<HistoryClient>, impl Fn(&str) -> String) {
     let mut sim = SimCluster::<HistoryClient>::with_size(seed, false, CHUNK_BYTES, 3..=3, 1..=2);
-    sim.old_node = None;
+    sim.has_separate_logs = false;
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     let keys = [0, 1, 2].map(|at| sim.key_on_node(at));
     let named = move |text: &str| {

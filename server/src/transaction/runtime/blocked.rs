@@ -25,7 +25,6 @@ use crate::shard::env::Env;
 use crate::tracking::SharedBytes;
 use crate::transaction::job::{Job, Work, keys_of, locks_of};
 use crate::transaction::table::{Blocking, Claim, Recipient, Start, Transaction};
-use velodrome_control::features::Features;
 
 impl Shard {
     /// The state of a client whose command blocks for up to `ms`; 0 means for ever.
@@ -113,16 +112,13 @@ impl Shard {
         // An entry becomes idle without a write to its stream.
         blocking.must_poll =
             matches!(&command, Command::ReadStreams(read) if read.claim_idle_ms.is_some());
-        let counts_elements = matches!(conditions[..], [(_, WaitCondition::ListElements(_))]);
         for &shard in &shards {
             if self.acquire_store(shard).is_ok() {
                 let store = self.loans.store(&mut self.store, shard);
                 store.add_local_waiter(&self.env, &parked);
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
-            } else if self.env.has_link(shard)
-                && (!counts_elements || self.env.supports(shard, Features::PACKED))
-            {
+            } else if self.env.has_link(shard) {
                 let own = conditions
                     .iter()
                     .filter(|(key, _)| self.env.routes.shard_of_key(db, key) == shard);

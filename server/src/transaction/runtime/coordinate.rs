@@ -171,7 +171,7 @@ impl Shard {
         View {
             shard: self.env.id,
             routes: self.env.routes.clone(),
-            links: links.map(|link| (link.peer, link.features)).collect(),
+            links: links.map(|link| link.peer).collect(),
             ctx: self.env.ctx,
             collection_seed: self.store.engine().collection_seed(),
             pair_limits: PairLimits::of(self.store.engine()),

@@ -12,9 +12,7 @@ use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::cluster::replication::Groups;
 use crate::durability::aof::Backpressure;
-use crate::mail::batch::{
-    BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
-};
+use crate::mail::batch::{BatchOp, Message, OpKind, Request, TransactionBatch, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::mail::remote::named_slot;
 use crate::mail::routes::Routes;
@@ -52,20 +50,6 @@ impl Shard {
         step.step.locks = locks_of_ops(&step.step, &self.env.routes);
         self.add_step(id, position, step, wire);
         self.store.participants().register(id);
-    }
-
-    /// Answers a `Lock` without taking a lock. Release 9101214 sends it for a command that needs no
-    /// isolation across shards, if all keys happen to be on this node.
-    pub(crate) fn accept_lock(&mut self, request: LockRequest, wire: &mut impl Wire) {
-        let LockRequest { transaction, slots, watcher, batch, .. } = request;
-        if watcher.is_some() || slots == SlotSet::All {
-            // These do need isolation. Their sender still has a peer that this release refuses.
-            return self.env.send(transaction.shard, Message::LockQueueFull { transaction });
-        }
-        self.env.send(transaction.shard, Message::Locked { transaction, watch_ok: true });
-        if let Some(batch) = batch.filter(|batch| !batch.ops.is_empty()) {
-            self.accept_run(transaction, batch, None, wire);
-        }
     }
 
     /// Why a step may not begin. Only its client's own node has checked its disk for it.

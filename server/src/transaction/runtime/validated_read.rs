@@ -3,7 +3,6 @@
 use smallvec::SmallVec;
 use velodrome_atomics::ShardSet;
 use velodrome_commands::{Engines, hash_key};
-use velodrome_control::features::Features;
 use velodrome_engine::is_string_tag;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
@@ -37,7 +36,7 @@ impl Shard {
     pub(crate) fn serve_read(&mut self, from: u16, mut read: Read, wire: &impl Wire) {
         let mut reply = self.new_reply();
         let retries_max = STORE_RETRIES_MAX * self.env.node_state.shard_count();
-        match self.read(from, &read, &mut reply.encoder(read.caller.proto), wire) {
+        match self.read(&read, &mut reply.encoder(read.caller.proto), wire) {
             Ok(()) => self.env.budget.add_output(reply.bytes.len()),
             Err(Obstacle::Busy(shard)) if read.retries < retries_max => {
                 read.retries += 1;
@@ -57,7 +56,6 @@ impl Shard {
 
     fn read(
         &mut self,
-        from: u16,
         Read { caller, args, is_validation, .. }: &Read,
         out: &mut Encoder<'_>,
         wire: &impl Wire,
@@ -117,9 +115,7 @@ impl Shard {
         let version: KeysVersion = [revision, sum, count];
         out.bulk(version.map(u64::to_le_bytes).as_flattened());
         if !is_validation {
-            if self.env.supports(from, Features::READ_AGES) {
-                out.bulk(&age_ns.to_le_bytes());
-            }
+            out.bulk(&age_ns.to_le_bytes());
             let ctx = &self.env.context_of(caller);
             let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
             self.run_step(&step, Stores::new(None, shards), caller, out);

@@ -1,4 +1,4 @@
-"""Bloom filters, and through them what all packed types share: persistence, replication, undo and upgrades."""
+"""Bloom filters, and through them what all packed types share: persistence, replication and undo."""
 
 import random
 
@@ -7,7 +7,6 @@ from clients.checks.recordings import dumps
 from harness import check, equal, eventually
 from node import Cluster, Node
 from raw_client import RawClient
-from releases import OLDEST_PEER, release_binary
 
 WAIT_MAX_S = 30
 
@@ -96,16 +95,3 @@ def filters_survive_the_replacement_of_nodes(node):
             cluster[index].replace()
             cluster.wait_until_healthy()
             assert dumps(cluster[index]) == expected
-
-
-@check
-def no_filter_is_created_while_a_member_is_too_old(node):
-    only_velodrome(node)
-    with Cluster(release_binary(OLDEST_PEER)) as cluster:
-        for member in cluster.nodes:
-            replies = [raw(cluster[0])(f"BF.ADD f{number} a") for number in range(30)]
-            assert all(isinstance(reply, str) for reply in replies), replies
-            member.replace(node.config.velodrome)
-            cluster.wait_until_healthy()
-        send = raw(cluster[0])
-        eventually(lambda: all(send(f"BF.ADD f{n} a") in (0, 1) for n in range(30)), WAIT_MAX_S, "filters exist")

@@ -25,18 +25,16 @@ CLIENTS = 3
 class Workloads:
     """All workloads of one round. Their clients stop when `load` does."""
 
-    def __init__(self, load: Load, *, spans_nodes: bool) -> None:
+    def __init__(self, load: Load) -> None:
         self._load = load
         self._query = functools.partial(call_with_retry, load)
         shared: list[Workload] = [
-            Queues(load.name, spans_nodes=spans_nodes),
+            Queues(load.name),
             Streams(load.name),
             Counters(load.name),
-            Transfers(load.name, spans_nodes=spans_nodes),
+            Transfers(load.name),
+            Pipelines(load.name),
         ]
-        # The previous release reorders pipelines.
-        if spans_nodes:
-            shared.append(Pipelines(load.name))
         # Their models need a single writer.
         large: list[Workload] = [
             LargeMap(load.name, is_hash=True),

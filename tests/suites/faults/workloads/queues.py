@@ -70,8 +70,8 @@ class Queue:
 
 
 class Queues:
-    def __init__(self, name: str, *, spans_nodes: bool) -> None:
-        prefixes = key_prefixes(f"{name}:q", spans_nodes=spans_nodes)
+    def __init__(self, name: str) -> None:
+        prefixes = key_prefixes(f"{name}:q")
         self._queues = [Queue(f"{it}popped") for it in prefixes]
         self._queues += [Queue(f"{it}source", f"{it}destination") for it in prefixes]
 

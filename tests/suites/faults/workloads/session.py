@@ -57,11 +57,11 @@ class Call:
         return self.outcome is Outcome.UNKNOWN
 
 
-def key_prefixes(name: str, *, spans_nodes: bool) -> list[str]:
-    """Prefixes for keys that are used together. With `spans_nodes`, most are not hash tags."""
+def key_prefixes(name: str) -> list[str]:
+    """Prefixes for keys that are used together. Most are not hash tags."""
     tagged = [f"{{{name}{number}}}" for number in range(TAGS)]
     untagged = [f"{name}{number}:" for number in range(TAGS)]
-    return tagged[:TAGS_BESIDE_UNTAGGED] + untagged if spans_nodes else tagged
+    return tagged[:TAGS_BESIDE_UNTAGGED] + untagged
 
 
 class Session:

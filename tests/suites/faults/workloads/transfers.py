@@ -53,8 +53,8 @@ class Account:
 
 
 class Transfers:
-    def __init__(self, name: str, *, spans_nodes: bool) -> None:
-        prefixes = key_prefixes(f"{name}:t", spans_nodes=spans_nodes)
+    def __init__(self, name: str) -> None:
+        prefixes = key_prefixes(f"{name}:t")
         self._accounts = [Account(f"{it}debit", f"{it}credit", f"{it}ledger") for it in prefixes]
 
     def prepare(self, query: Query) -> None:

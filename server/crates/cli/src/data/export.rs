@@ -17,9 +17,9 @@ use super::destination::{Destination, PartialFile, standard_output};
 use super::failover::retrying;
 use super::incompatible::Incompatible;
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
-use super::point_in_time::{PointInTime, unavailability};
+use super::point_in_time::PointInTime;
 use super::progress::Progress;
-use crate::connection::{Connection, NodeOptions, RequestError};
+use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError};
 use crate::table::number;
 use crate::{Failure, unusable, usage_error};
 
@@ -249,8 +249,8 @@ impl Exporter<'_> {
         }
         match PointInTime::begin(self.connection) {
             Ok(begun) => (self.point_in_time, self.timing) = (Some(begun), Timing::PointInTime),
-            Err(RequestError::Rejected(text)) if let Some(reason) = unavailability(&text) => {
-                self.timing = Timing::Unavailable(reason);
+            Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => {
+                self.timing = Timing::Unavailable("this user may not run EXPORT");
             }
             Err(error) => return self.give_up_point_in_time(error),
         }

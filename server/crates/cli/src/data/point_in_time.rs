@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use velodrome_protocol::resp::{ReplyParser, Value};
 
 use super::failover::retrying;
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError};
+use crate::connection::{Connection, RequestError};
 
 /// An export that has begun on all primaries.
 pub(super) struct PointInTime {
@@ -60,15 +60,6 @@ impl PointInTime {
         let _ = connection.call(&["EXPORT", "END", &self.id]);
         let _ = connection.call(&["CLIENT", "CONSISTENCY", "DEFAULT"]);
     }
-}
-
-/// Why no export can be a point in time, if that is what this reply to `EXPORT BEGIN` means.
-pub(super) fn unavailability(error: &str) -> Option<&'static str> {
-    if error.starts_with(NOPERM_PREFIX) {
-        return Some("this user may not run EXPORT");
-    }
-    let is_unknown = error.starts_with("ERR unknown command") || error.contains("older release");
-    is_unknown.then_some("a node runs an earlier release")
 }
 
 /// Visits the images that a reply completes. Returns whether a shard has more.

@@ -26,7 +26,6 @@ use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_writ
 use crate::get::read;
 use crate::set::item_expiry;
 use crate::types::Description;
-use crate::types::run::check_creation;
 use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
 use read::RestoreError::Corrupt;
 use read::{LZF_RATIO_MAX, Object, Reader};
@@ -239,7 +238,6 @@ pub(crate) fn restore(
             engine.set(key, write, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?;
         }
         Object::Module(value) => {
-            check_creation(engine)?;
             if value.packed_type().is_none() {
                 let (name, version) = (value.name(), value.version());
                 return Err(

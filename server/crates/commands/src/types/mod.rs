@@ -54,8 +54,6 @@ packed_types![bloom::Bloom, json::Json];
 /// What the commands of packed types need to know about their node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PackedSettings {
-    /// A member of the cluster may take packed values for strings, so none must be created.
-    pub has_old_members: bool,
     /// The properties of a Bloom filter that is created without any.
     pub bloom: BloomDefaults,
 }

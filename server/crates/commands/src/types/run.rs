@@ -15,9 +15,6 @@ use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::{CommandEffects, ExecContext, Failure, ZeroCopyValue, engine_failure};
 
-const OLD_MEMBERS: &str = "ERR this data type needs a newer release on every node: finish the \
-                           rolling upgrade first";
-
 /// How to take back a command's change to a large packed value. An undo log that shared the value
 /// instead would make every splice copy it.
 #[derive(Debug)]
@@ -108,16 +105,7 @@ pub(super) fn check_outcome(
         Outcome::Splice(splices) => old_len.unwrap_or(0) + splices.as_list().growth(),
         Outcome::Unchanged | Outcome::Send(..) | Outcome::Delete => return Ok(()),
     };
-    if old_len.is_none() {
-        check_creation(engine)?;
-    }
     engine.check(key.bytes.len(), len).map_err(|error| engine_failure(engine, &error))
-}
-
-/// Fails unless a new packed value may be stored.
-pub(crate) fn check_creation(engine: &Engine<impl CommandEffects>) -> Result<(), Failure> {
-    let has_old_members = engine.effects().packed_settings().has_old_members;
-    if has_old_members { Err(OLD_MEMBERS.into()) } else { Ok(()) }
 }
 
 /// The request of a command, without its value.
@@ -178,9 +166,6 @@ pub(super) fn apply(
     assert!(command.writes, "{} is a read", command.name);
     let is_undoable = engine.effects_mut().reversals().is_some();
     let old = engine.peek(key, ctx.now_ms);
-    if old.is_none() && !matches!(update, Update::Delete) {
-        check_creation(engine)?;
-    }
     let expires_at_ms = match (old, ctx.default_expiry()) {
         (Some(item), _) => item.expires_at_ms,
         (None, ExpiryUpdate::At(expires_at_ms)) => Some(expires_at_ms),

@@ -154,9 +154,8 @@ pub(super) fn flapping(second: &Second<'_>, _: &Trends) -> Option<String> {
 
 pub(super) fn mixed_versions(second: &Second<'_>, _: &Trends) -> Option<String> {
     let versions = &second.observation.versions;
-    let describe = |version: &Option<String>| {
+    let describe = |version: &String| {
         let nodes = versions.iter().filter(|(_, it)| *it == version).map(|(name, _)| name.as_str());
-        let version = version.as_deref().unwrap_or("a release before 0.2.0");
         format!("{version} on {}", nodes.collect::<Vec<_>>().join(", "))
     };
     let distinct: BTreeSet<_> = versions.values().collect();

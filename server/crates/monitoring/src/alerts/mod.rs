@@ -63,8 +63,7 @@ pub struct Alert {
     pub severity: Severity,
     /// A human-readable description.
     pub text: String,
-    /// What to do. Empty in the alerts of releases before 0.2.0.
-    #[serde(default)]
+    /// What to do.
     pub cure: String,
     /// Something is broken. Otherwise a metric is beyond its threshold.
     #[serde(default)]
@@ -482,7 +481,7 @@ mod tests {
             ("slow-disk", |it| disk(it, 2 << 30).slowest_write_us = 1_000_000),
             ("snapshot-failed", |it| disk(it, 2 << 30).has_snapshot_failed = true),
             ("mixed-versions", |it| {
-                it.versions = [("a".into(), None), ("b".into(), Some("1".into()))].into()
+                it.versions = [("a".into(), "1".into()), ("b".into(), "2".into())].into()
             }),
             ("certificate-expires", |it| it.certificate_expires_s = Some(86_400)),
             ("certificate-expired", |it| it.certificate_expires_s = Some(0)),

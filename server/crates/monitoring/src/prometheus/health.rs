@@ -64,7 +64,6 @@ fn add_cluster(all: &mut Families, Scrape { cluster, health, .. }: &Scrape<'_>) 
     all.counter("velodrome_unclean_failovers_total", help)
         .set(health.observation.unclean_failovers);
     let versions = versions.iter().map(|(node, version)| {
-        let version = version.as_deref().unwrap_or("unknown");
         (vec![("node", node.clone()), ("version", version.to_owned())], 1.0)
     });
     let help = "Version and commit of each node that is up, in labels; always 1";

@@ -345,9 +345,7 @@ impl Job<'_> {
         let reported = self.cluster.open().and_then(|mut it| Ok(retrying(|| it.call(&request))?));
         // A failed backup has probably named the same cause.
         if is_complete && let Err(failure) = reported {
-            let is_older = failure.text.contains("unknown command");
-            let cause = if is_older { "it runs an earlier release" } else { failure.text.as_str() };
-            eprintln!("The node's metrics will not show this backup: {cause}");
+            eprintln!("The node's metrics will not show this backup: {}", failure.text);
         }
     }
 }
