@@ -152,7 +152,6 @@ impl Driver {
     /// Sends queued output, waits as requested, and collects events. Does not wait if events are
     /// already pending.
     pub fn poll(&mut self, wait: Wait) -> io::Result<()> {
-        self.hub.splicer.begin_turn();
         dispatch!(self.poll(wait))?;
         self.hub.drive_handshakes();
         Ok(())
@@ -202,18 +201,6 @@ impl Driver {
     pub fn send_shared(&mut self, conn: ConnId, bytes: SharedBytes) -> bool {
         let connection = self.hub.writable(conn);
         connection.map(|connection| connection.output.push_shared(bytes)).is_some()
-    }
-
-    /// Whether [`Driver::send_frozen`] would save the kernel's copy for this connection.
-    pub fn can_splice(&self, conn: ConnId) -> bool {
-        self.hub.connections.get(conn).is_some_and(|it| self.hub.splicer.serves(it))
-    }
-
-    /// Like [`Driver::send_shared`], for bytes whose memory is never written again, not even after they
-    /// are dropped. The socket then references their pages. `SIGPIPE` must be ignored, as it is by default.
-    pub fn send_frozen(&mut self, conn: ConnId, bytes: SharedBytes) -> bool {
-        let connection = self.hub.writable(conn);
-        connection.map(|connection| connection.output.push_frozen(bytes)).is_some()
     }
 
     /// Queues owned bytes without a copy, in order with `output`. Returns false if the connection

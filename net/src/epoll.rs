@@ -331,12 +331,6 @@ impl EpollDriver {
     /// Sends until the socket is full or the turn's budget is spent. Ends a closing connection once
     /// its output is flushed.
     fn send(&mut self, hub: &mut Hub, conn: ConnId) {
-        if let Some(connection) = hub.connections.get_mut(conn)
-            && connection.output.has_pieces()
-        {
-            hub.splicer.send(connection);
-            hub.update_backlog(conn);
-        }
         loop {
             let Some(connection) = hub.connections.get_mut(conn) else { return };
             if connection.broken {

@@ -15,7 +15,6 @@ use crate::event::{CloseReason, Event};
 use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX};
 use crate::listeners::{Listeners, is_out_of_descriptors};
 use crate::sockets;
-use crate::splice::Splicer;
 use crate::timers::mono_ns;
 use crate::timers::{Due, Timers};
 use crate::tls::{Handshakes, Tls};
@@ -61,7 +60,6 @@ pub(crate) struct Hub {
     /// The earliest time at which corked output must be sent.
     corked_until_ns: Option<u64>,
     pub(crate) direct_reads: DirectReads,
-    pub(crate) splicer: Splicer,
     handshakes: Handshakes,
     /// Blocks for decrypted bytes, allocated on first use.
     decrypted: Option<BlockWriter>,
@@ -82,7 +80,6 @@ impl Hub {
             dirty: Vec::new(),
             corked_until_ns: None,
             direct_reads: DirectReads::default(),
-            splicer: Splicer::default(),
             handshakes: Handshakes::default(),
             decrypted: None,
             waker: Waker::new()?,

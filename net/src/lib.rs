@@ -17,7 +17,6 @@ mod low_water;
 mod output;
 mod send_budget;
 mod sockets;
-mod splice;
 mod timers;
 mod tls;
 mod uring;

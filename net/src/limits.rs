@@ -47,8 +47,6 @@ pub(crate) const ENCRYPT_BYTES_MAX: usize = 64 << 10;
 /// Maximum bytes sent per turn (`send_budget.rs`). The kernel copies them, and on loopback also delivers
 /// them, inside the system call. Connections with small output are exempt.
 pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 256 << 10;
-/// The same for frozen bytes, which cost a quarter as much.
-pub(crate) const SPLICE_BYTES_PER_TURN_MAX: usize = 1 << 20;
 /// Output up to this size is small, and goes out in one send unless the peer is slow.
 pub(crate) const SEND_SMALL_BYTES_MAX: usize = 128 << 10;
 /// A send of up to this size is written in full, whatever the peer's window, provided that the peer

@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use crate::limits::{
     ENCRYPT_BYTES_MAX, OUTPUT_KEEP_BYTES_MAX, OUTPUT_PIECE_BYTES, SEND_PIECES_MAX,
-    SEND_TINY_BYTES_MAX,
 };
 use crate::tls::Tls;
 
@@ -30,15 +29,13 @@ pub type SharedBytes = Arc<dyn AsRef<[u8]> + Send + Sync>;
 enum Piece {
     Copied(Vec<u8>),
     Shared(SharedBytes),
-    /// Shared bytes that the kernel may reference for ever (`splice.rs`).
-    Frozen(SharedBytes),
 }
 
 impl Piece {
     fn bytes(&self) -> &[u8] {
         match self {
             Piece::Copied(bytes) => bytes,
-            Piece::Shared(shared) | Piece::Frozen(shared) => (**shared).as_ref(),
+            Piece::Shared(shared) => (**shared).as_ref(),
         }
     }
 }
@@ -104,23 +101,14 @@ pub(crate) struct Output {
 impl Output {
     /// Appends shared bytes to the queue.
     pub(crate) fn push_shared(&mut self, bytes: SharedBytes) {
-        self.push_reference(Piece::Shared(bytes));
-    }
-
-    /// Appends frozen bytes to the queue.
-    pub(crate) fn push_frozen(&mut self, bytes: SharedBytes) {
-        self.push_reference(Piece::Frozen(bytes));
-    }
-
-    fn push_reference(&mut self, piece: Piece) {
-        let len = piece.bytes().len();
+        let len = (*bytes).as_ref().len();
         if len == 0 {
             return;
         }
         self.queued_to_piece();
         let pieces = self.pieces.get_or_insert_default();
         pieces.shared_bytes += len;
-        pieces.queue.push_back(piece);
+        pieces.queue.push_back(Piece::Shared(bytes));
     }
 
     /// Appends owned bytes to the queue.
@@ -161,26 +149,6 @@ impl Output {
         pieces.copied_bytes += copied.len();
         pieces.capacity_bytes += copied.capacity();
         pieces.queue.push_back(Piece::Copied(copied));
-    }
-
-    /// Whether it may have frozen bytes.
-    #[inline]
-    pub(crate) fn has_pieces(&self) -> bool {
-        self.pieces.is_some()
-    }
-
-    /// The next bytes to send, if they are a short header or none, followed by frozen bytes.
-    pub(crate) fn next_frozen(&self) -> Option<(&[u8], &[u8])> {
-        let Pieces { queue, front_sent, .. } =
-            &**self.pieces.as_ref().filter(|_| self.in_flight.is_empty())?;
-        let front = &queue.front()?.bytes()[*front_sent..];
-        match (&queue[0], queue.get(1)) {
-            (Piece::Frozen(_), _) => Some((&[], front)),
-            (_, Some(next @ Piece::Frozen(_))) if front.len() <= SEND_TINY_BYTES_MAX => {
-                Some((front, next.bytes()))
-            }
-            _ => None,
-        }
     }
 
     /// Stages up to `bytes_max` bytes to send next. Call again only after `advance`, or if no send
@@ -262,7 +230,7 @@ impl Output {
             let consumed = left.min(count);
             match front {
                 Piece::Copied(_) => pieces.copied_bytes -= consumed,
-                Piece::Shared(_) | Piece::Frozen(_) => pieces.shared_bytes -= consumed,
+                Piece::Shared(_) => pieces.shared_bytes -= consumed,
             }
             count -= consumed;
             pieces.front_sent += consumed;

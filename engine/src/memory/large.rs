@@ -5,10 +5,10 @@
 //! value is immutable. After a value is replaced or removed, its memory is freed incrementally once
 //! it is no longer pinned. Several keys, also of different engines, may store the same value.
 
-use core::ops::{Deref, Range, RangeInclusive};
+use core::ops::{Deref, Range};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -35,11 +35,6 @@ const RETIRED_KEPT_MAX: usize = 256;
 const SAMPLE_ENTRIES_MAX: usize = 64;
 /// How much of a reused mapping is prefetched.
 const PREFETCHED_LEN_MAX: usize = 512 << 10;
-/// The lengths of values that can be frozen. A shorter one takes less time to copy than to splice. For a
-/// longer one, the copy for its first edit would stall its shard.
-const FROZEN_LENS: RangeInclusive<usize> = 128 << 10..=8 << 20;
-/// An overwrite cannot reuse a frozen value's pages. New ones cost about as much as the copies of four sends.
-const SENDS_TO_FREEZE: u8 = 5;
 
 /// A value in its own mapping.
 #[derive(Debug)]
@@ -55,9 +50,6 @@ pub struct LargeValue {
     /// The records that store it, and the queues in which it waits to be freed. Only its last owner
     /// queues it, because two queues would wait for each other's reference for ever.
     owners: AtomicUsize,
-    was_edited: bool,
-    /// Counts up to `SENDS_TO_FREEZE`.
-    sends: AtomicU8,
 }
 
 impl Deref for LargeValue {
@@ -88,8 +80,8 @@ impl LargeValue {
             }
             None => (Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?, 0),
         };
-        let (written, owners, was_edited, sends) = Default::default();
-        let mut value = Self { mapping, start, len, written, reused, owners, was_edited, sends };
+        let (written, owners) = Default::default();
+        let mut value = Self { mapping, start, len, written, reused, owners };
         value.remap(mapped)?;
         value.mapping.prefetch_pages(value.reused.min(PREFETCHED_LEN_MAX));
         Ok(value)
@@ -113,26 +105,6 @@ impl LargeValue {
     /// The most memory that the value can take.
     pub fn mapped_len(&self) -> usize {
         self.mapping.len()
-    }
-
-    /// Call it for each send that could reference the value's pages instead of copying them. Returns
-    /// whether it may, because they will never change.
-    ///
-    /// The next value then needs fresh pages, and an edit needs a copy. So this freezes only a value that is
-    /// sent repeatedly and has never been edited.
-    pub fn freeze_for_send(&self) -> bool {
-        if self.was_edited || !FROZEN_LENS.contains(&self.len) {
-            return false;
-        }
-        // A writer sees this, because it first waits for the sender to drop its reference.
-        let count = |sends| (sends < SENDS_TO_FREEZE).then(|| sends + 1);
-        let _ = self.sends.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
-        self.is_frozen()
-    }
-
-    /// Whether sockets may reference its pages, which are then never written or reused, only unmapped.
-    fn is_frozen(&self) -> bool {
-        self.sends.load(Ordering::Relaxed) == SENDS_TO_FREEZE
     }
 
     /// The bytes by which the mapping grows if the value grows to `len`.
@@ -192,8 +164,6 @@ impl LargeValue {
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        assert!(!self.is_frozen(), "a frozen value is edited in a copy");
-        self.was_edited = true;
         let (start, end) = (self.start, self.start + self.len);
         self.written = self.written.max(end);
         &mut self.mapping.bytes_mut()[start..end]
@@ -242,8 +212,7 @@ impl LargeValue {
     /// Like [`LargeValue::shrink`], unless all of its mapping can become a spare one.
     fn recycle(self, len_max: usize) -> (usize, Option<Self>) {
         let mapped = self.mapped_len();
-        let unwanted =
-            if self.is_frozen() { Some(self.mapping) } else { spare::keep(self.mapping) };
+        let unwanted = spare::keep(self.mapping);
         unwanted.map_or((mapped, None), |mapping| Self { mapping, ..self }.shrink(len_max))
     }
 }
@@ -547,7 +516,7 @@ impl LargeValues {
         Some(collection)
     }
 
-    /// Extends a string to `len` bytes, and returns them. A pinned or frozen one is replaced by a copy.
+    /// Extends a string to `len` bytes, and returns them. A pinned one is replaced by a copy.
     pub(crate) fn grow_unshared(
         &mut self,
         number: u32,
@@ -556,7 +525,7 @@ impl LargeValues {
         let Entry { value, account, counted_bytes, .. } = &mut self.stored[number as usize];
         let Some(OutOfLine::Value(value)) = value else { unreachable!("only strings are patched") };
         let before = value.mapped_len() as u64;
-        if Arc::get_mut(value).is_none_or(|it| it.is_frozen()) {
+        if Arc::get_mut(value).is_none() {
             let copy =
                 LargeValue { owners: AtomicUsize::new(1), ..LargeValue::copied(value, len)? };
             let original = core::mem::replace(value, Arc::new(copy));

@@ -198,26 +198,6 @@ fn values_that_fit_a_record_leave_enough_mappings_for_longer_ones() {
 }
 
 #[test]
-fn a_value_is_frozen_by_repeated_sends_and_then_edited_in_a_copy() {
-    let mut engine = engine(32 << 20, None, ());
-    let name = key(&support::hasher(), 0, b"big");
-    let sends = |engine: &mut Engine<()>| [(); 6].map(|()| pin(engine, b"big").freeze_for_send());
-    set(&mut engine, b"big", 1, (128 << 10) - 1);
-    assert_eq!(sends(&mut engine), [false; 6], "a short value is copied");
-    set(&mut engine, b"big", 1, LEN);
-    assert_eq!(sends(&mut engine), [false, false, false, false, true, true]);
-    let frozen = pin(&mut engine, b"big").as_ptr();
-    assert_eq!(engine.set_range(&name, 0, b"x", 0, START_MS), Ok(LEN));
-    let copy = pin(&mut engine, b"big").as_ptr();
-    assert_ne!(copy, frozen);
-    assert_eq!(sends(&mut engine), [false; 6]);
-    assert_eq!(engine.set_range(&name, 1, b"y", 0, START_MS), Ok(LEN));
-    assert_eq!(pin(&mut engine, b"big").as_ptr(), copy, "only the first edit copies");
-    while engine.maintain(START_MS, 10).more {}
-    assert_eq!((engine.stats().large_bytes, engine.pinned_bytes()), (LEN as u64, 0));
-}
-
-#[test]
 fn large_values_evict_and_are_evicted_within_the_limit() {
     let mut engine = engine(32 << 20, None, ());
     for number in 0..40_000_u32 {

@@ -315,9 +315,6 @@ impl UringDriver {
             connection.output.discard_all();
         }
         let nonblocking = mode == SendMode::NonBlocking;
-        if connection.output.has_pieces() && nonblocking {
-            hub.splicer.send(connection);
-        }
         let unsent_len = connection.output.unsent_bytes();
         let bytes_max = match mode {
             SendMode::NonBlocking => self.send_budget.bytes_max(unsent_len),

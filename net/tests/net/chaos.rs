@@ -201,14 +201,6 @@ impl Chaos {
             2..10 => return self.driver.pause(conn),
             10..22 => return self.driver.resume(conn),
             22..25 => return self.driver.expect_long_input(conn, 1),
-            52.. => {
-                // A socket may reference the bytes after the driver has dropped them, so they are static.
-                let frozen = &STREAM[end.queued..][..len];
-                if self.driver.send_frozen(conn, Arc::new(frozen)) {
-                    end.queued += len;
-                }
-                return;
-            }
             25..32 => {
                 let sent = bytes(end.queued, len);
                 let (first, second) = sent.split_at(len / 3);

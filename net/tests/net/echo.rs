@@ -156,8 +156,7 @@ fn shared_pieces_stay_in_order() {
         for round in 0..40_u8 {
             let header = vec![round; round as usize];
             rig.driver.output(conn).unwrap().extend_from_slice(&header);
-            let send = if round % 3 == 0 { Driver::send_shared } else { Driver::send_frozen };
-            assert!(send(&mut rig.driver, conn, value.clone()));
+            assert!(rig.driver.send_shared(conn, value.clone()));
             expected.extend_from_slice(&header);
             expected.extend_from_slice(&value);
         }
@@ -175,24 +174,6 @@ fn shared_pieces_stay_in_order() {
         });
         assert_eq!(rig.seen(conn).sent, 1, "one backlog, one report");
         reading.join().unwrap();
-    });
-}
-
-#[test]
-fn a_socket_references_frozen_bytes_instead_of_copying_them() {
-    for_each_backend(|choice| {
-        let mut rig = Rig::new(choice);
-        let (mut client, conn) = rig.pair();
-        let value = Arc::new(vec![1_u8; 10_000]);
-        rig.driver.output(conn).unwrap().extend_from_slice(b"head");
-        assert!(rig.driver.can_splice(conn) && rig.driver.send_frozen(conn, value.clone()));
-        rig.until("all is sent", |_| Arc::strong_count(&value) == 1);
-        // This breaks the contract, which is the only way to see the difference.
-        let mut value = Arc::into_inner(value).unwrap();
-        value.fill(2);
-        let mut got = vec![0; 4 + value.len()];
-        client.read_exact(&mut got).unwrap();
-        assert!(got == [b"head", &value[..]].concat());
     });
 }
 

@@ -9,12 +9,10 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::rig::{Rig, for_each_backend, pattern};
-use velodrome_net::{ConnId, Driver, DriverChoice, Event, SharedBytes, Wait, mono_ns};
+use velodrome_net::{ConnId, DriverChoice, Event, Wait, mono_ns};
 
 /// Maximum bytes sent per turn.
 const SEND_BUDGET_BYTES: usize = 256 << 10;
-/// Further frozen bytes per turn.
-const SPLICE_BUDGET_BYTES: usize = 1 << 20;
 /// Maximum bytes received per turn. A turn may exceed it by up to a block.
 const RECEIVE_BUDGET_BYTES: usize = 512 << 10;
 /// Additional bytes per socket from a send that waited for it to become writable.
@@ -22,11 +20,6 @@ const BLOCKING_SEND_BYTES: usize = 128 << 10;
 
 #[test]
 fn a_turn_limits_bulk_output_and_sends_all_small_output() {
-    check_bulk_output(Driver::send_shared, SEND_BUDGET_BYTES);
-    check_bulk_output(Driver::send_frozen, SEND_BUDGET_BYTES + SPLICE_BUDGET_BYTES);
-}
-
-fn check_bulk_output(send: fn(&mut Driver, ConnId, SharedBytes) -> bool, budget_bytes: usize) {
     for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let value = Arc::new(pattern(4 << 20, 7));
@@ -36,7 +29,7 @@ fn check_bulk_output(send: fn(&mut Driver, ConnId, SharedBytes) -> bool, budget_
             .iter()
             .map(|(client, conn)| {
                 let (mut client, expected) = (client.try_clone().unwrap(), value.clone());
-                assert!(send(&mut rig.driver, *conn, value.clone()));
+                assert!(rig.driver.send_shared(*conn, value.clone()));
                 thread::spawn(move || {
                     let mut got = vec![0; expected.len()];
                     client.read_exact(&mut got).unwrap();
@@ -53,7 +46,7 @@ fn check_bulk_output(send: fn(&mut Driver, ConnId, SharedBytes) -> bool, budget_
             turn_without_timeout(&mut rig);
             let now = sent(&rig);
             let moved = now.iter().sum::<usize>() - before.iter().sum::<usize>();
-            let bound = budget_bytes + long.len() * BLOCKING_SEND_BYTES;
+            let bound = SEND_BUDGET_BYTES + long.len() * BLOCKING_SEND_BYTES;
             assert!(moved <= bound, "{moved} bytes in one turn");
             assert_eq!(rig.driver.unsent_bytes(short.1), 0, "small output is not delayed");
             before = now;

@@ -121,8 +121,7 @@ fn large_values_are_encrypted_incrementally_and_in_order() {
         for round in 0..20_u8 {
             let header = vec![round; usize::from(round)];
             rig.driver.output(conn).unwrap().extend_from_slice(&header);
-            let send = if round % 2 == 0 { Driver::send_shared } else { Driver::send_frozen };
-            assert!(send(&mut rig.driver, conn, value.clone()));
+            assert!(rig.driver.send_shared(conn, value.clone()));
             expected.extend_from_slice(&header);
             expected.extend_from_slice(&value);
         }

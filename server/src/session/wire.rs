@@ -151,10 +151,7 @@ impl Wire for Driver {
     }
 
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>) {
-        match self.can_splice(conn) && value.freeze_for_send() {
-            true => self.send_frozen(conn, value),
-            false => Driver::send_shared(self, conn, value),
-        };
+        Driver::send_shared(self, conn, value);
     }
 
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>) {
