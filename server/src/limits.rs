@@ -1,5 +1,6 @@
 //! The limits of the server, each with its unit in its name.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use velodrome_monitoring::sample::IDLE_PUBLISH_MS;
@@ -422,6 +423,18 @@ pub(crate) const OUTPUT_BYTES_PER_TURN_MAX: usize = 4 << 20;
 
 /// The maximum expected size of all outstanding replies from other shards.
 pub(crate) const REPLY_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
+
+/// A read whose result is expected to have this size reserves client memory (`shard/results.rs`).
+pub(crate) const LARGE_RESULT_BYTES: usize = 32 << 10;
+/// The bounds of what it expects for each key. The lower limits the keys in flight before any value is known.
+pub(crate) const RESULT_BYTES_PER_KEY: RangeInclusive<usize> = 2 << 10..=256 << 10;
+/// Clients with up to this multiple of the expected size count as having such a result.
+pub(crate) const RESULT_ERROR_FACTOR: usize = 8;
+/// What one shard reserves at most, and for how long.
+pub(crate) const RESULTS_RESERVED_BYTES_MAX: usize = 16 << 20;
+pub(crate) const RESULT_RESERVATION_MS_MAX: u64 = 1_000;
+/// Reads that wait for memory and are tried again in one turn.
+pub(crate) const RESULTS_RESUMED_MAX: usize = 16;
 
 /// Requests to other shards that may always be in flight, however large their replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;

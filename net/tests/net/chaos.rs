@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::rig::{driver, for_each_backend, local_addr};
@@ -20,9 +20,6 @@ use velodrome_net::{
 
 const PEERS_MAX: usize = 24;
 const STEPS: usize = 3000;
-
-/// The start of every stream, longer than any that is sent.
-static STREAM: LazyLock<Vec<u8>> = LazyLock::new(|| bytes(0, 4 << 20));
 
 #[test]
 fn nothing_is_lost_duplicated_or_leaked() {

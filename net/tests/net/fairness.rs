@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::rig::{Rig, for_each_backend, pattern};
-use velodrome_net::{ConnId, DriverChoice, Event, Wait, mono_ns};
+use velodrome_net::{DriverChoice, Event, Wait, mono_ns};
 
 /// Maximum bytes sent per turn.
 const SEND_BUDGET_BYTES: usize = 256 << 10;

@@ -8,7 +8,7 @@ use std::thread;
 use crate::rig::{Rig, client, for_each_backend, pattern};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
-use velodrome_net::{CloseReason, Driver, Limits, Wait, mono_ns};
+use velodrome_net::{CloseReason, Limits, Wait, mono_ns};
 
 type Client = StreamOwned<ClientConnection, TcpStream>;
 

@@ -30,6 +30,7 @@ use crate::mail::records::Records;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
+use crate::mail::waiting::Waited;
 use crate::pubsub::Publication;
 use crate::tracking::{Invalidation, SharedBytes};
 
@@ -567,7 +568,7 @@ pub(crate) struct MessageBatch {
     /// The clients whose scripts or `EXEC` are among the requests.
     #[serde(skip)]
     pub(crate) clients: Vec<Arc<Client>>,
-    /// Those of the sender, if that is another node and takes records.
+    /// Those of the sender, if that is another node.
     #[serde(skip)]
     pub(crate) thresholds: Option<Thresholds>,
     pub(crate) reply_spans: Vec<ReplySpan>,
@@ -581,6 +582,9 @@ pub(crate) struct MessageBatch {
     /// When the requests were queued. Not sent to other nodes, whose clocks differ.
     #[serde(skip)]
     pub(crate) queued_ns: u64,
+    /// How long its only request has waited for stores.
+    #[serde(skip)]
+    pub(crate) waited: Waited,
     #[serde(skip)]
     replies_taken: usize,
     #[serde(skip)]
@@ -791,6 +795,6 @@ impl MessageBatch {
         (self.reply_bytes_taken, self.requests_taken, self.replies_taken) = (0, 0, 0);
         self.entries.clear();
         self.clients.clear();
-        self.has_store_message = false;
+        (self.has_store_message, self.waited) = Default::default();
     }
 }

@@ -18,6 +18,7 @@ use crate::mail::batch::{Caller, Ticket, TransactionBatch, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, Rollback};
+use crate::mail::waiting::Waited;
 
 /// Locks for a shard of another node to take, and operations to run under them.
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,9 +68,8 @@ pub(crate) struct Read {
     pub(crate) args: ArgumentBuffer,
     /// Only the version is wanted.
     pub(crate) is_validation: bool,
-    /// How often it has waited for a store.
     #[serde(skip)]
-    pub(crate) retries: usize,
+    pub(crate) waited: Waited,
 }
 
 /// The cluster revision, the sum of some keys' slot versions, and how many of the keys exist. Within a

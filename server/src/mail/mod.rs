@@ -4,7 +4,6 @@
 pub(crate) mod batch;
 pub(crate) mod client;
 pub(crate) mod deferred;
-pub(crate) mod delayed;
 pub(crate) mod distributed;
 pub(crate) mod event;
 pub(crate) mod groups;
@@ -21,6 +20,7 @@ pub(crate) mod remote;
 pub(crate) mod replication;
 pub(crate) mod routes;
 pub(crate) mod step;
+pub(crate) mod waiting;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -29,11 +29,11 @@ use velodrome_transactions::Position;
 
 use crate::allocator::mimalloc::RemoteFrees;
 use crate::mail::batch::MessageBatch;
-use crate::mail::delayed::DelayedRequests;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;
 use crate::mail::pool::BatchPool;
 use crate::mail::records::RemoteRecords;
+use crate::mail::waiting::Waiting;
 
 /// A batch that has been received.
 #[derive(Debug)]
@@ -63,9 +63,7 @@ pub(crate) struct Mail {
     pub(crate) remote: Vec<Delivery>,
     /// Those that have arrived here for other shards of this node.
     pub(crate) for_stores: Vec<(u16, Delivery)>,
-    /// Requests of other nodes that wait for a busy store, each with the shard that owns it.
-    pub(crate) postponed: Vec<(u16, Delivery)>,
-    pub(crate) delayed: DelayedRequests,
+    pub(crate) waiting: Waiting,
     pub(crate) records: RemoteRecords,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.
@@ -82,17 +80,11 @@ impl Mail {
         Self { outbox: Outbox::new(shards), pool: BatchPool::new(id, shards), ..Self::default() }
     }
 
-    /// Delivers the postponed requests again that wait for these shards.
-    pub(crate) fn resume_postponed(&mut self, is_due: impl Fn(u16) -> bool) {
-        let due = self.postponed.extract_if(.., |(shard, _)| is_due(*shard));
-        self.remote.extend(due.map(|(_, delivery)| delivery));
-    }
-
-    /// Delivers the delayed requests again, before all later ones.
+    /// Delivers the restricted requests of other nodes again, before all later ones.
     #[cold]
-    pub(crate) fn resume_delayed(&mut self, is_delaying: bool) {
+    pub(crate) fn resume_restricted(&mut self, is_in_force: bool) {
         if self.undelivered.is_empty() {
-            let due = self.delayed.take(is_delaying).into_iter();
+            let due = self.waiting.take_restricted(is_in_force).into_iter();
             self.remote
                 .splice(..0, due.map(|(from, batch)| Delivery { from, position: None, batch }));
         }
@@ -103,9 +95,8 @@ impl Mail {
         let stays = |delivery: &Delivery| !addresses.contains(&delivery.from);
         self.undelivered.retain(stays);
         self.remote.retain(stays);
-        self.delayed.discard_from(addresses);
+        self.waiting.discard_from(addresses);
         self.for_stores.retain(|(_, delivery)| stays(delivery));
-        self.postponed.retain(|(_, delivery)| stays(delivery));
     }
 
     /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes

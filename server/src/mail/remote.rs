@@ -28,6 +28,36 @@ use crate::tracking::Invalidation;
 const CLIENT_BITS: u32 = 48;
 const _: () = assert!(CORES_MAX <= 1 << u8::BITS, "a core travels as one byte");
 
+/// Matches the messages that never leave their node.
+macro_rules! never_sent {
+    () => {
+        Message::Retired0(_)
+            | Message::Retired1(_)
+            | Message::Retired2(_)
+            | Message::Retired5(_)
+            | Message::Retired28(_)
+            | Message::Step(_)
+            | Message::StepResults(_)
+            | Message::End { .. }
+            | Message::OnConnection { .. }
+            | Message::Park(_)
+            | Message::Claim { .. }
+            | Message::Release { .. }
+            | Message::LongReply { .. }
+            | Message::Monitor(_)
+            | Message::Published { .. }
+            | Message::RedirectInvalidation { .. }
+            | Message::RedirectBroken { .. }
+            | Message::Adopt { .. }
+            | Message::Routes(_)
+            | Message::Remote { .. }
+            | Message::NodeLost(_)
+            | Message::QuotaRequest(_)
+            | Message::QuotaGrant(_)
+            | Message::MemoryRequest
+    };
+}
+
 /// A part of a batch that may have large values, or times of the sender's clock.
 pub(crate) enum Carrier<'a> {
     /// `is_appended` to the log of one group, whose store can look up prepared values.
@@ -137,8 +167,10 @@ impl MessageBatch {
         for entry in &mut self.entries {
             match entry {
                 BatchEntry::Message(message) => visit_message(message, &mut visit),
-                BatchEntry::SingleReply { tail: Some(reply), .. } => visit(Carrier::Reply(reply)),
-                _ => {}
+                BatchEntry::SingleReply { tail, .. } => {
+                    tail.iter_mut().map(Carrier::Reply).for_each(&mut visit)
+                }
+                BatchEntry::Requests(_) | BatchEntry::Replies { .. } => {}
             }
         }
     }
@@ -155,9 +187,43 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
                 }
             }
         }
-        Message::Fetched { item: Some(item), .. } => visit(Carrier::Item(item)),
-        Message::RemoteStep(RemoteStep { now_ms: Some(ms), .. }) => visit(Carrier::Clock(ms)),
-        _ => {}
+        Message::Fetched { item, .. } => item.iter_mut().map(Carrier::Item).for_each(&mut *visit),
+        Message::RemoteStep(step) => {
+            step.now_ms.iter_mut().map(Carrier::Clock).for_each(&mut *visit)
+        }
+        // These have no time, or one that only their sender interprets, apart from the operations below.
+        Message::Run { .. }
+        | Message::Unwatch { .. }
+        | Message::MemoryShortage { .. }
+        | Message::Publish { .. }
+        | Message::Invalidate { .. }
+        | Message::StopTracking { .. }
+        | Message::TrackPrefixes { .. }
+        | Message::Clock { .. }
+        | Message::LeaseRequest { .. }
+        | Message::LeaseGrant { .. }
+        | Message::Block { .. }
+        | Message::Unblock { .. }
+        | Message::KeyReady { .. }
+        | Message::Slice { .. }
+        | Message::LockShards { .. }
+        | Message::StepEnded { .. }
+        | Message::Commit { .. }
+        | Message::Finish { .. }
+        | Message::Probe { .. }
+        | Message::HasSubscribers { .. }
+        | Message::NoSubscribers { .. }
+        | Message::Referral { .. }
+        | Message::Script { .. }
+        | Message::Client { .. }
+        | Message::Thresholds { .. }
+        | Message::Records { .. }
+        | Message::Cores { .. }
+        | Message::Accesses { .. }
+        | Message::Fsync { .. }
+        | Message::Fsynced { .. }
+        | Message::Read { .. }
+        | never_sent!() => {}
     }
     for op in operations_of(message).into_iter().flat_map(|batch| &mut batch.ops) {
         if let OpKind::Put(item) = &mut op.kind {
@@ -246,31 +312,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::Fsynced { .. }
         | Message::Accesses(_)
         | Message::Thresholds(_) => {}
-        // These never leave their node.
-        Message::Retired0(_)
-        | Message::Retired1(_)
-        | Message::Retired2(_)
-        | Message::Retired5(_)
-        | Message::Retired28(_)
-        | Message::Step(_)
-        | Message::StepResults(_)
-        | Message::End { .. }
-        | Message::OnConnection { .. }
-        | Message::Park(_)
-        | Message::Claim { .. }
-        | Message::Release { .. }
-        | Message::LongReply { .. }
-        | Message::Monitor(_)
-        | Message::Published { .. }
-        | Message::RedirectInvalidation { .. }
-        | Message::RedirectBroken { .. }
-        | Message::Adopt { .. }
-        | Message::Routes(_)
-        | Message::Remote { .. }
-        | Message::NodeLost(_)
-        | Message::QuotaRequest(_)
-        | Message::QuotaGrant(_)
-        | Message::MemoryRequest => return false,
+        never_sent!() => return false,
     }
     true
 }

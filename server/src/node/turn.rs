@@ -298,7 +298,7 @@ impl<W: Wire> Turn<W> {
     /// The second phase: runs the requests of this shard's clients.
     pub(crate) fn execute(&mut self) {
         if !self.shard.env.mail.for_stores.is_empty() {
-            self.shard.deliver_to_stores(&mut self.wire);
+            self.shard.deliver_to_stores();
         }
         self.served_connections = self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
@@ -660,7 +660,7 @@ impl<W: Wire> Turn<W> {
 
     /// Does background work such as expiry and eviction, and sets the timers for more of it.
     fn run_maintenance(&mut self) {
-        self.shard.worker.end_pause(&self.shard.env);
+        self.shard.worker.end_pause(&mut self.shard.env);
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
         let more = more | self.survey_heap();
         let snapshot_in_ms = self.shard.store.write_items(&mut self.shard.env, &self.wire);
@@ -730,6 +730,7 @@ impl<W: Wire> Turn<W> {
             let client_bytes = self.shard.client_bytes(&self.wire);
             self.shard.env.client_budget.report_if_changed(client_bytes);
         }
+        self.shard.resume_results(&self.wire);
         self.shard.env.metrics.turns += 1;
         let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());
         if self.shard.env.metrics.turn_times.add(turn_ns) {

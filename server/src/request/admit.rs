@@ -4,8 +4,6 @@
 //! that gets the request looks at itself and its disk too. Locks and replicas have their say where the
 //! keys are.
 
-use std::sync::Arc;
-
 use velodrome_acl::RateLimit;
 use velodrome_commands as commands;
 use velodrome_control::status::JOIN_WAIT_MS_MAX;
@@ -15,15 +13,16 @@ use velodrome_ring::colocation::Slots;
 
 use crate::durability::aof::Backpressure;
 use crate::limits::LARGE_WRITE_BYTES;
-use crate::mail::batch::Request;
-use crate::mail::client::Client;
+use crate::mail::batch::{MessageBatch, Request};
 use crate::mail::packed_exec;
+use crate::mail::waiting::Reason;
 use crate::request::reply::rejection_of;
 use crate::request::serve::client_of;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::parsed::LocatedKey;
+use crate::shard::store::operations::EXCEEDS_REPLICAS;
 use crate::transaction::job::uses_closed;
 
 /// What becomes of a client's request.
@@ -115,9 +114,10 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
     ) -> Verdict {
         if self.env.routes.cluster.is_some()
-            && spec.is_some_and(|spec| self.waits_in_cluster(session, spec, args, key))
+            && let Some(verdict) =
+                spec.and_then(|spec| self.admit_in_cluster(session, spec, args, key))
         {
-            return Verdict::Waits;
+            return verdict;
         }
         let is_unchecked = session.is_unrestricted()
             && session.queued().is_none()
@@ -129,35 +129,42 @@ impl Shard {
         }
     }
 
-    /// Makes a request wait for its connection's earlier ones, or for other large writes.
+    /// Makes a request wait for its connection's earlier ones, or for other large writes. It refuses
+    /// one that is too large for the replicas.
     #[inline(never)]
-    fn waits_in_cluster(
+    fn admit_in_cluster(
         &mut self,
         session: &mut Session,
         spec: &'static Spec,
         args: Args<'_>,
         key: Option<&LocatedKey<'_>>,
-    ) -> bool {
+    ) -> Option<Verdict> {
         let (does, len) = match session.queued() {
             Some(queued) if spec.name == "exec" => (queued.flags, queued.args.len_bytes()),
             Some(_) => (Flags::NONE, 0),
             None => (spec.flags, args.total_len_max()),
         };
+        if self.store.exceeds_replicas(len)
+            && does.contains(flags::DENYOOM)
+            && session.user().is_some()
+        {
+            return Some(Verdict::Refused(Some(spec), CommandError::Static(EXCEEDS_REPLICAS)));
+        }
         let (now_ms, id) = (self.env.ctx.now_ms, (session.conn(), session.replies().next_index()));
         if len >= LARGE_WRITE_BYTES
             && does.contains(flags::WRITE)
             && self.store.replication().has_one_order()
             && !self.env.large_writes.admit(now_ms, id, len as u64)
         {
-            session.delay();
-            return true;
+            self.park(session, Reason::LargeWrites);
+            return Some(Verdict::Waits);
         }
         let waits =
             !keeps_write_order(session, spec, args, key, self.env.routes.slots(session.db()));
         if waits {
             session.wait_for_replies();
         }
-        waits
+        waits.then_some(Verdict::Waits)
     }
 
     #[inline(never)]
@@ -184,7 +191,7 @@ impl Shard {
                 .map(|it| Verdict::Refused(Some(spec), it))
         };
         if matches!(verdict, Some(Verdict::Waits)) {
-            session.delay();
+            self.park(session, Reason::Restriction);
         }
         verdict.unwrap_or(if queues { Verdict::Queues(spec) } else { Verdict::Runs(spec) })
     }
@@ -277,13 +284,13 @@ impl Shard {
     #[cold]
     pub(crate) fn admit_forwarded(
         &mut self,
-        (from, clients): (u16, &[Arc<Client>]),
+        (from, batch): (u16, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
     ) -> bool {
         let (routes, conn) = (&self.env.routes, request.reply_place().0);
-        let verdict = if self.env.mail.delayed.has(from, conn) {
+        let verdict = if self.env.mail.waiting.is_restricted(from, conn) {
             Some(Verdict::Waits)
         } else if routes.is_local(from) || !routes.is_local(routes.shard_of(request.slot)) {
             None
@@ -293,19 +300,21 @@ impl Shard {
                 .then(|| self.unpack(request.caller.db, args))
                 .flatten();
             let knows_busy = !matches!(request.caller.proto, Proto::Memcached(_))
-                && client_of(request, clients).is_none_or(|it| !it.is_http);
+                && client_of(request, batch).is_none_or(|it| !it.is_http);
             self.node_obstacle(spec, command.as_ref(), within.as_deref(), knows_busy)
         };
         let limit = self.env.ctx.result_limit.budget();
         let refused = match verdict {
             None | Some(Verdict::Runs(_) | Verdict::Queues(_)) => return true,
             Some(Verdict::Refused(_, error)) => error,
-            Some(Verdict::Waits) if limit.check(self.env.mail.delayed.memory_bytes()).is_err() => {
+            Some(Verdict::Waits)
+                if limit.check(self.env.mail.waiting.restricted_bytes()).is_err() =>
+            {
                 CommandError::Static(TOO_MANY_DELAYED)
             }
             Some(Verdict::Waits) => {
-                let batch = self.repack((from, clients), request, spec, args);
-                self.env.mail.delayed.push(from, conn, batch);
+                let batch = self.repack((from, batch), request, spec, args);
+                self.env.mail.waiting.push_restricted(from, conn, batch);
                 return false;
             }
         };
@@ -328,7 +337,7 @@ impl Shard {
         self.restricted = self.worker.is_pausing(&self.env)
             || self.store.is_starved(&self.env)
             || self.env.thresholds.is_monitored
-            || !self.env.mail.delayed.is_empty()
+            || self.env.mail.waiting.has_restricted()
             || self.store.aof_backpressure() != Backpressure::Admit
             || self.store.write_error().is_some()
             || self.env.node_state.is_loading()

@@ -11,6 +11,7 @@ use crate::admin::{self, After};
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::Ticket;
 use crate::mail::records::{Counted, Name};
+use crate::mail::waiting::Reason;
 use crate::pubsub::Publication;
 use crate::session::Session;
 use crate::session::output::{flush_replies, push};
@@ -31,7 +32,7 @@ impl Shard {
         if self.postpones(session, command) {
             return session.wait_for_replies();
         } else if self.awaits_publishers(command) {
-            return session.delay();
+            return self.park(session, Reason::Publishers);
         }
         match *command {
             Command::Publish { topic, channel, text } => {

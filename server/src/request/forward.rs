@@ -10,6 +10,7 @@ use crate::admin;
 use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
 use crate::mail::batch::{Caller, ForwardedRequest, Scope, makes_calls};
 use crate::mail::routes::NO_ADDRESS;
+use crate::mail::waiting::Reason;
 use crate::session::Session;
 use crate::session::sent_reads::SentRead;
 use crate::shard::Shard;
@@ -204,7 +205,7 @@ impl Shard {
         let now_ms = self.env.ctx.now_ms;
         let until_ms = now_ms + self.env.node_state.retry_timeout_ms();
         if *session.inbound_mut().waits_until_ms.get_or_insert(until_ms) > now_ms {
-            session.delay();
+            self.park(session, Reason::Primary);
         } else {
             session.inbound_mut().waits_until_ms = None;
             self.reply_with_error(session, UNSERVED);

@@ -10,7 +10,7 @@
 //! | module | job |
 //! |---|---|
 //! | `admit` | whether a request runs, is queued, waits or is refused |
-//! | `plan` | where it runs; acquires its stores |
+//! | `plan` | where it runs, by what the gate (`shard/gate.rs`) permits |
 //! | `step` | runs one command in its stores; the only caller of command code |
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
 //! | `barrier` | sends a transaction whole to the node of its keys; runs it there |
@@ -41,24 +41,22 @@ mod unblock;
 
 use velodrome_acl::audit::is_audited;
 use velodrome_commands as commands;
-use velodrome_config::Consistency;
-use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
 use crate::limits::DIRECT_SEND_MEAN_RECORD_BYTES;
-use crate::mail::batch::Scope;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::{Outcome, is_about_node};
-use crate::request::step::{Step, Stores, get_long_value};
+use crate::request::step::{Step, get_long_value};
+use crate::session::Session;
 use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
-use crate::session::{Options, Session};
 use crate::shard::Shard;
+use crate::shard::gate::Permit;
 use crate::shard::parsed::LocatedKey;
-use crate::transaction::job::{mode_of, slots_of};
+use crate::transaction::job::slots_of;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly
@@ -75,6 +73,12 @@ impl Shard {
         // A SELECT may have run since the key was located.
         let key = key.filter(|key| key.db == session.db());
         match self.admit(session, spec, args, key) {
+            Verdict::Runs(spec)
+                if (self.results.are_large || key.is_none())
+                    && !self.admit_result(session, (spec, args), key.is_some(), wire) =>
+            {
+                return false;
+            }
             Verdict::Runs(spec) => {
                 let is_shown = self.shows_on_arrival(session, spec, args);
                 let outcome = self.run_admitted(session, spec, args, key, wire);
@@ -105,18 +109,17 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> Outcome {
-        let Some(key) = key.filter(|key| {
-            spec.routes_by_key
-                && !session.options().reads_replicas
-                && !self.is_awaited_slot(key.slot)
-        }) else {
+        let Some(key) = key.filter(|key| spec.routes_by_key && !self.is_awaited_slot(key.slot))
+        else {
             return self.decode_and_run(session, spec, args, key, wire);
         };
         match self.plan_key(session, spec, args, key) {
             // Matched by reference: moving the command would read back what was just written, which
             // stalls until all earlier stores, the previous value's included, have reached the cache.
-            Plan::Step(_) => match &spec.decode(args) {
-                Ok(command) => self.step_on_key(session, (spec, command), args, key, wire),
+            Plan::Step(permit) => match &spec.decode(args) {
+                Ok(command) => {
+                    self.step_on_key(session, (spec, command), args, (key, permit), wire)
+                }
                 Err(error) => self.reject_arguments(session, spec, error, wire),
             },
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
@@ -141,8 +144,6 @@ impl Shard {
                 return Outcome::Ran;
             }
         };
-        let is_relaxed = session.options().reads_replicas && spec.flags.contains(flags::READONLY);
-        let chosen = is_relaxed.then(|| self.relax_read(session, &call.command));
         let located;
         let key = match call.command.route() {
             _ if call.is_script() => None,
@@ -156,9 +157,6 @@ impl Shard {
         // The command may delete its own user.
         let auditee = is_audited(spec).then(|| session.client(self.env.id).clone());
         let outcome = self.dispatch(session, &call, key, wire);
-        if let Some(options) = chosen {
-            *session.options_mut() = options;
-        }
         if let Some(client) = auditee.filter(|_| !session.must_retry()) {
             self.audit(&client, spec, call.source);
         }
@@ -173,21 +171,6 @@ impl Shard {
         }
     }
 
-    /// Applies READONLY to the current read, and returns the options that the client has chosen. A
-    /// replica may answer, and one that is listed as such has all keys for `SCAN` and its like.
-    #[cold]
-    fn relax_read(&self, session: &mut Session, command: &Command<'_>) -> Options {
-        let (chosen, node) = (*session.options(), &self.env.node_state);
-        session.options_mut().consistency.get_or_insert(Consistency::One);
-        if chosen.scope == Scope::Node
-            && command.route() == Route::AllShards
-            && node.cluster_topology().is_some_and(|it| it.is_follower(node.node))
-        {
-            session.options_mut().scope = Scope::Cluster;
-        }
-        chosen
-    }
-
     /// Plans and executes any command.
     #[inline(always)]
     fn dispatch(
@@ -199,11 +182,13 @@ impl Shard {
     ) -> Outcome {
         let Call { spec, ref command, args, .. } = *call;
         match self.plan(session, call, key) {
-            Plan::Step(stores) => {
-                self.shed_loans_for(call, stores.only, wire);
+            Plan::Step(permit) => {
+                self.shed_loans_for(call, &permit, wire);
                 match key {
-                    Some(key) => self.step_on_key(session, (spec, command), args, key, wire),
-                    None => self.step(session, (spec, command), None, stores, wire),
+                    Some(key) => {
+                        self.step_on_key(session, (spec, command), args, (key, permit), wire)
+                    }
+                    None => self.step(session, (spec, command), None, permit, wire),
                 }
             }
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
@@ -224,12 +209,11 @@ impl Shard {
         session: &mut Session,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
-        located: &LocatedKey<'_>,
+        (located, permit): (&LocatedKey<'_>, Permit),
         wire: &mut impl Wire,
     ) {
         let LocatedKey { bytes, slot, core: shard, .. } = *located;
-        let Self { env, store, loans, .. } = self;
-        let store = loans.store(store, shard);
+        let (env, store) = self.env_and_store(permit.store(shard));
         let hashed;
         let key = match &located.local_key {
             Some(key) if store.engine().hasher().is_in(key, session.db()) => key,
@@ -242,11 +226,10 @@ impl Shard {
         if commands::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
             return self.forward_long(session, (shard, slot), spec, args);
         }
-        if store.needs_acknowledgement(env, session.options().consistency, spec, slot) {
-            return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
-        }
-        if session.tracking().is_some() || store.names_events() {
-            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        let may_wait = store.records_changes()
+            && (spec.flags.contains(flags::WRITE) || permit.dependency.log.is_some());
+        if may_wait || session.tracking().is_some() || store.names_events() {
+            return self.step(session, (spec, command), Some(key), permit, wire);
         }
         let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
         if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
@@ -263,24 +246,6 @@ impl Shard {
         }
         if store.consumers().waiters.is_touched() {
             self.adopt_touched_keys(shard);
-        }
-    }
-
-    /// Runs a command on one key that the append-only log or replicas may have to confirm.
-    #[inline(never)]
-    fn step_acknowledged(
-        &mut self,
-        session: &mut Session,
-        (spec, command): (&'static Spec, &Command<'_>),
-        args: Args<'_>,
-        (shard, key): (u16, &Key<'_>),
-        wire: &mut impl Wire,
-    ) {
-        let mut stores = Stores::of(shard);
-        match self.depend_on(&mut stores.dependency, &session.caller(), key.slot, mode_of(spec)) {
-            Ok(()) => self.step(session, (spec, command), Some(key), stores, wire),
-            // The store's owner retries or refuses it.
-            Err(_) => self.forward(session, shard, key.slot, spec, args),
         }
     }
 }

@@ -4,7 +4,6 @@
 //! it neither waits nor runs out of memory. This is what redis-py's `pipeline()` sends. Any other
 //! locks all queued and watched slots. Nothing runs unless every watched key is unchanged.
 
-use velodrome_atomics::ShardSet;
 use velodrome_commands as commands;
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -14,13 +13,15 @@ use velodrome_transactions::{Call, Mode, Reply};
 use crate::limits::{INPUT_BYTES_ALWAYS, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX};
 use crate::mail::batch::Caller;
 use crate::mail::packed_exec;
-use crate::request::confirm::{Deferral, Dependency};
+use crate::mail::waiting::Reason;
+use crate::request::confirm::Deferral;
 use crate::request::plan::exceeds_step;
 use crate::request::record::{Outcome, REQUEST_NS};
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::shard::gate::{Access, Needs, Permit, Size};
 use crate::shard::loans::Obstacle;
 use crate::shard::worker::lost_replies::{LOST_RESULT, close_for_lost_result};
 use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node, uses_other_slots};
@@ -84,7 +85,7 @@ impl Shard {
         let command = spec.decode(args);
         let command = command.as_ref().ok();
         if command.is_some_and(|it| self.awaits_publishers(it)) {
-            session.delay();
+            self.park(session, Reason::Publishers);
             return false;
         }
         let slots = self.env.routes.slots(session.db());
@@ -120,13 +121,13 @@ impl Shard {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
         self.count_if_cross_slot(queued.slots());
-        let acquired = match self.is_in_order(session) {
-            true => self.acquire_for_exec((&queued, session.watching()), &session.caller()),
+        let entered = match self.is_in_order(session) {
+            true => self.enter_exec((&queued, session.watching()), &session.caller()),
             false => Err(Obstacle::Other),
         };
-        match acquired {
-            Ok(acquired) => {
-                self.exec_at_once(session, (call.spec, &queued), acquired, wire);
+        match entered {
+            Ok(permit) => {
+                self.exec_at_once(session, (call.spec, &queued), permit, wire);
                 self.worker.clients_mut().keep_queue(queued);
                 return Outcome::Ran;
             }
@@ -156,47 +157,30 @@ impl Shard {
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
 
-    /// Acquires the stores of a transaction that can run at once. Returns those that it may write,
-    /// and what it depends on.
-    fn acquire_for_exec(
+    /// Passes the gate with a transaction that cannot fail or wait.
+    fn enter_exec(
         &mut self,
         (queued, watched): (&MultiQueue, &[(u16, u16)]),
         caller: &Caller,
-    ) -> Result<(ShardSet, Dependency), Obstacle> {
-        let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
+    ) -> Result<Permit, Obstacle> {
+        let (mode, db) = (Mode::of(queued.flags.contains(flags::WRITE)), caller.db);
         if !(self.env.allowed_routes.direct
-            && !(writes && self.store.replication().spans_logs(queued.slots()))
             && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
-            && self.is_self_contained(queued, caller.db))
+            && self.is_self_contained(queued, db))
         {
             return Err(Obstacle::Other);
         }
-        for slot in queued.slots() {
-            shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
-        }
-        for (_, slot) in watched {
-            self.acquire_store_of(*slot, Mode::Shared)?;
-        }
-        let growth_bytes = match queued.may_amplify {
-            true => self.growth_bytes_max(queued, caller.db).ok_or(Obstacle::Other)?,
-            false => 0,
+        let size = |shard: &mut Self, permit| match mode {
+            _ if queued.may_be_long && shard.has_long_command(permit, queued, db) => Size::Long,
+            _ if queued.may_amplify => {
+                shard.growth_bytes_max(permit, queued, db).map_or(Size::Long, Size::Grows)
+            }
+            Mode::Exclusive => Size::Grows(0),
+            Mode::Shared => Size::Atomic,
         };
-        let db = Some(caller.db);
-        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(db, growth_bytes))
-            || queued.may_be_long && self.has_long_command(queued, caller.db)
-        {
-            return Err(Obstacle::Other);
-        }
-        // Each loan may have advanced the position and the clock.
-        let mut dependency = Dependency::default();
-        let watched = watched.iter().map(|(_, slot)| (*slot, Mode::Shared));
-        queued.slots().map(|slot| (slot, Mode::of(writes))).chain(watched).try_for_each(
-            |(slot, mode)| {
-                self.stamp(slot, mode);
-                self.depend_on(&mut dependency, caller, slot, mode)
-            },
-        )?;
-        Ok((if writes { shards } else { ShardSet::default() }, dependency))
+        let watched = watched.iter().map(|(_, slot)| Access::Slot(*slot, Mode::Shared));
+        let accesses = queued.slots().map(|slot| Access::Slot(slot, mode)).chain(watched);
+        self.enter(caller, Needs::of(accesses).sized(size))
     }
 
     /// Whether a transaction is short, needs only its own slots, and has nothing to undo.
@@ -215,11 +199,11 @@ impl Shard {
     /// The most memory that the queued commands take beyond their arguments. `None` if it may be
     /// more than a transaction's overdraft.
     #[inline(never)]
-    fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
+    fn growth_bytes_max(&mut self, permit: Permit, queued: &MultiQueue, db: u8) -> Option<u64> {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
         for command in decoded(queued).filter(commands::may_amplify) {
             let shard = self.env.routes.shard_of_key(db, keys_of(&command).next()?);
-            let engine = self.acquired_store(shard).engine();
+            let engine = self.store_of(permit.store(shard)).engine();
             sum = sum.checked_add(commands::growth_bytes_max(engine, &command, db, now_ms)?)?;
         }
         (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
@@ -227,34 +211,33 @@ impl Shard {
 
     /// Whether a queued command is long with the keys as they are, or may become so.
     #[inline(never)]
-    fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
+    fn has_long_command(&mut self, permit: Permit, queued: &MultiQueue, db: u8) -> bool {
         decoded(queued).filter(commands::may_be_long).any(|command| {
-            let mut owners: ShardSet =
-                keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key)).collect();
+            let owners = keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key));
+            let stores = permit.narrowed(owners);
             queued.may_write() && commands::may_be_long_on_short_value(&command)
-                || owners.any(|shard| self.is_long_in(shard, &command, db))
+                || self.is_long(stores, &command, db)
         })
     }
 
-    /// Runs a transaction in stores that have been acquired, unless a watched key has changed.
+    /// Runs a transaction at once, unless a watched key has changed.
     fn exec_at_once(
         &mut self,
         session: &mut Session,
         (spec, queued): (&'static Spec, &MultiQueue),
-        (written, dependency): (ShardSet, Dependency),
+        permit: Permit,
         wire: &mut impl Wire,
     ) {
-        let is_clean = self.end_watch_at_once(session.watching(), session.id());
+        let is_clean = self.end_watch_at_once(&permit, session.watching(), session.id());
         session.watching_mut().clear();
         let origin = Origin::of(session, self.env.id);
         if !is_clean {
             let aborted = self.abort_exec(queued, &origin);
             return self.send_reply(session, aborted, None, wire);
         }
-        let (results, deferral, is_incomplete) =
-            self.exec_direct(queued, &origin, (written, dependency), wire);
+        let (results, deferral, is_incomplete) = self.exec_direct(queued, &origin, permit, wire);
         self.add_group_times(queued);
-        if is_incomplete && !written.is_empty() {
+        if is_incomplete && queued.flags.contains(flags::WRITE) {
             close_for_lost_result(session, wire);
         }
         if deferral.is_some() {
@@ -273,16 +256,17 @@ impl Shard {
     ) -> Result<(Reply, Option<Deferral>), Obstacle> {
         let queued = self.unpack(origin.caller.db, call.args).ok_or(Obstacle::Other)?;
         let watched: Vec<_> = packed_exec::watched(call.args).collect();
-        let acquired = self.acquire_for_exec((&queued, &watched), &origin.caller)?;
-        if !self.end_watch_at_once(&watched, origin.caller.client) {
+        let permit = self.enter_exec((&queued, &watched), &origin.caller)?;
+        if !self.end_watch_at_once(&permit, &watched, origin.caller.client) {
             return Ok((self.abort_exec(&queued, origin), None));
         }
         let (mut results, deferral, is_incomplete) =
-            self.exec_direct(&queued, origin, acquired, wire);
+            self.exec_direct(&queued, origin, permit, wire);
         self.add_group_times(&queued);
+        let writes = queued.flags.contains(flags::WRITE);
         self.worker.clients_mut().keep_queue(queued);
         self.record_reply(origin.client_shard, call.spec, &results);
-        if is_incomplete && !acquired.0.is_empty() {
+        if is_incomplete && writes {
             results = Reply::of(origin.caller.proto, |out| out.error(LOST_RESULT));
         }
         Ok((results, deferral))
@@ -300,13 +284,14 @@ impl Shard {
         Some(queued).filter(|it| !it.needs_own_node)
     }
 
-    /// Ends a client's watch in stores that have been acquired. Returns whether no key has changed.
+    /// Ends a client's watch. Returns whether no key has changed.
     #[inline]
-    fn end_watch_at_once(&mut self, watched: &[(u16, u16)], client: u64) -> bool {
+    fn end_watch_at_once(&mut self, permit: &Permit, watched: &[(u16, u16)], client: u64) -> bool {
         let mut is_clean = true;
         for (shard, _) in watched {
-            let watch = &mut self.loans.store(&mut self.store, *shard).consumers_mut().watch;
-            is_clean &= watch.clean(client, self.env.ctx.now_ms);
+            let (env, store) = self.env_and_store(permit.store(*shard));
+            let watch = &mut store.consumers_mut().watch;
+            is_clean &= watch.clean(client, env.ctx.now_ms);
             watch.forget(client);
         }
         is_clean

@@ -1,24 +1,25 @@
 //! Where a client's request runs.
 //!
-//! A short command runs as one step if this shard can acquire the stores of its keys: its own, and
-//! those that it can borrow (`shard/loans.rs`). A store that is busy is worth a short wait. Otherwise
-//! the command is forwarded if one shard has all its keys, and is a transaction if not.
+//! A short command runs as one step if the gate permits that (`shard/gate.rs`), at once or after a
+//! short wait. Otherwise the command is forwarded if one shard has all its keys, and is a transaction if not.
 
-use velodrome_atomics::ShardSet;
-use velodrome_commands as commands;
+use std::iter;
+
+use smallvec::SmallVec;
+use velodrome_commands::{self as commands, Engines};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
-use velodrome_transactions::{Call, Mode};
+use velodrome_transactions::Call;
 
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::mail::batch::Caller;
 use crate::planted::Bug;
-use crate::request::step::Stores;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::gate::{Access, Needs, Permit, Reach, Size};
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
@@ -28,8 +29,8 @@ use crate::transaction::job::{
 
 /// How a request runs.
 pub(super) enum Plan {
-    /// At once and without locks. The stores are acquired, and the slots stamped with its position.
-    Step(Stores),
+    /// At once and without locks.
+    Step(Permit),
     /// On the shard of its keys, which may be this one, in the order of the batches.
     Forward {
         shard: u16,
@@ -99,34 +100,27 @@ impl Shard {
     ) -> Plan {
         let (shard, slot) = (key.core, key.slot);
         let is_own = shard == self.env.id;
-        if !(is_own || self.loans.may_borrow()) || !self.is_in_order(session) {
-            return Plan::Forward { shard, slot };
-        }
-        if !is_own && let Err(obstacle) = self.borrow_for_key(shard, args) {
-            let waits = self.postpone(session, obstacle);
-            return if waits { Plan::Wait } else { Plan::Forward { shard, slot } };
-        }
-        let (position, mode) = (self.env.mail.order.current(), mode_of(spec));
-        let store = self.acquired_store(shard);
-        if !store.is_unlocked(slot, mode) {
-            return Plan::Forward { shard, slot };
-        }
-        store.participants().locks.record(slot, mode, position);
-        Plan::Step(Stores::of(shard))
-    }
-
-    #[inline(always)]
-    fn borrow_for_key(&mut self, shard: u16, args: Args<'_>) -> Result<(), Obstacle> {
         // The owner frees memory for a large value, and takes it over without a copy.
-        if args.len() > 2
+        let is_heavy = !is_own
+            && args.len() > 2
             && value_len_of(args) >= HEAVY_VALUE_BYTES
-            && value_len_of(args) > self.store.engine().inline_len_max()
-        {
-            return Err(Obstacle::Other);
+            && value_len_of(args) > self.store.engine().inline_len_max();
+        if is_heavy || !self.is_in_order(session) {
+            return Plan::Forward { shard, slot };
         }
-        self.acquire_store(shard)?;
-        self.loans.contention.count_foreign_keys(1);
-        Ok(())
+        match self
+            .enter(&session.caller(), Needs::of(iter::once(Access::Slot(slot, mode_of(spec)))))
+        {
+            Ok(permit) => {
+                if !is_own {
+                    self.loans.contention.count_foreign_keys(1);
+                }
+                Plan::Step(permit)
+            }
+            Err(obstacle @ Obstacle::Busy(_)) if self.postpone(session, obstacle) => Plan::Wait,
+            // A request on one key has nothing to lose in the queue of a lock.
+            Err(_) => Plan::Forward { shard, slot },
+        }
     }
 
     /// Plans a command on several keys.
@@ -138,141 +132,81 @@ impl Shard {
         }
         let spans_groups =
             spec.flags.contains(flags::WRITE) && self.spans_groups(slots_of(command, slots));
-        if spans_groups && self.store.replication().spans_logs(slots_of(command, slots)) {
-            return Plan::Transaction;
-        }
         let only = self.only_shard_of(session.db(), keys);
         if only.is_some_and(|shard| self.decompresses_much(session.db(), command, shard)) {
             return Plan::Transaction;
         }
-        let acquired = match self.is_in_order(session) {
-            true => self.acquire_for_step(&session.caller(), call, keys, only),
+        let entered = match self.is_in_order(session) {
+            true => self.enter_step(&session.caller(), call, keys, Reach::Any),
             false => Err(Obstacle::Other),
         };
-        match (acquired, only) {
-            (Ok(stores), _) => Plan::Step(stores),
+        match (entered, only) {
+            (Ok(permit), _) => Plan::Step(permit),
             (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
             _ if spans_groups => Plan::Transaction,
-            (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
+            (_, Some(shard))
+                if !(shard == self.env.id
+                    && self.is_long_in(self.own_store(), command, session.db())) =>
+            {
                 Plan::Forward { shard, slot: slots.of(keys.key(0)) }
             }
             _ => Plan::Transaction,
         }
     }
 
-    /// Acquires the stores for another node's command, if it would be a step for a client of this shard.
-    pub(super) fn acquire_for_barrier(
+    /// Passes the gate with a command on several keys, if it is short and has nothing to undo.
+    pub(super) fn enter_step(
         &mut self,
         caller: &Caller,
-        call: &Call<'_>,
+        Call { spec, command, args, .. }: &Call<'_>,
         keys: Keys<'_>,
-    ) -> Result<Stores, Obstacle> {
-        let slots = self.env.routes.slots(caller.db);
-        if exceeds_step(&call.command, keys, slots)
-            || self.may_unblock(caller.proto, call, slots)
-            || call.spec.flags.contains(flags::WRITE)
-                && self.store.replication().spans_logs(slots_of(&call.command, slots))
+        reach: Reach,
+    ) -> Result<Permit, Obstacle> {
+        let (mode, slots, db) = (mode_of(spec), self.env.routes.slots(caller.db), caller.db);
+        let written_bytes = spec.flags.contains(flags::WRITE).then(|| args.lens().sum::<usize>());
+        let may_span_stores = commands::is_bulk(command) || fails_only_at_first_write(command);
+        if keys.len() > KEYS_PER_OP_MAX
+            || !may_span_stores && self.only_shard_of(db, keys).is_none()
         {
             return Err(Obstacle::Other);
         }
-        self.acquire_for_step(caller, call, keys, self.only_shard_of(caller.db, keys))
-    }
-
-    /// Acquires the stores of a command that is short and has nothing to undo. `only` is the shard
-    /// that has all its keys, if there is one.
-    fn acquire_for_step(
-        &mut self,
-        caller: &Caller,
-        call: &Call<'_>,
-        keys: Keys<'_>,
-        only: Option<u16>,
-    ) -> Result<Stores, Obstacle> {
-        let Call { spec, ref command, args, .. } = *call;
-        let (is_own, writes) = (only == Some(self.env.id), spec.flags.contains(flags::WRITE));
-        let written_bytes = if writes { args.lens().sum() } else { 0 };
-        if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
-            || only.is_none() && !commands::is_bulk(command) && !fails_only_at_first_write(command)
-        {
-            return Err(Obstacle::Other);
-        }
-        let (mode, slots) = (mode_of(spec), self.env.routes.slots(caller.db));
-        let mut stores = match only {
-            Some(shard)
-                if self.acquire_store(shard).is_ok()
-                    && self.stamp_if_idle(shard, keys, slots, mode) =>
-            {
-                Stores::of(shard)
+        let slots: SmallVec<[u16; KEYS_PER_OP_MAX]> =
+            keys.iter().map(|(key, _)| slots.of(key)).collect();
+        self.store.replication().prefetch(&self.env, slots.iter().map(|it| (*it, false)), |_| None);
+        let size = |shard: &mut Self, permit: Permit| {
+            let is_long = shard.is_long(permit, command, db)
+                || permit.only() != Some(shard.own_store())
+                    && shard.reads_much(permit, command, db);
+            match written_bytes {
+                _ if is_long => Size::Long,
+                Some(bytes) => Size::Grows(bytes as u64),
+                None => Size::Atomic,
             }
-            _ => Stores::new(only, self.acquire_slots(keys, slots, mode)?),
         };
-        let (all, db) = (stores.all, Some(caller.db));
-        if writes && { all }.any(|it| self.acquired_store(it).is_tight(db, written_bytes as u64))
-            || !is_own && self.reads_much(command, caller.db)
-            || (only.is_some() || matches!(command, Command::PackedKeys { .. })) && { all }
-                .any(|shard| self.is_long_in(shard, command, caller.db))
-        {
-            return Err(Obstacle::Other);
-        }
-        if self.store.is_replicated() {
-            for (key, _) in keys.iter() {
-                self.depend_on(&mut stores.dependency, caller, slots.of(key), mode)?;
-            }
-        }
-        Ok(stores)
-    }
-
-    /// Acquires the stores of keys whose slots are unlocked, and stamps those.
-    fn acquire_slots(
-        &mut self,
-        keys: Keys<'_>,
-        slots: Slots,
-        mode: Mode,
-    ) -> Result<ShardSet, Obstacle> {
-        let (mut all, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
-        for (entry, (key, _)) in all.iter_mut().zip(keys.iter()) {
-            *entry = slots.of(key);
-            shards.insert(self.acquire_store_of(*entry, mode)?);
-        }
-        let used = all[..keys.len()].iter().map(|slot| (*slot, false));
-        self.store.replication().prefetch(&self.env, used, |_| None);
-        // Each loan may have advanced the position.
-        all[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
-        Ok(shards)
-    }
-
-    /// Stamps the slots of keys in one store, unless that has locks.
-    fn stamp_if_idle(&mut self, shard: u16, keys: Keys<'_>, slots: Slots, mode: Mode) -> bool {
-        let position = self.env.mail.order.current();
-        let locks = &mut self.acquired_store(shard).participants().locks;
-        if locks.is_idle() {
-            keys.iter().for_each(|(key, _)| locks.record(slots.of(key), mode, position));
-        }
-        locks.is_idle()
+        let reach = if written_bytes < Some(HEAVY_VALUE_BYTES) { reach } else { Reach::Own };
+        let needs = Needs::of(slots.iter().map(|slot| Access::Slot(*slot, mode)));
+        self.enter(caller, needs.within(reach).sized(size))
     }
 
     /// Plans a blocking command. If one of its keys has something to consume, it runs like its
     /// non-blocking form, whereas a transaction would copy pages for its undo log.
     pub(super) fn plan_pop(&mut self, session: &Session, call: &Call<'_>) -> Plan {
         let slots = self.env.routes.slots(session.db());
-        let keys = commands::blocking_keys(&call.command).filter(|keys| {
-            self.is_in_order(session)
-                && keys.len() <= KEYS_PER_OP_MAX
-                && !self.store.replication().spans_logs(keys.iter().map(|it| slots.of(it.0)))
-        });
+        let keys = commands::blocking_keys(&call.command).filter(|_| self.is_in_order(session));
         let caller = &session.caller();
-        // Each loan may advance the clock, so all come before the keys are read.
-        let acquire =
-            |keys| self.acquire_for_step(caller, call, keys, self.only_shard_of(caller.db, keys));
-        let Some(Ok(stores)) = keys.map(acquire) else { return Plan::Transaction };
+        let entered = keys.map(|keys| self.enter_step(caller, call, keys, Reach::Any));
+        let Some(Ok(permit)) = entered else { return Plan::Transaction };
         let ctx = self.env.context_of(caller);
         // Only the command knows what to make of an empty stream, or of a key of another type.
         let mut blocks =
-            !(stores.dependency.is_doubtful() || matches!(call.command, Command::ReadStreams(_)));
+            !(permit.dependency.is_doubtful || matches!(call.command, Command::ReadStreams(_)));
+        let engines = self.engines_of(&permit);
         for (key, condition) in commands::wait_conditions(&call.command) {
-            let engine = self.acquired_store(self.env.routes.shard_of(slots.of(key))).engine();
-            let key = engine.hasher().key(session.db(), slots.of(key), key);
+            let slot = slots.of(key);
+            let engine = engines.of(slot);
+            let key = engine.hasher().key(session.db(), slot, key);
             if condition.is_consuming() && condition.available(engine, &key, &ctx) > 0 {
-                return Plan::Step(stores);
+                return Plan::Step(permit);
             }
             blocks &= engine.peek(&key, ctx.now_ms).is_none();
         }
@@ -284,14 +218,14 @@ impl Shard {
     pub(super) fn shed_loans_for(
         &mut self,
         call: &Call<'_>,
-        only: Option<u16>,
+        permit: &Permit,
         wire: &mut impl Wire,
     ) {
-        if let Some(shard) = only.filter(|_| self.loans.has_any())
+        if let Some(at) = permit.only().filter(|_| self.loans.has_any())
             && !commands::is_bulk(&call.command)
             && !self.env.metrics.command_times.is_fast(call.spec, call.args)
         {
-            self.shed_loans(shard, wire);
+            self.shed_loans(at.shard(), wire);
         }
     }
 
@@ -316,7 +250,7 @@ impl Shard {
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.
-    fn may_unblock(&self, proto: Proto, call: &Call<'_>, slots: Slots) -> bool {
+    pub(super) fn may_unblock(&self, proto: Proto, call: &Call<'_>, slots: Slots) -> bool {
         self.has_awaited_slots
             && call.spec.flags.contains(flags::WRITE)
             && !matches!(proto, Proto::Memcached(_))
@@ -324,9 +258,9 @@ impl Shard {
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.
-    fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
+    fn reads_much(&mut self, permit: Permit, command: &Command<'_>, db: u8) -> bool {
         let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
-        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
+        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.engines_of(&permit));
         commands::has_long_values(stores)
             && commands::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
     }

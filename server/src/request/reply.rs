@@ -31,7 +31,7 @@ impl Shard {
     ) {
         if let Some(deferral) = deferral {
             let request = self.own_request(session);
-            if self.acquired_store(deferral.shard).replication().has_one_order() {
+            if self.store_of(deferral.at).replication().has_one_order() {
                 session.pipeline_mut().write_order.mark_in_log();
             }
             self.defer_reply(self.env.id, &request, ready, deferral);
@@ -49,7 +49,7 @@ impl Shard {
         to: u16,
         request: &Request,
         mut reply: Reply,
-        Deferral { shard, receipt }: Deferral,
+        Deferral { at, receipt }: Deferral,
     ) {
         let mut deferred = DeferredReply::new(to, request);
         deferred.values = std::mem::take(&mut reply.values);
@@ -59,8 +59,8 @@ impl Shard {
         } else {
             deferred.bytes = reply.bytes.into();
         }
-        let store = self.loans.store(&mut self.store, shard);
-        store.defer(&mut self.env, &receipt, &request.caller, deferred);
+        let (env, store) = self.env_and_store(at);
+        store.defer(env, &receipt, &request.caller, deferred);
     }
 
     /// Copies the large values into a reply for another shard, unless they exceed the result limit.

@@ -1,25 +1,27 @@
 //! Requests on the shard that has their keys, whoever has sent them.
 
+use std::iter;
 use std::sync::Arc;
 
-use velodrome_atomics::ShardSet;
-use velodrome_commands::{self as commands, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Keys, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_transactions::{Call, Position, Reply};
+use velodrome_transactions::{Call, Mode, Position, Reply};
 
 use crate::cluster::replication::{Groups, Unavailable};
-use crate::limits::{CHUNK_BYTES, LOCK_PATIENCE_MS};
+use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{Message, MessageBatch, NO_SLOT, Request, makes_calls};
 use crate::mail::client::Client;
+use crate::mail::packed_exec;
 use crate::mail::records::{Counted, Name};
-use crate::mail::{Delivery, packed_exec};
+use crate::mail::waiting::Waiter;
 use crate::request::confirm::Deferral;
+use crate::request::plan::exceeds_step;
 use crate::request::reply::LINK_FLOODED;
 use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::gate::{Access, Needs, Permit, Reach, Size, StorePermit};
 use crate::shard::loans::Obstacle;
 use crate::shard::store::replies::Confirms;
 use crate::transaction::job::{Job, Work, is_usually_short, keys_of, locks_of, mode_of};
@@ -32,53 +34,101 @@ use crate::transaction::table::{Recipient, Start};
 const DISCONNECTED: &str = "ERR the client has disconnected";
 
 impl Shard {
-    /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
-    /// the reply goes to `from`. `clients` are those of the scripts in its batch.
+    /// Runs a forwarded request at the current position, in the store of shard `home` if the gate permits
+    /// that. Otherwise that shard lets it wait for its locks. Either way the reply goes to its sender.
     #[inline]
     pub(crate) fn serve_request(
         &mut self,
-        (from, clients): (u16, &[Arc<Client>]),
-        request: &Request,
-        (spec, command): (&'static Spec, &Command<'_>),
-        args: Args<'_>,
+        sender @ (from, _): (u16, &MessageBatch),
+        (request, home): (&Request, u16),
+        (spec, command, args): (&'static Spec, &Command<'_>, Args<'_>),
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
     ) {
-        let position = self.env.mail.order.current();
-        let hasher = self.store.engine().hasher();
-        let key = key.filter(|it| spec.routes_by_key && hasher.is_in(it, it.db));
-        let locks = &mut self.store.participants().locks;
-        if key.is_some() && !commands::may_be_long(command) && locks.is_idle() {
-            locks.record(request.slot, mode_of(spec), position);
-        } else if self.is_barrier(request.caller.db, spec, command) {
-            let call = Call::of_client(spec, command, args);
-            return self.serve_transaction((from, clients), request, &call, wire);
-        } else if !self.lock_request(from, request, (spec, command), args, wire) {
-            return;
+        let (caller, mode, is_own) = (&request.caller, mode_of(spec), home == self.env.id);
+        let (position, key) = (self.env.mail.order.current(), key.filter(|_| spec.routes_by_key));
+        let is_barrier = key.is_none() && self.is_barrier(caller.db, spec, command);
+        let reach = match mode {
+            _ if is_own => Reach::Own,
+            Mode::Shared => Reach::Any,
+            Mode::Exclusive => Reach::Unawaited,
+        };
+        let size = |shard: &mut Self, permit| match shard.is_long(permit, command, caller.db) {
+            true => Size::Long,
+            false => Size::Atomic,
+        };
+        let entered = match key {
+            _ if self.env.routes.shard_of(request.slot) != home
+                || self.must_retry(from, request, spec, args) =>
+            {
+                Err(Obstacle::Other)
+            }
+            Some(_) => {
+                let needs = Needs::of(iter::once(Access::Slot(request.slot, mode)));
+                self.enter(caller, needs.within(reach).sized(size))
+            }
+            None if let Route::Keys(keys) = command.route()
+                && spec.routes_by_key
+                && !is_barrier =>
+            {
+                self.enter_step(caller, &Call::of_client(spec, command, args), keys, reach)
+            }
+            None => Err(Obstacle::Other),
+        };
+        if !is_own {
+            self.loans.contention.count_foreign_keys(1);
         }
-        self.serve_unlocked(from, request, (spec, command), args, key);
-        if self.store.consumers().waiters.is_touched() && self.store.id() == self.env.id {
+        match entered.map(|permit| (permit.only(), permit.dependency.log)) {
+            Ok((Some(at), log)) => {
+                let may_wait = log.is_some() || mode == Mode::Exclusive;
+                self.serve_step((at, may_wait), from, request, (spec, command), key);
+            }
+            _ if !is_own => return self.pass_on(home, sender, request, spec, args),
+            _ if is_barrier => {
+                let call = Call::of_client(spec, command, args);
+                return self.serve_transaction(sender, request, &call, wire);
+            }
+            _ if !self.lock_request(from, request, (spec, command), args, wire) => return,
+            _ => self.serve_unlocked(from, request, (spec, command), args),
+        }
+        if is_own && self.store.consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
+    }
+
+    /// Whether a request must queue behind an earlier one of its connection, or has been routed by an old slot.
+    #[inline]
+    fn must_retry(
+        &self,
+        from: u16,
+        request: &Request,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> bool {
+        self.worker.forwarding().must_queue(from, request)
+            || is_displaced(&self.env.routes, request, spec, args)
     }
 
     /// Runs a script of this node, or a barrier (`barrier.rs`).
     #[inline(never)]
     fn serve_transaction(
         &mut self,
-        (from, clients): (u16, &[Arc<Client>]),
+        sender @ (from, batch): (u16, &MessageBatch),
         request: &Request,
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) {
         // Another node's request has no position before it runs, so loans may move that.
-        let may_borrow = !self.env.routes.is_local(from);
-        let start = if may_borrow { Start::Now } else { Start::At(self.env.mail.order.current()) };
-        let client = client_of(request, clients);
+        let is_remote = !self.env.routes.is_local(from);
+        let (start, reach) = match is_remote {
+            true => (Start::Now, Reach::Any),
+            false => (Start::At(self.env.mail.order.current()), Reach::Own),
+        };
+        let client = client_of(request, batch);
         if client.is_none() && makes_calls(call.spec) {
             return self.answer_rejection(from, request, Some(call.spec), DISCONNECTED);
         }
-        let origin = Origin { caller: request.caller, client, client_shard: from, may_borrow };
+        let origin = Origin { caller: request.caller, client, client_shard: from, reach };
         let only_reads = call.spec.flags.contains(flags::READONLY);
         match self.try_at_once(call, &origin, wire) {
             Ok((mut reply, Some(deferral))) => {
@@ -88,17 +138,19 @@ impl Shard {
             }
             Ok((reply, None)) => self.return_reply(from, request, reply, only_reads),
             Err(Interrupted { obstacle, script }) => {
-                let may_repeat = may_borrow && script.as_ref().is_none_or(|it| it.may_repeat());
+                let mut waited = batch.waited;
+                let may_repeat = is_remote && script.as_ref().is_none_or(|it| it.may_repeat());
                 let home = self.env.routes.shard_of(request.slot);
                 let has_other_home = request.slot != NO_SLOT
                     && home != self.env.id
                     && self.env.routes.is_local(home);
-                if may_repeat && let Some(shard) = self.await_store(obstacle, wire) {
+                if may_repeat && let Some(reason) = self.reason_to_wait(obstacle, &mut waited) {
                     script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
-                    let batch = self.repack((from, clients), request, call.spec, call.args);
-                    self.env.mail.postponed.push((shard, Delivery { from, position: None, batch }));
-                } else if may_borrow && script.is_none() && has_other_home {
-                    self.pass_on(home, (from, clients), request, call.spec, call.args);
+                    let mut batch = Box::new(self.repack(sender, request, call.spec, call.args));
+                    batch.waited = waited;
+                    self.env.mail.waiting.push(reason, Waiter::Forwarded(from, batch));
+                } else if is_remote && script.is_none() && has_other_home {
+                    self.pass_on(home, sender, request, call.spec, call.args);
                 } else {
                     let sender = (from, client.cloned());
                     self.coordinate_request(sender, request, call, (start, script), wire);
@@ -119,7 +171,7 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<(Reply, Option<Deferral>), Interrupted> {
         let ran = match call.command.route() {
-            _ if call.is_script() || !origin.may_borrow => Err(Obstacle::Other),
+            _ if call.is_script() || origin.reach == Reach::Own => Err(Obstacle::Other),
             Route::Keys(keys) => self.step_for(call, keys, origin),
             Route::Transaction => self.exec_packed(call, origin, wire),
             _ => Err(Obstacle::Other),
@@ -140,27 +192,19 @@ impl Shard {
         Origin { caller, client_shard, .. }: &Origin<'_>,
     ) -> Result<(Reply, Option<Deferral>), Obstacle> {
         let Call { spec, ref command, .. } = *call;
-        let stores = self.acquire_for_barrier(caller, call, keys)?;
+        let slots = self.env.routes.slots(caller.db);
+        if exceeds_step(command, keys, slots) || self.may_unblock(caller.proto, call, slots) {
+            return Err(Obstacle::Other);
+        }
+        let permit = self.enter_step(caller, call, keys, Reach::Any)?;
         let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
         let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
-        let tail = self.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
+        let tail = self.run_step(&step, permit, caller, &mut reply.encoder(caller.proto));
         reply.extend(b"", tail);
         self.record_reply(*client_shard, spec, &reply);
-        let written =
-            if spec.flags.contains(flags::WRITE) { stores.all } else { ShardSet::default() };
-        Ok((reply, self.end_direct(written, stores.dependency, caller)))
-    }
-
-    /// Has this shard nudged when a busy store may be free, and returns its owner. `None` if that would
-    /// not help, or if the current request has waited enough.
-    fn await_store(&mut self, obstacle: Obstacle, wire: &impl Wire) -> Option<u16> {
-        let Obstacle::Busy(shard) = obstacle else { return None };
-        let until_ns = self.env.metrics.command_times.since_ns + LOCK_PATIENCE_MS * 1_000_000;
-        if !self.loans.may_borrow() || wire.now_ns() >= until_ns {
-            return None;
-        }
-        self.loans.await_store(&self.env, shard);
-        Some(shard)
+        let writes = spec.flags.contains(flags::WRITE);
+        let written = if writes { permit } else { Permit::depending_on(permit.dependency) };
+        Ok((reply, self.end_direct(written, caller)))
     }
 
     /// Passes another node's request on to a shard of this one.
@@ -168,35 +212,35 @@ impl Shard {
     pub(crate) fn pass_on(
         &mut self,
         to: u16,
-        (from, clients): (u16, &[Arc<Client>]),
+        (from, sent): (u16, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
         let thresholds = self.env.mail.records.thresholds_of(from).copied();
-        if let Some(Message::Remote { from: sender, batch }) =
+        if let Some(Message::Remote { from: other, batch }) =
             self.env.mail.outbox[to].last_message_mut()
-            && (*sender, batch.thresholds) == (from, thresholds)
+            && (*other, batch.thresholds) == (from, thresholds)
         {
             self.env.metrics.runs_elsewhere = true;
-            client_of(request, clients).into_iter().for_each(|it| batch.add_client(it.clone()));
+            client_of(request, sent).into_iter().for_each(|it| batch.add_client(it.clone()));
             return batch.push_again(request, spec, args, 0);
         }
-        let batch = Box::new(self.repack((from, clients), request, spec, args));
+        let batch = Box::new(self.repack((from, sent), request, spec, args));
         self.env.send(to, Message::Remote { from, batch });
     }
 
     /// The current request as a batch of its own, which is timed when it runs.
     pub(super) fn repack(
         &mut self,
-        (from, clients): (u16, &[Arc<Client>]),
+        (from, sent): (u16, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
     ) -> MessageBatch {
         let mut batch = MessageBatch::default();
         batch.push_again(request, spec, args, 0);
-        batch.clients.extend(client_of(request, clients).cloned());
+        batch.clients.extend(client_of(request, sent).cloned());
         batch.thresholds = self.env.mail.records.thresholds_of(from).copied();
         batch.queued_ns = self.env.metrics.command_times.since_ns;
         self.env.metrics.runs_elsewhere = true;
@@ -257,7 +301,7 @@ impl Shard {
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
         let needs_transaction = is_multi_key
             && self.store.needs_admission(request.caller.db, spec, args)
-            || self.is_long(command, request.caller.db)
+            || self.is_long_in(self.own_store(), command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.store.owns(&self.env, request.slot)
                 && self.store.may_run(&mut self.env, request, (spec, command)).is_ok();
@@ -337,48 +381,52 @@ impl Shard {
         self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
     }
 
-    /// Runs a request whose slots are free; `key` is its key if it was prefetched.
+    /// Runs a request that the gate has turned away, once its slots are free. If its replicas do not allow
+    /// that, it is retried or refused.
     pub(crate) fn serve_unlocked(
         &mut self,
         from: u16,
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
+    ) {
+        let admitted = match self.must_retry(from, request, spec, args) {
+            true => Err(Unavailable::Retry),
+            false => self.store.may_run(&mut self.env, request, (spec, command)),
+        };
+        match (admitted, command) {
+            (Ok(()), Command::Scan(scan)) => self.scan_slot(from, request, (spec, scan), args),
+            (Ok(()), _) => {
+                self.serve_step((self.own_store(), true), from, request, (spec, command), None)
+            }
+            (Err(Unavailable::Retry), _) => {
+                self.worker.queue_retry(&mut self.env, from, request, spec, args)
+            }
+            (Err(Unavailable::Error(text)), _) => self.answer_error(from, request, spec, text),
+        }
+    }
+
+    /// Runs a command in one store, and writes its reply into the batch for `from`. That `may_wait` for the
+    /// append-only log or for replicas. `key` is the command's key if it was prefetched.
+    #[inline]
+    fn serve_step(
+        &mut self,
+        (at, may_wait): (StorePermit, bool),
+        from: u16,
+        request: &Request,
+        (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        if self.worker.forwarding().must_queue(from, request)
-            || is_displaced(&self.env.routes, request, spec, args)
-        {
-            return self.worker.queue_retry(&mut self.env, from, request, spec, args);
-        }
-        let is_final = key.is_some()
-            && self.store.owns(&self.env, request.slot)
-            && !self.store.needs_acknowledgement(
-                &self.env,
-                request.caller.consistency,
-                spec,
-                request.slot,
-            );
-        match if is_final {
-            Ok(())
-        } else {
-            self.store.may_run(&mut self.env, request, (spec, command))
-        } {
-            Ok(()) => {}
-            Err(Unavailable::Retry) => {
-                return self.worker.queue_retry(&mut self.env, from, request, spec, args);
-            }
-            Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
-        }
-        if let Command::Scan(scan) = command {
-            return self.scan_slot(from, request, (spec, scan), args);
-        }
-        let (Self { env, store, worker, .. }, caller) = (&mut *self, &request.caller);
-        let is_observed = store.is_observed(caller);
-        if is_observed {
-            let client_shard = worker.forwarding_mut().take_reader(env.id, from, request);
+        let (caller, id) = (&request.caller, self.env.id);
+        let is_observed = self.store.is_observed(caller);
+        let reader =
+            is_observed.then(|| self.worker.forwarding_mut().take_reader(id, from, request));
+        let (env, store) = self.env_and_store(at);
+        if let Some(client_shard) = reader {
             store.observe(env, client_shard, caller, spec, Some(command), keys_of(command));
         }
+        // A SWAPDB may have run since the key was hashed.
+        let key = key.filter(|it| store.engine().hasher().is_in(it, it.db));
         let ctx = &env.context_of(caller);
         let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
         let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
@@ -389,12 +437,18 @@ impl Shard {
             store.consumers_mut().readers.set_writer(None);
         }
         self.record_batched_reply(from, spec, start, tail.as_ref());
-        if (tail.is_some() || len >= CHUNK_BYTES) && !self.env.routes.is_local(from) {
-            self.finish_long_remote(from, request, (spec, command), start, tail);
-        } else if is_final {
-            self.env.mail.outbox[from].push_reply(request.ticket, tail);
-        } else {
-            self.store.finish(&mut self.env, from, request, command, start, tail);
+        let (env, store) = self.env_and_store(at);
+        // All of a long reply to another node is copied into the link.
+        if (tail.is_some() || len >= CHUNK_BYTES) && !env.routes.is_local(from) {
+            env.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
+            if env.is_flood(env.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
+                env.mail.outbox[from].reply_bytes.truncate(start);
+                return self.answer_error(from, request, spec, LINK_FLOODED);
+            }
+        }
+        match may_wait {
+            true => store.finish(env, from, request, command, start, tail),
+            false => env.mail.outbox[from].push_reply(request.ticket, tail),
         }
     }
 
@@ -420,31 +474,9 @@ impl Shard {
         let receipt = store.receipt(env, caller, (Confirms::Reads, groups), false);
         store.reply_after(env, &receipt, from, request, start, None);
     }
-
-    /// Ends a request of another node whose reply is long. All of it is copied into the link, so a read is refused
-    /// if the links are too far behind.
-    #[cold]
-    fn finish_long_remote(
-        &mut self,
-        from: u16,
-        request: &Request,
-        (spec, command): (&'static Spec, &Command<'_>),
-        start: usize,
-        tail: Option<ZeroCopyValue>,
-    ) {
-        self.env.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
-        if self.env.is_flood(self.env.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
-            self.env.mail.outbox[from].reply_bytes.truncate(start);
-            return self.answer_error(from, request, spec, LINK_FLOODED);
-        }
-        self.store.finish(&mut self.env, from, request, command, start, tail);
-    }
 }
 
 /// The client of a request, as it was when it sent its last script or `EXEC` of the batch.
-pub(super) fn client_of<'a>(
-    request: &Request,
-    clients: &'a [Arc<Client>],
-) -> Option<&'a Arc<Client>> {
-    clients.iter().rfind(|it| it.identity.id == request.caller.client)
+pub(super) fn client_of<'a>(request: &Request, batch: &'a MessageBatch) -> Option<&'a Arc<Client>> {
+    batch.clients.iter().rfind(|it| it.identity.id == request.caller.client)
 }

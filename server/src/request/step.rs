@@ -3,7 +3,6 @@
 //! A step tells the consumers of effects who runs what (`Store::observe`), runs the command, and
 //! charges the turn for compression. It checks no permission, takes no lock and records nothing.
 
-use velodrome_atomics::ShardSet;
 use velodrome_commands::{
     self as commands, ExecContext, Failure, Operation, Output, ZeroCopyValue,
 };
@@ -15,7 +14,6 @@ use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
 use crate::mail::remote::address_of_client;
 use crate::mail::step::Op;
-use crate::request::confirm::Dependency;
 use crate::request::record;
 use crate::session::Session;
 use crate::session::output::{replies_directly, reply_now, reply_with_tail};
@@ -25,6 +23,7 @@ use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::exports::{save_keys_if, save_written_keys};
+use crate::shard::gate::{Permit, StorePermit};
 use crate::shard::kept::may_exceed_quota;
 use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
@@ -34,29 +33,6 @@ use crate::transaction::participant::Participant;
 
 pub(crate) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: \
                                   finish the rolling upgrade first";
-
-/// The stores of a command's keys, which this shard has acquired.
-#[derive(Clone, Copy)]
-pub(crate) struct Stores {
-    /// The shard that has all keys, if there is one.
-    pub(crate) only: Option<u16>,
-    pub(crate) all: ShardSet,
-    pub(crate) dependency: Dependency,
-}
-
-impl Stores {
-    #[inline(always)]
-    pub(crate) fn of(shard: u16) -> Self {
-        let mut all = ShardSet::default();
-        all.insert(shard);
-        Self::new(Some(shard), all)
-    }
-
-    #[inline(always)]
-    pub(crate) fn new(only: Option<u16>, all: ShardSet) -> Self {
-        Self { only, all, dependency: Dependency::default() }
-    }
-}
 
 /// A command that is about to run.
 #[derive(Clone, Copy)]
@@ -166,37 +142,37 @@ impl Step<'_> {
 }
 
 impl Shard {
-    /// Runs a client's command in stores that this shard has acquired, and replies.
+    /// Runs a client's command, and replies.
     #[inline(never)]
     pub(super) fn step(
         &mut self,
         session: &mut Session,
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
-        stores: Stores,
+        permit: Permit,
         wire: &mut impl Wire,
     ) {
         let (caller, writes) = (session.caller(), spec.flags.contains(flags::WRITE));
         let ctx = &self.env.context_of(&caller);
         let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
         let run = |shard: &mut Self, out: &mut Encoder<'_>| {
-            let (start, tail) = (out.written_len(), shard.run_step(&step, stores, &caller, out));
+            let (start, tail) = (out.written_len(), shard.run_step(&step, permit, &caller, out));
             let reply = (out.written_from(start), tail.as_ref());
             record::reply(&mut shard.env.metrics, &mut shard.env.budget, spec, reply);
             tail
         };
-        if stores.dependency.exists() || writes && self.store.promise().is_some() {
+        if permit.dependency.log.is_some() || writes && self.store.promise().is_some() {
             let mut reply = self.new_reply();
             let tail = run(self, &mut reply.encoder(caller.proto));
             reply.extend(b"", tail);
-            let deferral = self.end_direct(stores.all, stores.dependency, &caller);
+            let deferral = self.end_direct(permit, &caller);
             return self.send_reply(session, reply, deferral, wire);
         }
         reply_with_tail(session, wire, |out| run(self, out));
         if writes {
-            self.end_direct(stores.all, stores.dependency, &caller);
-        } else if let Some(shard) = stores.only {
-            self.adopt_touched_keys(shard);
+            self.end_direct(permit, &caller);
+        } else if let Some(at) = permit.only() {
+            self.adopt_touched_keys(at.shard());
         }
     }
 
@@ -206,23 +182,23 @@ impl Shard {
     pub(crate) fn run_step(
         &mut self,
         step: &Step<'_>,
-        stores: Stores,
+        permit: Permit,
         caller: &Caller,
         out: &mut Encoder<'_>,
     ) -> Option<ZeroCopyValue> {
         let is_observed = self.store.is_observed(caller);
         if is_observed {
-            self.begin_observed(step, stores.all, caller);
+            self.begin_observed(step, permit, caller);
         }
-        let tail = match stores.only {
-            Some(shard) => {
-                let store = self.loans.store(&mut self.store, shard);
-                step.run(&mut self.env.budget, store.engine_mut(), out)
+        let tail = match permit.only() {
+            Some(at) => {
+                let (env, store) = self.env_and_store(at);
+                step.run(&mut env.budget, store.engine_mut(), out)
             }
             None => {
-                self.save_for_exports(step, stores.all);
+                self.save_for_exports(step, permit);
                 commands::on_keys(
-                    &mut self.acquired_stores(),
+                    &mut self.engines_of(&permit),
                     step.command,
                     step.db,
                     step.ctx,
@@ -232,31 +208,45 @@ impl Shard {
             }
         };
         if is_observed {
-            self.end_observed(step, stores.all);
+            self.end_observed(step, permit);
         }
         tail
     }
 
+    /// Whether a command is too long to run at once, with its keys as they are.
+    #[inline]
+    pub(crate) fn is_long(&mut self, permit: Permit, command: &Command<'_>, db: u8) -> bool {
+        commands::may_be_long(command) && permit.stores().any(|at| self.is_long_in(at, command, db))
+    }
+
+    /// The same for its keys in one store.
+    #[inline]
+    pub(crate) fn is_long_in(&mut self, at: StorePermit, command: &Command<'_>, db: u8) -> bool {
+        let (env, store) = self.env_and_store(at);
+        commands::is_long(store.engine(), command, db, env.ctx.now_ms)
+    }
+
     /// Saves the before-images for a step on several stores.
     #[inline]
-    fn save_for_exports(&mut self, step: &Step<'_>, shards: ShardSet) {
-        let Self { env, store, loans, .. } = self;
-        for shard in shards {
-            let engine = loans.store(store, shard).engine_mut();
+    fn save_for_exports(&mut self, step: &Step<'_>, permit: Permit) {
+        for at in permit.stores() {
+            let (env, store) = self.env_and_store(at);
+            let engine = store.engine_mut();
             if !engine.effects().exports.is_empty() {
-                let is_here = |key: &[u8]| env.routes.shard_of_key(step.db, key) == shard;
+                let is_here = |key: &[u8]| env.routes.shard_of_key(step.db, key) == at.shard();
                 save_keys_if(engine, (step.spec, step.command), step.db, step.ctx, &is_here);
             }
         }
     }
 
     #[inline(never)]
-    fn begin_observed(&mut self, step: &Step<'_>, shards: ShardSet, caller: &Caller) {
-        let (Self { env, store, loans, .. }, has_one) = (self, shards.count() == 1);
-        for shard in shards {
-            let store = loans.store(store, shard);
+    fn begin_observed(&mut self, step: &Step<'_>, permit: Permit, caller: &Caller) {
+        let has_one = permit.only().is_some();
+        for at in permit.stores() {
+            let (env, store) = self.env_and_store(at);
             store.publish_events(env);
-            let is_here = |key: &&[u8]| has_one || env.routes.shard_of_key(step.db, key) == shard;
+            let is_here =
+                |key: &&[u8]| has_one || env.routes.shard_of_key(step.db, key) == at.shard();
             let keys = keys_of(step.command).filter(is_here);
             let client_shard = address_of_client(caller.client).unwrap_or(env.id);
             store.observe(env, client_shard, caller, step.spec, Some(step.command), keys);
@@ -265,14 +255,14 @@ impl Shard {
 
     /// Publishes a step's notifications at once, so that they keep the order of a client's commands.
     #[inline(never)]
-    fn end_observed(&mut self, step: &Step<'_>, shards: ShardSet) {
+    fn end_observed(&mut self, step: &Step<'_>, permit: Permit) {
         let mut events = Vec::new();
-        for shard in shards {
-            let consumers = self.acquired_store(shard).consumers_mut();
+        for at in permit.stores() {
+            let consumers = self.store_of(at).consumers_mut();
             consumers.readers.set_writer(None);
             events.append(&mut consumers.events.pending);
         }
-        if shards.count() > 1 {
+        if permit.only().is_none() {
             // The order in which one store would have produced them.
             events.sort_by_cached_key(|event| {
                 keys_of(step.command).position(|key| *key == *event.key)

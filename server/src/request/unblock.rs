@@ -1,6 +1,6 @@
 //! Serves a blocked client with the step that its command would be if it arrived now.
 //!
-//! That takes a client of this shard whose command uses one slot, in a store that is acquired. All
+//! That takes a client of this shard whose command uses one slot. All
 //! others, and those that have waited less long than such a one, are left to a transaction
 //! (`transaction/runtime/blocked.rs`).
 
@@ -8,13 +8,14 @@ use velodrome_protocol::resp::ArgumentRange;
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
 use crate::limits::UNBLOCKING_STEPS_MAX;
-use crate::mail::batch::{Request, SERVED_PART, Ticket};
+use crate::mail::batch::{Caller, Request, SERVED_PART, Ticket};
 use crate::mail::step::{BlockedCommand, DbKey, Parked};
 use crate::planted::Bug;
 use crate::request::plan::Plan;
 use crate::request::step::Step;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::gate::{Access, Needs, StorePermit};
 use crate::transaction::table::{Recipient, Start};
 
 impl Shard {
@@ -39,24 +40,23 @@ impl Shard {
     /// Serves a key's longest-waiting client, or finds that the key serves none. `None` if that takes
     /// a transaction.
     fn unblock_first(&mut self, key: &DbKey, wire: &mut impl Wire) -> Option<()> {
-        let slot = self.env.routes.slots(key.0).of(&key.1);
-        let shard = self.env.routes.shard_of(slot);
-        (shard == self.env.id || self.loans.get(shard).is_some()).then_some(())?;
-        self.acquire_store_of(slot, Mode::Exclusive).ok()?;
-        let store = self.loans.store(&mut self.store, shard);
-        if store.available(key, &self.env.ctx).all(|count| count == 0) {
+        let needs =
+            Needs::of([Access::Slot(self.env.routes.slots(key.0).of(&key.1), Mode::Shared)]);
+        let at = self.enter(&Caller::internal(), needs).ok()?.only()?;
+        let (env, store) = self.env_and_store(at);
+        if store.available(key, &env.ctx).all(|count| count == 0) {
             self.store.consumers_mut().waiters.untouch(key);
             return Some(());
         }
         let Parked(blocked) = store.consumers().waiters.first_local(key)?.clone();
-        self.step_blocked(&blocked, shard, wire)
+        self.step_blocked(&blocked, at, wire)
     }
 
-    /// Claims a client that waits in the store of `shard`, and runs its command.
+    /// Claims a client that waits in this store, and runs its command.
     fn step_blocked(
         &mut self,
         &BlockedCommand { transaction: id, caller, ref args }: &BlockedCommand,
-        shard: u16,
+        at: StorePermit,
         wire: &mut impl Wire,
     ) -> Option<()> {
         let transaction = self.worker.transactions_mut().get(id)?;
@@ -66,16 +66,17 @@ impl Shard {
         let session = self.worker.take_session(conn)?;
         let plan = self.plan_pop(&session, &call);
         self.worker.put_session(session);
-        let Plan::Step(stores) = plan else { return None };
+        let Plan::Step(permit) = plan else { return None };
         self.try_claim(id, true, wire).then_some(())?;
-        self.loans.store(&mut self.store, shard).unblocked(&self.env, self.env.id, caller.client);
+        let (env, store) = self.env_and_store(at);
+        store.unblocked(env, env.id, caller.client);
 
         let (Call { spec, command, .. }, ctx) = (&call, &self.env.context_of(&caller));
         let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: true };
         let mut reply = Reply::default();
-        let tail = self.run_step(&step, stores, &caller, &mut reply.encoder(caller.proto));
+        let tail = self.run_step(&step, permit, &caller, &mut reply.encoder(caller.proto));
         reply.extend(b"", tail);
-        match self.end_direct(stores.all, stores.dependency, &caller) {
+        match self.end_direct(permit, &caller) {
             None => self.worker.release(id, Some(reply)),
             Some(deferral) => {
                 let ticket = Ticket::TransactionPart { transaction: id, part: SERVED_PART };

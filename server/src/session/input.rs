@@ -2,6 +2,7 @@
 
 use velodrome_metrics::waits::Backlog;
 
+use crate::mail::waiting::Waited;
 use crate::session::parser::Parser;
 use crate::session::received::Received;
 
@@ -34,13 +35,4 @@ pub(crate) struct Inbound {
     pub(crate) waited: Waited,
     /// The deadline for the next command's keys to be served.
     pub(crate) waits_until_ms: Option<u64>,
-}
-
-/// How long a connection's next command has waited for stores.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Waited {
-    /// How often it has found one busy.
-    pub(crate) retries: u16,
-    /// When it first met a lock.
-    pub(crate) since_ms: Option<u64>,
 }

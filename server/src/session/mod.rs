@@ -113,7 +113,7 @@ impl MultiQueue {
     }
 
     /// The slots that the commands queued by MULTI touch.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + Clone {
         self.slots.iter().copied()
     }
 
@@ -427,6 +427,10 @@ impl Session {
     /// The client state that accompanies its requests to other shards.
     pub(crate) fn caller(&self) -> Caller {
         let Options { proto, db, no_touch, consistency, scope, reports_cost, .. } = self.options;
+        // After READONLY, a replica may answer reads.
+        let is_relaxed = self.options.reads_replicas
+            && self.last_command().is_some_and(|spec| spec.flags.contains(flags::READONLY));
+        let consistency = consistency.or(is_relaxed.then_some(Consistency::One));
         let (client, tracking) = (self.id, self.tracking());
         let tracks = tracking.is_some_and(Tracking::tracks_reads);
         let no_loop = tracking.is_some_and(|tracking| tracking.no_loop);

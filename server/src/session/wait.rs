@@ -1,14 +1,15 @@
 //! Why a connection's next command waits before admission.
 //!
 //! Only a command that is being run begins a wait, and none runs during one. So every transition
-//! leads from or to `Wait::None`. To add a reason, add a variant, a method that begins it and one
-//! that ends it; whatever calls the latter must wake the connection.
+//! leads from or to `Wait::None`, and whatever ends a wait must wake the connection. New reasons
+//! belong in `mail/waiting.rs`.
 //!
 //! Draining, unread output and closing are not variants: they can begin during any wait, and
 //! outlast it.
 
 use crate::limits::REPLIES_WAITING_MAX;
 use crate::mail::batch::TransactionId;
+use crate::mail::waiting::Reason;
 use crate::session::Session;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,10 +19,8 @@ pub(super) enum Wait {
     None,
     /// The current command has not run, and waits for all earlier replies.
     Replies,
-    /// It has not run, and waits for a store.
-    Store,
-    /// It has not run because of CLIENT PAUSE or THROTTLE, or because its keys are not served.
-    Delay,
+    /// It has not run, and is in its shard's table of waiting requests.
+    Parked(Reason),
     /// It runs as this transaction; see `transaction/runtime/pipelining.rs`.
     Transaction {
         id: TransactionId,
@@ -36,7 +35,7 @@ impl Session {
         let awaits_replies = match self.wait {
             Wait::None => self.is_draining,
             Wait::Replies => true,
-            Wait::Store | Wait::Delay | Wait::Transaction { .. } => return true,
+            Wait::Parked(_) | Wait::Transaction { .. } => return true,
         };
         awaits_replies && !self.replies.is_empty()
             || self.inbound.output_stalled
@@ -47,13 +46,13 @@ impl Session {
     /// Whether the current command has not run, and will be tried again.
     #[inline]
     pub(crate) fn must_retry(&self) -> bool {
-        matches!(self.wait, Wait::Replies | Wait::Store | Wait::Delay)
+        matches!(self.wait, Wait::Replies | Wait::Parked(_))
     }
 
     /// Makes the next command wait for all earlier replies, because it could overtake their
     /// requests. Returns false if it already waits for them, or for a store.
     pub(crate) fn drain(&mut self) -> bool {
-        !matches!(self.wait, Wait::Replies | Wait::Store)
+        !matches!(self.wait, Wait::Replies | Wait::Parked(Reason::Store(_)))
             && !std::mem::replace(&mut self.is_draining, true)
     }
 
@@ -77,33 +76,32 @@ impl Session {
     #[inline]
     pub(crate) fn end_wait_for_replies(&mut self) {
         self.is_draining = false;
-        if matches!(self.wait, Wait::Replies | Wait::Store) {
+        if matches!(self.wait, Wait::Replies | Wait::Parked(Reason::Store(_))) {
             self.wait = Wait::None;
         }
     }
 
-    pub(crate) fn wait_for_store(&mut self) {
-        self.begin_wait(Wait::Store);
-        self.is_draining = false;
+    pub(crate) fn park(&mut self, reason: Reason) {
+        self.begin_wait(Wait::Parked(reason));
+        self.is_draining &= !self.awaits_store();
     }
 
     #[inline]
     pub(crate) fn awaits_store(&self) -> bool {
-        matches!(self.wait, Wait::Store)
-    }
-
-    pub(crate) fn delay(&mut self) {
-        self.begin_wait(Wait::Delay);
+        matches!(self.wait, Wait::Parked(Reason::Store(_)))
     }
 
     pub(crate) fn is_delayed(&self) -> bool {
-        self.wait == Wait::Delay
+        matches!(self.wait, Wait::Parked(reason) if reason.is_long())
     }
 
-    /// Ends a delay, or a wait for a store.
-    pub(crate) fn retry(&mut self) {
-        debug_assert!(matches!(self.wait, Wait::Store | Wait::Delay), "{:?}", self.wait);
-        self.wait = Wait::None;
+    /// Returns whether its command was parked.
+    pub(crate) fn unpark(&mut self) -> bool {
+        let is_parked = matches!(self.wait, Wait::Parked(_));
+        if is_parked {
+            self.wait = Wait::None;
+        }
+        is_parked
     }
 
     pub(crate) fn wait_for_transaction(&mut self, id: TransactionId, is_blocking: bool) {

@@ -6,13 +6,13 @@
 //! clients.
 
 use crate::limits::{
-    BUSY_MAINTENANCE_NS_MAX, BUSY_MAINTENANCE_NS_MIN, MAINTENANCE_BEHIND_NS,
+    BUSY_MAINTENANCE_NS_MAX, BUSY_MAINTENANCE_NS_MIN, LARGE_RESULT_BYTES, MAINTENANCE_BEHIND_NS,
     MAINTENANCE_DELAY_NS_MAX, OUTPUT_BYTES_PER_TURN_MAX, RECENT_REPLY_NS,
     REPLY_BYTES_IN_FLIGHT_MAX, REQUESTS_IN_FLIGHT_MAX, REQUESTS_IN_FLIGHT_MIN, TURN_SLICE_NS_MAX,
 };
 
 /// The expected reply size before any reply has arrived.
-const INITIAL_REPLY_BYTES: usize = 16 << 10;
+const INITIAL_REPLY_BYTES: usize = LARGE_RESULT_BYTES / 2;
 
 /// The budgets of one shard's turns.
 #[derive(Debug)]
@@ -236,6 +236,18 @@ impl TurnBudget {
         } else {
             mean - (mean - bytes) / 32
         };
+    }
+
+    /// Lets the average fall even without further replies from other shards.
+    pub(crate) fn age_replies(&mut self) {
+        let mean = self.mean_reply_bytes;
+        self.mean_reply_bytes = (mean / 2).max(mean.min(INITIAL_REPLY_BYTES));
+    }
+
+    /// The reply bytes of this turn so far.
+    #[inline]
+    pub(crate) fn produced_bytes(&self) -> usize {
+        self.produced_bytes
     }
 
     pub(crate) fn mean_reply_bytes(&self) -> usize {

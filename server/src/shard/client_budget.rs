@@ -11,7 +11,8 @@ use crossbeam_utils::CachePadded;
 
 use crate::limits::{
     CLIENT_BYTES_REPORTED_MIN, CLIENT_SHARES, INPUT_STALL_BYTES, MULTI_QUEUE_BYTES_MAX,
-    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, SPARE_MAPPINGS_BYTES_MAX,
+    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, RESULTS_RESERVED_BYTES_MAX,
+    SPARE_MAPPINGS_BYTES_MAX,
 };
 
 /// One size class for each power of two. The last has all larger sizes too.
@@ -97,7 +98,8 @@ impl ClientBudget {
     /// of larger classes.
     pub(crate) fn blames(&self, client_bytes: usize, own_bytes: usize) -> bool {
         let larger = &self.node.by_class[class_of(client_bytes) + 1..];
-        self.excess_bytes(own_bytes) > larger.iter().map(|bytes| bytes.load(Relaxed)).sum()
+        let excess_bytes = self.excess_bytes(own_bytes);
+        excess_bytes > 0 && excess_bytes > larger.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
 
     /// Whether such a client may be closed. Memory that a shard has taken since its last tick does not
@@ -152,6 +154,11 @@ impl ClientBudget {
     /// The memory that the node may keep for the next large requests: a part of what its clients leave.
     pub(crate) fn spare_mappings_bytes_max(&self) -> usize {
         self.spare_bytes(self.node.bytes.load(Relaxed)).min(SPARE_MAPPINGS_BYTES_MAX)
+    }
+
+    /// What one shard's reads may reserve for results that have not been made yet.
+    pub(crate) fn reserved_bytes_max(&self) -> usize {
+        (self.bytes_max / 4 / self.shards).clamp(1, RESULTS_RESERVED_BYTES_MAX)
     }
 
     /// The maximum size of a MULTI queue.

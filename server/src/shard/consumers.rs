@@ -261,6 +261,7 @@ impl Consumers {
         }
         journal.changes += u64::from(is_counted(effect));
         let has_consumers = self.is_recording || !self.watch.is_empty() || !self.readers.is_idle();
+        journal.added_bytes += if self.is_recording { effect.added_len() } else { 0 };
         journal.record(has_consumers.then(|| Entry {
             change: replication::Change::of(effect, &mut self.scratch),
             store,

@@ -11,6 +11,7 @@ use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
 use crate::mail::mailbox::Endpoint;
 use crate::mail::step::OpResult;
+use crate::mail::waiting::Reason;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
@@ -141,14 +142,14 @@ impl Shard {
     /// Processes what other nodes have sent to other shards, as far as their stores can be borrowed
     /// for it. Their owners get the rest.
     #[inline(never)]
-    pub(crate) fn deliver_to_stores(&mut self, wire: &mut impl Wire) {
+    pub(crate) fn deliver_to_stores(&mut self) {
         let mut deliveries = std::mem::take(&mut self.env.mail.for_stores);
         for (to, Delivery { from, mut batch, .. }) in deliveries.drain(..) {
             if batch.entries.front().is_some_and(may_need_only_store)
                 && !self.env.has_undelivered()
-                && self.acquire_store(to).is_ok()
+                && self.borrow(to).is_ok()
             {
-                self.with_store(to, |it| while it.deliver_in_loan(from, &mut batch, wire) {});
+                self.deliver_in_loan(to, from, &mut batch);
             }
             if !batch.entries.is_empty() {
                 self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
@@ -157,23 +158,21 @@ impl Shard {
         self.env.mail.for_stores = deliveries;
     }
 
-    /// Processes a batch's next entries in a borrowed store. Returns whether to go on.
-    fn deliver_in_loan(
-        &mut self,
-        from: u16,
-        batch: &mut MessageBatch,
-        wire: &mut impl Wire,
-    ) -> bool {
+    /// Processes a batch's next entries in the borrowed store of shard `to`.
+    fn deliver_in_loan(&mut self, to: u16, from: u16, batch: &mut MessageBatch) {
+        let (store, mut keys) = (self.loans.store(&mut self.store, to), 0);
         // Only its owner can report a store's lack of memory.
-        let is_next = |it: &mut _| may_need_only_store(it) && !self.store.is_short_replica();
-        let Some(BatchEntry::Message(message)) = batch.entries.pop_front_if(is_next) else {
-            return false;
-        };
-        if let Message::Replication(messages) = &*message {
-            self.loans.contention.count_foreign_keys(messages.len() as u32);
+        while let Some(BatchEntry::Message(message)) =
+            batch.entries.pop_front_if(|it| may_need_only_store(it) && !store.is_short_replica())
+        {
+            if let Message::Accesses(words) = &*message {
+                store.repeat_accesses(words);
+            } else if let Message::Replication(messages) = *message {
+                keys += messages.len() as u32;
+                store.receive_replication(&mut self.env, from, messages);
+            }
         }
-        self.take_message(from, None, *message, wire);
-        true
+        self.loans.contention.count_foreign_keys(keys);
     }
 
     /// Processes the next replies in the batch, all for one connection. The replies that become
@@ -321,8 +320,7 @@ impl Shard {
     pub(crate) fn awaits_other_shards(&self) -> bool {
         self.awaited() > 0
             || self.worker.transactions().are_under_way()
-            || !self.worker.clients().awaiting_stores.is_empty()
-            || !self.env.mail.postponed.is_empty()
+            || self.env.mail.waiting.reasons().any(|it| matches!(it, Reason::Store(_)))
             || !self.store.consumers().transactions.is_idle()
     }
 
@@ -338,7 +336,9 @@ impl Shard {
         match message {
             Message::Step(step) => self.accept_step(step, local_base(), wire),
             Message::StepResults(results) => self.take_step_results(from, results),
-            Message::End { transaction, ending } => self.end_participant(transaction, ending, wire),
+            Message::End { transaction, ending } => {
+                self.end_participant(self.own_store(), transaction, ending, wire)
+            }
             Message::OnConnection { transaction, part, args } => {
                 self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
             }
@@ -347,7 +347,7 @@ impl Shard {
             Message::StepEnded { transaction, outcome } => {
                 self.take_step_end(from, transaction, outcome)
             }
-            Message::Commit(request) => self.accept_commit(from, request, wire),
+            Message::Commit(request) => self.accept_commit(self.own_store(), from, request, wire),
             Message::Finish { transaction, commits } => {
                 self.accept_finish(transaction, commits, wire)
             }

@@ -5,9 +5,7 @@
 
 use velodrome_engine::{Key, prefetch};
 use velodrome_metrics::slow_log::Thresholds;
-use velodrome_protocol::command::{Command, Route, Spec};
-use velodrome_protocol::resp::Args;
-use velodrome_transactions::{Mode, Position};
+use velodrome_transactions::Position;
 
 use crate::limits::COMMANDS_PER_BATCH_MAX;
 use crate::mail::batch::{MessageBatch, Request, TakenRun};
@@ -16,7 +14,6 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
 use crate::shard::parsed::recycle_vec;
-use crate::transaction::job::mode_of;
 
 impl Shard {
     /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
@@ -112,9 +109,8 @@ impl Shard {
     #[inline(never)]
     fn prefetch_remote(&mut self, keys: &[Option<Key<'_>>]) {
         for key in keys.iter().flatten() {
-            let shard = self.env.routes.shard_of(key.slot);
-            if self.acquire_store(shard).is_ok() {
-                self.acquired_store(shard).prefetch_slot(key.slot, false);
+            if let Ok(store) = self.borrow(self.env.routes.shard_of(key.slot)) {
+                store.prefetch_slot(key.slot, false);
                 prefetch(self.env.log.last_entry(key.slot));
             }
         }
@@ -137,59 +133,28 @@ impl Shard {
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
     ) {
-        let (forwarded, args, sender) =
-            (&batch.requests[at], batch.args_of(at), (from, &batch.clients[..]));
+        let (forwarded, args, sender) = (&batch.requests[at], batch.args_of(at), (from, batch));
         let Some(spec) = forwarded.spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::run_admitted`.
         let command = &spec.decode(packed_exec::command_of(spec, args));
         let home = forwarded.core.map_or(self.env.id, u16::from);
-        if home != self.env.id
-            && !command.as_ref().is_ok_and(|it| self.runs_in_loan(home, request, (spec, it), args))
+        if home == self.env.id
+            && self.restricted
+            && !self.admit_forwarded(sender, request, spec, args)
         {
-            return self.pass_on(home, sender, request, spec, args);
-        }
-        if self.restricted && !self.admit_forwarded(sender, request, spec, args) {
             return;
         }
         match base {
             Some(base) => self.env.mail.order.move_to(base.plus(forwarded.offset)),
             None => _ = self.env.mail.order.advance(),
         }
-        self.with_store(home, |shard| {
-            shard.run_timed(from, request, spec, args, wire, |shard, wire| match command {
-                Ok(command) => {
-                    shard.serve_request(sender, request, (spec, command), args, key, wire)
-                }
-                Err(error) => shard.answer_error(from, request, spec, &error.to_string()),
-            });
+        self.run_timed(from, request, spec, args, wire, |shard, wire| match command {
+            Ok(command) => {
+                let call = (spec, command, args);
+                shard.serve_request(sender, (request, home), call, key, wire);
+            }
+            Err(_) if home != shard.env.id => shard.pass_on(home, sender, request, spec, args),
+            Err(error) => shard.answer_error(from, request, spec, &error.to_string()),
         });
-    }
-
-    /// Borrows the store of `home` for a request of another node, if that ends at once there.
-    #[inline(never)]
-    fn runs_in_loan(
-        &mut self,
-        home: u16,
-        request: &Request,
-        (spec, command): (&Spec, &Command<'_>),
-        args: Args<'_>,
-    ) -> bool {
-        self.loans.contention.count_foreign_keys(1);
-        let (mode, db, has_one_key) =
-            (mode_of(spec), request.caller.db, matches!(command.route(), Route::Key(_)));
-        if !spec.routes_by_key
-            || self.restricted
-            || self.worker.forwarding().has_queues()
-            || !has_one_key && self.is_barrier(db, spec, command)
-            || self.acquire_store(home).is_err()
-            || self.is_long_in(home, command, db)
-        {
-            return false;
-        }
-        let store = self.loans.store(&mut self.store, home);
-        (has_one_key || !store.needs_admission(db, spec, args))
-            && store.participants().is_idle()
-            && (mode == Mode::Shared || store.consumers().waiters.is_empty())
-            && store.may_use(&mut self.env, &request.caller, request.slot, mode)
     }
 }

@@ -15,16 +15,18 @@ use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
-    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
+    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES,
 };
+use crate::mail::waiting::Waited;
 use crate::session::Session;
-use crate::session::input::{Inbound, Waited};
+use crate::session::input::Inbound;
 use crate::session::output::cork_while_waiting;
 use crate::session::parser::Parser;
 use crate::session::received::{PartialRequest, Received};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::client_memory::input_bytes_max;
+use crate::shard::loans::AcquiredStores;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
 use crate::shard::worker::slow_clients::enforce_output_limit;
@@ -336,13 +338,14 @@ impl Shard {
     #[inline(never)]
     fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
         for (key, writes) in prepared.iter_mut().filter_map(PreparedRequest::access) {
-            if self.acquire_store(key.core).is_ok() {
-                let store = self.acquired_store(key.core);
+            if let Ok(store) = self.borrow(key.core) {
                 store.prefetch_slot(key.slot, writes);
                 key.local_key = Some(store.engine().hasher().key(key.db, key.slot, key.bytes));
             }
         }
-        self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        let Self { store, loans, env, .. } = self;
+        let stores = AcquiredStores { own: store, loans, routes: &env.routes };
+        stores.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
     /// Prefetches what a batch uses of the replication logs.
@@ -393,7 +396,7 @@ impl Shard {
         self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
         // CLIENT COST reports the time on each key's own shard.
         let resumes_loans = session.options().reports_cost && self.loans.suspend();
-        let mut commands = 0;
+        let (mut commands, produced_before) = (0, self.env.budget.produced_bytes());
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
             let is_over_budget = index > 0 && self.env.budget.run_exhausted();
@@ -416,6 +419,10 @@ impl Shard {
             self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(last) = requests[..commands].last() {
+            let reply_bytes = self.env.budget.produced_bytes() - produced_before;
+            if reply_bytes >= commands * LARGE_RESULT_BYTES {
+                self.env.budget.record_reply(reply_bytes / commands);
+            }
             input.framing.set(last.framing);
             session.inbound_mut().waited = Waited::default();
             session.profile_mut().activity.total.commands += commands as u64;

@@ -181,7 +181,7 @@ impl Shard {
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
         let (due, id) = (self.env.coalescing.take_due(), self.env.id);
         let is_out_of_reach = |shard: &u16| {
-            *shard != id && (self.env.has_undelivered() || self.acquire_store(*shard).is_err())
+            *shard != id && (self.env.has_undelivered() || self.borrow(*shard).is_err())
         };
         let owners = due.filter(is_out_of_reach).collect();
         self.nudge(owners, wire);
@@ -315,7 +315,7 @@ impl Shard {
         self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
         let Some(route_peer) = self.env.routes.peer_of(peer) else { return };
         let addresses = route_peer.addresses.clone();
-        self.deliver_to_stores(wire);
+        self.deliver_to_stores();
         for shard in self.env.other_shards() {
             self.env.send(shard, Message::NodeLost(addresses.clone()));
         }

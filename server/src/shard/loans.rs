@@ -50,17 +50,16 @@ impl Lending {
     }
 }
 
-/// The store that commands run on: the shard's own, or a borrowed one within
-/// [`Shard::with_store`](crate::shard::Shard::with_store). There is none between turns.
-pub(crate) struct CurrentStore(Option<Box<Store>>);
+/// A shard's own store, which is lent between turns.
+pub(crate) struct OwnStore(Option<Box<Store>>);
 
-impl CurrentStore {
+impl OwnStore {
     pub(super) fn new(store: Store) -> Self {
         Self(Some(Box::new(store)))
     }
 }
 
-impl Deref for CurrentStore {
+impl Deref for OwnStore {
     type Target = Store;
 
     #[inline(always)]
@@ -69,7 +68,7 @@ impl Deref for CurrentStore {
     }
 }
 
-impl DerefMut for CurrentStore {
+impl DerefMut for OwnStore {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut Store {
         self.0.as_deref_mut().expect("the store is not lent during a turn")
@@ -110,7 +109,7 @@ impl Loans {
 
     /// Offers the shard's own store until [`Loans::reclaim`]. Returns the shards to nudge.
     #[inline]
-    pub(super) fn lend(&self, own: &mut CurrentStore) -> ShardSet {
+    pub(super) fn lend(&self, own: &mut OwnStore) -> ShardSet {
         let store = own.0.take().expect("the store is lent once");
         self.lending.cell(store.id()).lend(store)
     }
@@ -123,7 +122,7 @@ impl Loans {
     /// Takes the shard's own store back. If it is on loan, this returns false, and the borrower
     /// will unpark this thread.
     #[inline]
-    pub(super) fn reclaim(&mut self, id: u16, own: &mut CurrentStore) -> bool {
+    pub(super) fn reclaim(&mut self, id: u16, own: &mut OwnStore) -> bool {
         if own.0.is_none() {
             self.lending.owners[usize::from(id)].get_or_init(std::thread::current);
             own.0 = self.lending.cell(id).recall();
@@ -161,7 +160,7 @@ impl Loans {
     pub(super) fn borrow(
         &mut self,
         env: &mut Env,
-        own: &mut CurrentStore,
+        own: &mut OwnStore,
         shard: u16,
     ) -> Result<(), Obstacle> {
         match self.stores.get(usize::from(shard)) {
@@ -225,7 +224,7 @@ impl Loans {
     }
 
     /// Has this shard nudged when a busy store may have become available.
-    pub(crate) fn await_store(&self, env: &Env, shard: u16) {
+    pub(super) fn await_store(&self, env: &Env, shard: u16) {
         let is_in_use = self.lending.cell(shard).wait(env.id);
         // The owner lends its store again after it has processed the pending batches.
         let has_pending_batches =
@@ -241,35 +240,34 @@ impl Loans {
         !self.borrowed.is_empty()
     }
 
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> usize {
+        self.borrowed.len()
+    }
+
     /// A store that this shard has acquired: its `own`, or a borrowed one.
     #[inline(always)]
-    pub(crate) fn store<'a>(&'a mut self, own: &'a mut Store, shard: u16) -> &'a mut Store {
+    pub(super) fn store<'a>(&'a mut self, own: &'a mut Store, shard: u16) -> &'a mut Store {
         if shard == own.id() { own } else { self.get_mut(shard).expect("the store is borrowed") }
     }
 
     /// A borrowed store.
     #[inline]
-    pub(crate) fn get(&self, shard: u16) -> Option<&Store> {
+    pub(super) fn get(&self, shard: u16) -> Option<&Store> {
         self.stores.get(usize::from(shard))?.as_deref()
     }
 
     /// A borrowed store.
     #[inline]
-    pub(crate) fn get_mut(&mut self, shard: u16) -> Option<&mut Store> {
+    pub(super) fn get_mut(&mut self, shard: u16) -> Option<&mut Store> {
         self.stores.get_mut(usize::from(shard))?.as_deref_mut()
     }
 
     /// Calls `visit` for each borrowed store.
-    pub(crate) fn for_each(&mut self, mut visit: impl FnMut(&mut Store)) {
+    pub(super) fn for_each(&mut self, mut visit: impl FnMut(&mut Store)) {
         for shard in &self.borrowed {
             self.stores[usize::from(*shard)].iter_mut().for_each(|store| visit(store));
         }
-    }
-
-    /// Exchanges the current store with the one that is kept for `shard`.
-    #[inline]
-    pub(super) fn swap(&mut self, shard: u16, current: &mut CurrentStore) {
-        std::mem::swap(&mut self.stores[usize::from(shard)], &mut current.0);
     }
 
     /// Gives back all stores but `kept`, and wakes the shards that need them. What this shard has
@@ -327,9 +325,9 @@ struct Woken {
 
 /// A shard's own store with those that it has borrowed.
 pub(crate) struct AcquiredStores<'a> {
-    pub(crate) own: &'a mut Store,
-    pub(crate) loans: &'a mut Loans,
-    pub(crate) routes: &'a Routes,
+    pub(super) own: &'a mut Store,
+    pub(super) loans: &'a mut Loans,
+    pub(super) routes: &'a Routes,
 }
 
 impl Engines for AcquiredStores<'_> {

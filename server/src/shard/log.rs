@@ -16,8 +16,7 @@ impl Shard {
             // Only its owner can report a store's lack of memory.
             let is_borrowed = shard != self.env.id
                 && !self.env.has_undelivered()
-                && self.acquire_store(shard).is_ok()
-                && !self.acquired_store(shard).is_short_replica();
+                && self.borrow(shard).is_ok_and(|store| !store.is_short_replica());
             match is_borrowed {
                 true => {
                     let tasks = self.env.log.take_tasks(shard);
@@ -102,7 +101,7 @@ impl Shard {
             self.nudge(with_clients.filter(|it| *it != self.env.id).collect(), wire);
         }
         for conn in self.env.large_writes.take_allowed(now_ms) {
-            self.worker.resume_delayed(conn);
+            self.worker.resume_session(conn);
         }
     }
 }

@@ -70,8 +70,8 @@ impl Shard {
         self.flush_records();
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
-        self.worker.resume_awaiting_stores(|_| true);
-        self.env.mail.resume_postponed(|_| true);
+        self.review_items();
+        self.worker.resume(&mut self.env, |_| true);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.end_overdue_rounds();

@@ -24,6 +24,7 @@ pub(crate) mod env;
 pub(crate) mod exports;
 mod forwarded;
 pub(crate) mod functions;
+pub(crate) mod gate;
 mod gauges;
 pub(crate) mod host;
 pub(crate) mod input;
@@ -39,6 +40,7 @@ pub(crate) mod parsed;
 mod phases;
 mod queues;
 pub(crate) mod replication;
+mod results;
 pub(crate) mod scripts;
 pub(crate) mod search;
 pub(crate) mod store;
@@ -59,19 +61,21 @@ use crate::session::Session;
 use crate::shard::client_memory::ClientMemory;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
-use crate::shard::loans::{CurrentStore, Lending, Loans};
+use crate::shard::loans::{Lending, Loans, OwnStore};
 use crate::shard::node_state::NodeState;
 use crate::shard::parsed::BatchBuffers;
+use crate::shard::results::Results;
 use crate::shard::store::Store;
 use crate::shard::worker::Worker;
 use crate::transaction::table::State;
 
 pub(crate) struct Shard {
     pub(crate) env: Env,
-    pub(crate) store: CurrentStore,
+    pub(crate) store: OwnStore,
     pub(crate) loans: Loans,
     pub(crate) worker: Worker,
     pub(crate) client_memory: ClientMemory,
+    pub(crate) results: Results,
     pub(crate) batch_buffers: BatchBuffers,
     /// Commands must be checked before they run; see `Shard::restrict`.
     pub(crate) restricted: bool,
@@ -94,11 +98,12 @@ impl Shard {
         let mut env = Env::new(id, config, node_state, routes, mailboxes);
         env.choose_timing();
         Self {
-            store: CurrentStore::new(Store::new(&env, engine)),
+            store: OwnStore::new(Store::new(&env, engine)),
             loans: Loans::new(lending),
             worker: Worker::new(&env),
             env,
             client_memory: ClientMemory::default(),
+            results: Results::default(),
             batch_buffers: BatchBuffers::default(),
             restricted: false,
             has_awaited_slots: false,
@@ -168,7 +173,7 @@ impl Shard {
             // Requests in flight may be forwarded via the old shard, and later ones must not
             // overtake them.
             self.worker.drain_pipelines();
-            self.env.mail.delayed.mark_moved();
+            self.env.mail.waiting.mark_moved();
         }
         self.env.routes = routes;
         self.worker.repeat_prefixes(&mut self.env);

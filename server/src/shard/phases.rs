@@ -2,6 +2,7 @@
 
 use crate::durability::aof::Backpressure;
 use crate::limits::SELF_DELIVERY_ROUNDS_MAX;
+use crate::mail::waiting::Reason;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::table::Start;
@@ -18,21 +19,22 @@ impl Shard {
         self.worker.sync_users(&mut self.env, wire);
         self.env.thresholds.is_monitored = self.env.node_state.is_monitored();
         if self.store.update_backpressure(&self.env, now_ns) {
-            self.worker.resume_delayed_clients();
+            self.worker.resume(&mut self.env, Reason::is_long);
         }
-        if !self.env.mail.delayed.is_empty() {
+        if self.env.mail.waiting.has_restricted() {
             let is_behind = self.store.aof_backpressure() == Backpressure::Delay;
-            self.env.mail.resume_delayed(is_behind || self.worker.is_pausing(&self.env));
+            self.env.mail.resume_restricted(is_behind || self.worker.is_pausing(&self.env));
         }
         let nudges = self.env.mailboxes.take_nudges(self.env.id);
         if !nudges.is_empty() {
             self.worker.transactions_mut().resume_delayed();
-            self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
-            self.env.mail.resume_postponed(|shard| nudges.contains(shard));
+            let is_due = |it| matches!(it, Reason::Store(shard) if nudges.contains(shard));
+            self.worker.resume(&mut self.env, is_due);
         }
         self.store.begin_turn(now_ms);
         self.env.coalescing.begin_turn();
         self.restrict();
+        self.review_replies();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
         if self.env.log.is_aof_due() {

@@ -195,6 +195,8 @@ pub(crate) struct Journal {
     /// Only filled while somebody consumes effects.
     entries: Vec<Entry>,
     entries_bytes: usize,
+    /// What its recorded changes add to the data of a replica.
+    pub(crate) added_bytes: usize,
     has_written: bool,
     /// How many of its effects count as changes.
     pub(crate) changes: u64,

@@ -558,7 +558,7 @@ impl Rounds {
         };
         let (locks, is_admitted) =
             ((&step.locks).into(), self.is_admitted || step.ops.iter().all(moves_job));
-        let batch = self.batch_of(shard, step);
+        let batch = self.spelling.spell(&self.exchange, step);
         let step = RemoteStep {
             transaction,
             stage,
@@ -598,7 +598,7 @@ impl Rounds {
 
     fn send(&mut self, shard: u16, mut step: TransactionStep) {
         if !(self.is_isolated() && self.view.routes.is_local(shard)) {
-            let (transaction, batch) = (self.attempt, self.batch_of(shard, step));
+            let (transaction, batch) = (self.attempt, self.spelling.spell(&self.exchange, step));
             let message = Message::Run { transaction, batch, unused_flag: false, offset: 0 };
             return self.exchange.get().send(shard, message);
         }
@@ -608,10 +608,6 @@ impl Rounds {
             (Order::At(position), exchange.clock_ms, self.rollback);
         exchange.open(shard);
         exchange.actions.push_back(Action::Step(shard, step));
-    }
-
-    fn batch_of(&mut self, shard: u16, step: TransactionStep) -> TransactionBatch {
-        self.spelling.spell(&self.exchange, step)
     }
 
     /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].

@@ -170,7 +170,7 @@ impl<'a> ValidatedRead<'a> {
                     caller: self.caller,
                     args,
                     is_validation,
-                    retries: 0,
+                    waited: Default::default(),
                 }),
             );
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Cluster, NodeState};
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::planner::YIELD_MS_MAX;
 use velodrome_ring::replication::Member;
 use velodrome_ring::vitals::{ClusterVitals, SyncState, Vitals};

@@ -45,7 +45,8 @@ impl FromRequestParts<AppState> for KeyRequest {
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, Problem> {
         let PathParams(key) = PathParams::from_request_parts(parts, app).await?;
-        Ok(Self { app: app.clone(), key })
+        let Ok(app) = AppState::from_request_parts(parts, app).await;
+        Ok(Self { app, key })
     }
 }
 

@@ -43,8 +43,16 @@ const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// Maximum total size, in KiB, of the replies buffered for HTTP clients.
 const BUFFERED_KIB_MAX: usize = 256 << 10;
 
-/// A pool of RESP connections to the shards.
+/// Runs the commands of one HTTP request, with the permissions of its caller.
+#[derive(Clone)]
 pub(crate) struct Gateway {
+    pool: Arc<Pool>,
+    /// Without one, no command runs.
+    caller: Option<Caller>,
+}
+
+/// The RESP connections to the shards.
+struct Pool {
     backend: Arc<dyn Backend>,
     /// The shard that gets the next connection.
     next: AtomicU16,
@@ -77,12 +85,6 @@ pub(crate) struct Caller {
     pub(crate) address: IpAddr,
     pub(crate) db: u8,
     pub(crate) consistency: Option<Consistency>,
-}
-
-tokio::task_local! {
-    /// The current request's commands run with its user's permissions. Outside a request, commands
-    /// are unrestricted.
-    pub(crate) static CALLER: Caller;
 }
 
 /// Looks up a command or subcommand in the command table.
@@ -211,14 +213,23 @@ pub(crate) fn text(value: Option<&Value<'_>>) -> String {
 
 impl Gateway {
     pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
-        Self {
+        let pool = Pool {
             backend,
             next: AtomicU16::new(0),
             idle: Mutex::default(),
             connection_permits: Semaphore::new(CONNECTIONS_MAX),
             subscription_permits: Arc::new(Semaphore::new(SUBSCRIPTIONS_MAX)),
             buffered_kib: Arc::new(Semaphore::new(BUFFERED_KIB_MAX)),
-        }
+        };
+        Self { pool: Arc::new(pool), caller: None }
+    }
+
+    pub(crate) fn acting_for(&self, caller: Option<Caller>) -> Self {
+        Self { pool: self.pool.clone(), caller }
+    }
+
+    pub(crate) fn caller(&self) -> Result<&Caller, Problem> {
+        self.caller.as_ref().ok_or_else(|| Problem::forbidden("This request has no user"))
     }
 
     /// Runs a command. An error reply becomes a problem.
@@ -238,14 +249,14 @@ impl Gateway {
         permission: &str,
         args: &[&[u8]],
     ) -> Result<Reply, Problem> {
-        let Caller { user, address, .. } = CALLER.get();
+        let Caller { user, address, .. } = self.caller()?;
         let spec = find_full(permission.as_bytes()).ok_or_else(Problem::bad_reply)?;
         if !user.may_call(spec) {
             let text = format!("'{}' has no permission to run {}", user.name, display_name(spec));
             return Err(Problem::forbidden(text));
         }
         if audit::is_audited(spec) {
-            audit::report(spec, &user.name, &address);
+            audit::report(spec, &user.name, address);
         }
         self.call_one(Batch { is_permitted: true, ..Batch::of(args) }).await
     }
@@ -258,7 +269,7 @@ impl Gateway {
         request: &[&[u8]],
         read: impl Fn(&str, &Value<'_>) -> T,
     ) -> Result<Vec<T>, Problem> {
-        let own = self.backend.identity().name;
+        let own = self.pool.backend.identity().name;
         if node == own {
             return Ok(vec![read(own, &self.call(request).await?.value())]);
         }
@@ -279,7 +290,7 @@ impl Gateway {
 
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
-        let _ = CALLER.try_with(|caller| batch.act_for(caller));
+        batch.act_for(self.caller()?);
         let count = batch.count;
         // The next batch must find the connection in its initial state.
         if batch.is_stateful || !batch.setup.is_empty() {
@@ -287,7 +298,7 @@ impl Gateway {
         }
         let result = async {
             // The semaphore is never closed.
-            let _permit = self.connection_permits.acquire().await;
+            let _permit = self.pool.connection_permits.acquire().await;
             let idle = self.idle().pop();
             let mut connection = idle.map_or_else(|| self.open_next(), Ok)?;
             let replies = connection.exchange(&batch).await?;
@@ -297,7 +308,7 @@ impl Gateway {
             // Backpressure: the connection permit is kept while waiting here, so slow HTTP clients
             // cannot exhaust memory.
             let kib = replies.iter().map(Bytes::len).sum::<usize>() >> 10;
-            let permit = self.buffered_kib.clone().acquire_many_owned(kib as u32).await;
+            let permit = self.pool.buffered_kib.clone().acquire_many_owned(kib as u32).await;
             Ok((replies, permit.map(Arc::new).ok()))
         };
         let result: io::Result<_> =
@@ -321,14 +332,14 @@ impl Gateway {
         &self,
         args: &[&[u8]],
     ) -> Result<impl Stream<Item = Reply> + use<>, Problem> {
-        let Ok(permit) = self.subscription_permits.clone().try_acquire_owned() else {
+        let Ok(permit) = self.pool.subscription_permits.clone().try_acquire_owned() else {
             let text = format!(
                 "More than {SUBSCRIPTIONS_MAX} subscriptions over HTTP: use the Redis protocol"
             );
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text));
         };
         let mut batch = Batch::of(args);
-        batch.add_setup(&[b"ACL", b"ACT", CALLER.get().user.name.as_bytes()]);
+        batch.add_setup(&[b"ACL", b"ACT", self.caller()?.user.name.as_bytes()]);
         let mut connection = self.open_next().map_err(|_| Problem::bad_reply())?;
         let replies = timeout(BATCH_TIMEOUT, connection.exchange(&batch)).await;
         let last = replies.map_err(|_| Problem::timed_out())?.ok().and_then(|mut it| it.pop());
@@ -345,7 +356,7 @@ impl Gateway {
     pub(crate) async fn all_shards_respond(&self) -> bool {
         let ping = Batch::of(&[b"PING"]);
         let pings = async {
-            for shard in 0..self.backend.shard_count() as u16 {
+            for shard in 0..self.pool.backend.shard_count() as u16 {
                 self.open(shard)?.exchange(&ping).await?;
             }
             io::Result::Ok(())
@@ -359,19 +370,21 @@ impl Gateway {
     }
 
     fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Connection>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a connection to the next shard in round-robin order.
     fn open_next(&self) -> io::Result<Connection> {
-        self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.backend.shard_count() as u16)
+        self.open(
+            self.pool.next.fetch_add(1, Ordering::Relaxed) % self.pool.backend.shard_count() as u16,
+        )
     }
 
     /// Opens a RESP connection to a shard over a Unix socket pair.
     fn open(&self, shard: u16) -> io::Result<Connection> {
         let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
-        self.backend.connect(shard, OwnedFd::from(theirs))?;
+        self.pool.backend.connect(shard, OwnedFd::from(theirs))?;
         let socket = UnixStream::from_std(ours)?;
         Ok(Connection { socket, received: BytesMut::new(), last_used: Instant::now() })
     }

@@ -25,7 +25,7 @@ use velodrome_config::{ANY_ORIGIN, Consistency};
 use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 
 use crate::AppState;
-use crate::gateway::{CALLER, Caller};
+use crate::gateway::Caller;
 use crate::listener::{CertificateNames, Peer};
 use crate::problem::Problem;
 
@@ -158,7 +158,8 @@ pub(crate) async fn require_user(
     let invalid = |error| Problem::bad_request(format!("X-Consistency-Level: {error}"));
     let consistency = level.transpose().map_err(invalid)?;
     request.extensions_mut().insert(user.clone());
-    Ok(CALLER.scope(Caller { user, address, db, consistency }, next.run(request)).await)
+    request.extensions_mut().insert(Caller { user, address, db, consistency });
+    Ok(next.run(request).await)
 }
 
 /// Waits briefly for the node to join its cluster, without which it knows neither keys nor users.

@@ -91,10 +91,12 @@ const UNAUTHENTICATED_BODY_MAX: usize = 4096;
 
 /// State shared by all handlers.
 #[derive(Clone)]
-pub(crate) struct AppState(Arc<Shared>);
+pub(crate) struct AppState {
+    shared: Arc<Shared>,
+    gateway: Gateway,
+}
 
 pub(crate) struct Shared {
-    gateway: Gateway,
     backend: Arc<dyn Backend>,
     clock: Clock,
     /// The startup configuration. `Backend::config` includes later changes.
@@ -111,15 +113,16 @@ impl Deref for AppState {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
-        &self.0
+        &self.shared
     }
 }
 
 impl FromRequestParts<Self> for AppState {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, app: &Self) -> Result<Self, Infallible> {
-        Ok(app.clone())
+    async fn from_request_parts(parts: &mut Parts, app: &Self) -> Result<Self, Infallible> {
+        let gateway = app.gateway.acting_for(parts.extensions.get().cloned());
+        Ok(Self { shared: app.shared.clone(), gateway })
     }
 }
 
@@ -167,8 +170,8 @@ pub fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed)?;
     let (stop, stopping) = watch::channel(false);
-    let app = AppState(Arc::new(Shared {
-        gateway: Gateway::new(backend.clone()),
+    let gateway = Gateway::new(backend.clone());
+    let shared = Arc::new(Shared {
         backend,
         clock,
         config: config.clone(),
@@ -177,7 +180,8 @@ pub fn start(
         http_counters: HttpCounters::default(),
         observer: Observer::default(),
         stop: stopping,
-    }));
+    });
+    let app = AppState { shared, gateway };
     let body = move || {
         init_thread();
         runtime.block_on(async {

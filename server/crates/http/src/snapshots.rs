@@ -32,7 +32,7 @@ use velodrome_storage::items::SnapshotItems;
 use velodrome_storage::saved;
 
 use crate::body::{LegacySuccess, OptionalJsonBody, QueryParams, StoredValue, prefers};
-use crate::gateway::{Batch, CALLER, Reply, bytes_of, text};
+use crate::gateway::{Batch, Reply, bytes_of, text};
 use crate::guard::reject_unverifiable_get;
 use crate::json_snapshot::JsonItem;
 use crate::problem::Problem;
@@ -69,6 +69,7 @@ impl FromRequest<AppState> for Snapshot {
 
     async fn from_request(request: Request, app: &AppState) -> Result<Self, Problem> {
         let (mut parts, body) = request.into_parts();
+        let Ok(ref app) = AppState::from_request_parts(&mut parts, app).await;
         let QueryParams(Self { mut file }) =
             QueryParams::from_request_parts(&mut parts, app).await?;
         reject_unverifiable_get(&parts.method, &parts.headers)?;
@@ -86,7 +87,7 @@ impl FromRequest<AppState> for Snapshot {
         if !file.as_ref().is_none_or(is_plain) {
             return Err(Problem::bad_request("file must be a plain name, such as monday"));
         }
-        let user = CALLER.get().user;
+        let user = &app.gateway.caller()?.user;
         if !user.may_run("save") {
             let why = "this requires permission to run SAVE";
             return Err(Problem::forbidden(format!("'{}' may not save or load: {why}", user.name)));
@@ -474,7 +475,7 @@ async fn load_native(app: &AppState, mut items: SnapshotItems) -> Result<usize, 
     while let (Some(records), rest) = on_disk(move || Ok((items.read()?, items))).await? {
         items = rest;
         let mut batch = Batch::default();
-        let mut db = CALLER.get().db;
+        let mut db = app.gateway.caller()?.db;
         for effect in aof::effects(&records, |_| {}).flatten() {
             if effect.db != db {
                 db = effect.db;

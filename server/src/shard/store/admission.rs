@@ -35,12 +35,13 @@ impl Store {
             && (limits.items_max.is_some()
                 || engine.accounted_bytes() + bytes + TIGHT_BYTES > available())
             || kept::is_enabled(engine) && kept::is_tight(engine, db, bytes)
+            || bytes > self.replicable_bytes_max
     }
 
     /// Whether a multi-key command must run as a transaction, which is admitted or refused whole.
     pub(crate) fn needs_admission(&self, db: u8, spec: &Spec, args: Args<'_>) -> bool {
         spec.flags.contains(flags::WRITE)
-            && self.can_reject_writes()
+            && (self.can_reject_writes() || self.is_replicated())
             && self.is_tight(Some(db), args.iter().map(|arg| arg.len() as u64).sum())
     }
 
@@ -50,20 +51,10 @@ impl Store {
         self.engine.policy().can_reject_writes() && self.is_below_minimum(env)
     }
 
-    /// Whether a command on a key of this shard matters to others: it changes what the log or replicas on other nodes
-    /// have, or these must agree with what it reads.
+    /// Whether its changes go to replicas or to a file, so that replies may have to wait for those.
     #[inline]
-    pub(crate) fn needs_acknowledgement(
-        &self,
-        env: &Env,
-        consistency: Option<Consistency>,
-        spec: &Spec,
-        slot: u16,
-    ) -> bool {
+    pub(crate) fn records_changes(&self) -> bool {
         self.records_changes
-            && (spec.flags.contains(flags::WRITE)
-                || consistency.is_some()
-                || !self.is_settled(env, slot))
     }
 
     /// Whether a request may read or change its keys here and now.

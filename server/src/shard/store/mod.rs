@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `admission`, `locks`, `operations` | whether a command may run, locks and commit, running it |
+//! | `long_command` | commands on thousands of elements, in time slices |
 //! | `replies` | defers replies until the log and enough replicas have the changes |
 //! | `wait` | `WAIT` and `WAITAOF` |
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
@@ -29,6 +30,7 @@ pub(crate) mod handover;
 mod leases;
 mod listeners;
 mod locks;
+mod long_command;
 pub(crate) mod maintenance;
 mod memory_requests;
 pub(crate) mod operations;
@@ -92,6 +94,8 @@ pub(crate) struct Store {
     snapshot_cursor: SnapshotCursor,
     /// This shard's changes are replicated or written to a file.
     records_changes: bool,
+    /// The most that one request or transaction may write, because a quorum could not store more.
+    replicable_bytes_max: u64,
 }
 
 impl Store {
@@ -119,6 +123,7 @@ impl Store {
             aof_backpressure: Backpressure::Admit,
             has_failed_snapshot: false,
             snapshot_cursor: SnapshotCursor::default(),
+            replicable_bytes_max: u64::MAX,
             records_changes: false,
         };
         store.join_memory(env);

@@ -29,6 +29,8 @@ use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep};
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
                                 1 GiB on one shard: write less at a time";
 
+pub(crate) const EXCEEDS_REPLICAS: &str = "OOM this writes more than the replicas can store, so nothing was written: write less at a time";
+
 const PRIMARY_CHANGED: &str = "TRYAGAIN Some keys are moving to another node; try again";
 
 const TOO_MANY_KEYS: &str = "ERR KEYS found more than client-memory-max allows: use SCAN";
@@ -72,6 +74,8 @@ impl Store {
         if participant.has_lacked_memory || participant.overdraft_bytes > self.overdraft_bytes_max()
         {
             return Some(TOO_LARGE);
+        } else if self.exceeds_replicas(participant.journal().added_bytes) {
+            return Some(EXCEEDS_REPLICAS);
         }
         (participant.journal().entries_bytes() > UNCOMMITTED_BYTES_MAX).then_some(TOO_MANY_CHANGES)
     }

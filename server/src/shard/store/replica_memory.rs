@@ -18,8 +18,11 @@
 //! Kept or spared items can fill one shard while the others have a cache to evict. Those then report a shortage
 //! too, and give the freed memory to that shard. Its writes go on up to its limit, and wait from there.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect, Policy};
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
@@ -131,6 +134,7 @@ impl Store {
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
         self.engine.limit_large_values(value_bytes_max);
+        self.replicable_bytes_max = self.find_replicable_bytes(env, cluster);
         kept::update_limit(&mut self.engine, env);
         let is_needed = |me| {
             self.replication.hosted.iter().any(|group| {
@@ -146,6 +150,28 @@ impl Store {
         let (from, stored) =
             (&mut self.replication.shortages.overdraft_from_bytes, self.engine.stored_bytes());
         *from = if is_renewed { stored } else { stored.min(*from) };
+    }
+
+    /// What a quorum can take as one entry. A replica that declined a larger one could never acknowledge the
+    /// writes behind it, not even those that would free memory.
+    fn find_replicable_bytes(&self, env: &Env, cluster: &Cluster) -> u64 {
+        let node = &env.node_state;
+        let groups = cluster.groups.iter().map(|group| &group.configuration);
+        let limit = match node.vitals().quorum_memory_bytes(groups) {
+            u64::MAX => node.memory_bytes_max.load(Relaxed),
+            limit => limit,
+        };
+        // Replicas have the keys of this node's other shards too, and nothing would evict those.
+        let is_pinned = self.can_reject_writes() && env.routes.are_together();
+        let others = (0..).zip(node.gauges.iter()).filter(|it| is_pinned && it.0 != self.id);
+        let taken = others.map(|(_, gauges)| gauges.accounted_bytes.load(Relaxed)).sum();
+        limit.saturating_sub(taken).max(REPLICA_OVERDRAFT_BYTES_MIN)
+    }
+
+    /// Whether one request or transaction that writes this much must be refused.
+    #[inline]
+    pub(crate) fn exceeds_replicas(&self, bytes: usize) -> bool {
+        bytes as u64 > self.replicable_bytes_max
     }
 
     /// Counts the overdraft from the current size. Since the last tick, a replica may have grown by more.

@@ -8,8 +8,10 @@ use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
 use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
+use crate::mail::Delivery;
 use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
+use crate::mail::waiting::{Reason, Waiter};
 use crate::session::input::Inbound;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
@@ -34,8 +36,6 @@ pub(crate) struct Sessions {
     pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: Backlog,
-    /// Connections whose next request waits for the store of a shard; see `Shard::postpone`.
-    pub(crate) awaiting_stores: Vec<(ConnId, u16)>,
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
     /// A client sent SHUTDOWN.
@@ -162,36 +162,30 @@ impl Worker {
     }
 
     /// Resumes the commands that CLIENT PAUSE delayed, once it is over.
-    pub(crate) fn end_pause(&mut self, env: &Env) {
+    pub(crate) fn end_pause(&mut self, env: &mut Env) {
         if self.sessions.pause.until_ms > 0 && !self.is_pausing(env) {
             self.sessions.pause.until_ms = 0;
-            self.resume_delayed_clients();
+            self.resume(env, Reason::is_long);
         }
     }
 
-    /// Retries delayed commands.
-    pub(crate) fn resume_delayed_clients(&mut self) {
-        self.conns(Session::is_delayed).into_iter().for_each(|conn| self.resume_delayed(conn));
-    }
-
-    /// Retries a connection's command if that is delayed.
-    pub(crate) fn resume_delayed(&mut self, conn: ConnId) {
-        if let Some(session) = self.session(conn).filter(|it| it.is_delayed()) {
-            session.retry();
-            self.wake(conn);
-        }
-    }
-
-    /// Lets the requests try again that have waited for the stores of these shards.
-    pub(crate) fn resume_awaiting_stores(&mut self, is_due: impl Fn(u16) -> bool) {
-        let mut awaiting = std::mem::take(&mut self.sessions.awaiting_stores);
-        for (conn, _) in awaiting.extract_if(.., |(_, shard)| is_due(*shard)) {
-            if let Some(session) = self.session(conn).filter(|it| it.awaits_store()) {
-                session.retry();
-                self.wake(conn);
+    /// Lets the waiting requests that are due try again.
+    pub(crate) fn resume(&mut self, env: &mut Env, is_due: impl FnMut(Reason) -> bool) {
+        for waiter in env.mail.waiting.take(is_due) {
+            match waiter {
+                Waiter::Session(conn) => self.resume_session(conn),
+                Waiter::Forwarded(from, batch) => {
+                    env.mail.remote.push(Delivery { from, position: None, batch: *batch });
+                }
             }
         }
-        self.sessions.awaiting_stores = awaiting;
+    }
+
+    /// Lets a connection's request try again, if it is parked.
+    pub(crate) fn resume_session(&mut self, conn: ConnId) {
+        if self.session(conn).is_some_and(Session::unpark) {
+            self.wake(conn);
+        }
     }
 }
 

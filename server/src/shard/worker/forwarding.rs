@@ -23,6 +23,7 @@ use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{Request, Ticket, makes_calls};
 use crate::mail::remote::slot_of;
+use crate::mail::waiting::Reason;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -213,7 +214,7 @@ impl Worker {
 
     /// Forwards the requests that have become routable, and rejects those that have timed out.
     pub(crate) fn retry_requests(&mut self, env: &mut Env) {
-        self.resume_delayed_clients();
+        self.resume(env, Reason::is_long);
         self.transactions.resume_delayed();
         for key in self.forwarding.queues.keys().copied().collect::<Vec<_>>() {
             self.advance_queue(env, key);

@@ -178,8 +178,7 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
             }
             Phase::Received => {
                 cpu.turn.execute();
-                let mut loans = 0;
-                cpu.turn.shard.loans.for_each(|_| loans += 1);
+                let loans = cpu.turn.shard.loans.count() as u64;
                 (Phase::Executed, cpu.new_work_ns() + loans * LOAN_NS)
             }
             Phase::Executed => {

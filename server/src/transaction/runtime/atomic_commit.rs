@@ -11,96 +11,112 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::{Ending, OpResult};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::gate::StorePermit;
+use crate::shard::store::Store;
 use crate::shard::store::replies::Confirms;
 use crate::transaction::participant::MOVES;
 
 impl Shard {
     /// Runs one phase, and answers once a quorum has confirmed the answer.
-    pub(crate) fn accept_commit(&mut self, from: u16, asked: CommitRequest, wire: &mut impl Wire) {
+    pub(crate) fn accept_commit(
+        &mut self,
+        at: StorePermit,
+        from: u16,
+        asked: CommitRequest,
+        wire: &mut impl Wire,
+    ) {
         let CommitRequest { id, phase, groups, ticket, consistency } = asked;
         let caller = Caller { consistency, ..Caller::internal() };
         let request = Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() };
-        let participant =
-            self.store.replication().me.and_then(|me| id.participant(me, &self.env.routes));
+        let (env, store) = self.env_and_store(at);
+        let participant = store.replication().me.and_then(|me| id.participant(me, &env.routes));
         let refused = (Vote::No, GroupSet::default());
         let (vote, confirming) = match phase {
             Phase::Validate => {
-                participant.and_then(|it| self.validate_participant(it)).unwrap_or(refused)
+                participant.and_then(|it| validate_participant(env, store, it)).unwrap_or(refused)
             }
             Phase::Prepare => participant
-                .and_then(|it| self.prepare_participant(it, Commit { id, groups }))
+                .and_then(|it| prepare_participant(env, store, it, Commit { id, groups }))
                 .unwrap_or(refused),
-            Phase::Forget => return self.store.forget_records(&self.env, id, groups),
-            _ if !groups.iter().all(|group| self.store.is_primary(group)) => {
-                return self.env.answer(from, ticket, Proto::Resp2, |out| out.error(MOVES));
+            Phase::Forget => return store.forget_records(env, id, groups),
+            _ if !groups.iter().all(|group| store.is_primary(group)) => {
+                return env.answer(from, ticket, Proto::Resp2, |out| out.error(MOVES));
             }
             Phase::Inquire => {
-                participant.into_iter().for_each(|it| self.fence(it));
-                (self.store.vote(id, groups), groups)
+                participant.into_iter().for_each(|it| fence(env, store, it));
+                (store.vote(id, groups), groups)
             }
             Phase::Settle { commits } => {
                 if let Some(participant) = participant {
-                    self.end_participant(participant, Ending::of(commits), wire);
+                    self.end_participant(at, participant, Ending::of(commits), wire);
                 }
+                let (env, store) = self.env_and_store(at);
                 for group in groups.iter() {
-                    self.store.settle_record(&mut self.env, group, id, commits);
+                    store.settle_record(env, group, id, commits);
                 }
                 (Vote::Yes, groups)
             }
         };
+        let (env, store) = self.env_and_store(at);
         // Only what the client waits for may be at its own level.
-        let level = match (phase, self.env.level_of(&caller)) {
+        let level = match (phase, env.level_of(&caller)) {
             (Phase::Prepare, level) | (Phase::Validate, level @ Level::One) => level,
             (Phase::Validate, level) if consistency.is_some() => level,
             _ => Level::Quorum,
         };
-        self.store.count_changes(&mut self.env);
+        store.count_changes(env);
         let confirms = (Confirms::Vote(level), confirming.iter());
-        let receipt = self.store.receipt(&self.env, &caller, confirms, phase != Phase::Validate);
+        let receipt = store.receipt(env, &caller, confirms, phase != Phase::Validate);
         if receipt.is_empty()
-            && from == self.env.id
+            && from == env.id
             && let Some((asker, part)) = ticket.transaction_part()
         {
             let result = OpResult::reply(vote.reply().to_vec());
             return self.worker.transactions_mut().update(asker, |it| it.fill(part, result));
         }
-        let replies = &mut self.env.mail.outbox[from].reply_bytes;
+        let replies = &mut env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(vote.reply());
-        self.store.reply_after(&mut self.env, &receipt, from, &request, start, None);
+        store.reply_after(env, &receipt, from, &request, start, None);
     }
+}
 
-    /// The vote, and the groups that must confirm it; `None` if the participant's reads are void.
-    fn validate_participant(&mut self, id: TransactionId) -> Option<(Vote, GroupSet)> {
-        let participant = self.store.participants().take(id)?;
-        let groups = self.store.groups_to_validate(&self.env, &participant);
-        self.store.participants().put(id, participant);
-        Some((Vote::Yes, groups?))
-    }
+/// The vote, and the groups that must confirm it; `None` if the participant's reads are void.
+fn validate_participant(
+    env: &mut Env,
+    store: &mut Store,
+    id: TransactionId,
+) -> Option<(Vote, GroupSet)> {
+    let participant = store.participants().take(id)?;
+    let groups = store.groups_to_validate(env, &participant);
+    store.participants().put(id, participant);
+    Some((Vote::Yes, groups?))
+}
 
-    /// The vote, and the groups that must confirm it; `None` if the participant cannot commit.
-    fn prepare_participant(
-        &mut self,
-        id: TransactionId,
-        commit: Commit,
-    ) -> Option<(Vote, GroupSet)> {
-        let mut participant = self.store.participants().take(id)?;
-        let is_intact = participant.is_intact();
-        if is_intact {
-            self.store.prepare(&mut self.env, &mut participant, commit);
-        }
-        let groups = participant.journal().changed_groups();
-        self.store.participants().put(id, participant);
-        is_intact.then_some((Vote::Yes, groups))
+/// The vote, and the groups that must confirm it; `None` if the participant cannot commit.
+fn prepare_participant(
+    env: &mut Env,
+    store: &mut Store,
+    id: TransactionId,
+    commit: Commit,
+) -> Option<(Vote, GroupSet)> {
+    let mut participant = store.participants().take(id)?;
+    let is_intact = participant.is_intact();
+    if is_intact {
+        store.prepare(env, &mut participant, commit);
     }
+    let groups = participant.journal().changed_groups();
+    store.participants().put(id, participant);
+    is_intact.then_some((Vote::Yes, groups))
+}
 
-    /// Keeps a participant that has not prepared from ever doing so.
-    fn fence(&mut self, id: TransactionId) {
-        let Some(mut participant) = self.store.participants().take(id) else { return };
-        if participant.prepared.is_none() {
-            self.store.roll_back(&mut self.env, &mut participant);
-            participant.failure = Some(MOVES);
-        }
-        self.store.participants().put(id, participant);
+/// Keeps a participant that has not prepared from ever doing so.
+fn fence(env: &mut Env, store: &mut Store, id: TransactionId) {
+    let Some(mut participant) = store.participants().take(id) else { return };
+    if participant.prepared.is_none() {
+        store.roll_back(env, &mut participant);
+        participant.failure = Some(MOVES);
     }
+    store.participants().put(id, participant);
 }

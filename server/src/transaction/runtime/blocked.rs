@@ -8,7 +8,7 @@
 //! ```
 
 use smallvec::SmallVec;
-use velodrome_commands::{WaitCondition, wait_conditions};
+use velodrome_commands::wait_conditions;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
@@ -94,7 +94,7 @@ impl Shard {
     }
 
     /// Registers a client on the shards of its keys, while those are still locked or acquired.
-    pub(super) fn park(&mut self, id: TransactionId, parked: Parked) {
+    pub(super) fn park_blocked(&mut self, id: TransactionId, parked: Parked) {
         let (Caller { client, db, .. }, (_, command)) = (parked.0.caller, parked.0.decode());
         let conditions = wait_conditions(&command);
         let mut shards: SmallVec<[u16; 2]> =
@@ -113,9 +113,9 @@ impl Shard {
         blocking.must_poll =
             matches!(&command, Command::ReadStreams(read) if read.claim_idle_ms.is_some());
         for &shard in &shards {
-            if self.acquire_store(shard).is_ok() {
-                let store = self.loans.store(&mut self.store, shard);
-                store.add_local_waiter(&self.env, &parked);
+            if let Some(at) = self.enter_store(shard) {
+                let (env, store) = self.env_and_store(at);
+                store.add_local_waiter(env, &parked);
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
             } else if self.env.has_link(shard) {
@@ -140,8 +140,7 @@ impl Shard {
     pub(crate) fn serve_touched(&mut self, start: Start, wire: &mut impl Wire) {
         let mut keys = self.store.consumers_mut().waiters.take_touched();
         // The waiters of a key that has moved register again on its new shard.
-        let is_served = |shard| shard == self.env.id || self.loans.get(shard).is_some();
-        keys.retain(|(db, key)| is_served(self.env.routes.shard_of_key(*db, key)));
+        keys.retain(|(db, key)| self.has_store(self.env.routes.shard_of_key(*db, key)));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
             let job = Job::internal(Work::Serve(keys), self.env.id);

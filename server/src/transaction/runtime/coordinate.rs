@@ -17,8 +17,10 @@ use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};
 use crate::cluster::ledger;
+use crate::limits::LARGE_RESULT_BYTES;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::log::waiters::Condition;
+use crate::mail::batch::Scope;
 use crate::mail::batch::{Caller, Message, Request, SERVED_PART, Ticket, TransactionId};
 use crate::mail::client::Identity;
 use crate::mail::deferred::DeferredReply;
@@ -33,6 +35,7 @@ use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::gate::{Permit, StorePermit};
 use crate::shard::kept::full_databases;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{
@@ -48,6 +51,7 @@ use crate::transaction::runtime::direct::BegunScript;
 use crate::transaction::side_effects::SideEffects;
 use crate::transaction::spanning;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
+use velodrome_protocol::command::Route;
 
 impl Shard {
     /// Coordinates a client's request, or continues its script.
@@ -71,7 +75,11 @@ impl Shard {
     ) -> Outcome {
         let (caller, client, conn) =
             (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
-        let caller = Caller { proto: super::search::reply_proto(session, &work), ..caller };
+        let caller = Caller {
+            proto: super::search::reply_proto(session, &work),
+            scope: self.scope_for(session, &work),
+            ..caller
+        };
         let job = Job { work, caller, client_shard: self.env.id, client };
         let (id, start) = self.create(job, Recipient::Client { conn, reply_index: None }, start);
         self.worker.transaction(id).exchange.get().written_groups =
@@ -90,6 +98,17 @@ impl Shard {
         self.conclude(id, &reply);
         reply_with(session, wire, reply);
         Outcome::Ran
+    }
+
+    /// After `READONLY`, a node that is listed as a replica has all keys for `SCAN` and its like.
+    fn scope_for(&self, session: &Session, work: &Work) -> Scope {
+        let (options, node) = (session.options(), &self.env.node_state);
+        let is_widened = options.reads_replicas
+            && options.scope == Scope::Node
+            && matches!(work, Work::Command { spec, args } if spec.flags.contains(flags::READONLY)
+                && spec.decode(args.all()).is_ok_and(|it| it.route() == Route::AllShards))
+            && node.cluster_topology().is_some_and(|it| it.is_follower(node.node));
+        if is_widened { Scope::Cluster } else { options.scope }
     }
 
     /// The work of a transaction that is the current request.
@@ -266,9 +285,7 @@ impl Shard {
                 }
             }
             if next != State::Awaiting || !exchange.get().is_answered() {
-                let attempt = exchange.get().attempt;
-                self.store.participants().register(attempt);
-                self.loans.for_each(|store| store.participants().register(attempt));
+                self.register_locks(exchange.get().attempt);
                 self.worker.transactions_mut().set_state(id, next);
                 self.worker.transactions_mut().update(id, |_| {});
                 self.worker.wake_if_due(id);
@@ -303,7 +320,9 @@ impl Shard {
             Action::Begin(steps) => {
                 self.send_first_steps(steps, std::mem::replace(start, Start::Later), wire)
             }
-            Action::Step(to, step) if self.can_run(to, &step) => self.run_step_in(to, step, wire),
+            Action::Step(to, step) if let Some(at) = self.store_for(to, &step) => {
+                self.run_step_in(at, step, wire)
+            }
             Action::Step(to, step) => self.env.send(to, Message::Step(step)),
             Action::End(to, attempt, ending) => self.send_ending(attempt, to, ending, wire),
             Action::Resolve(resolution) => {
@@ -330,7 +349,7 @@ impl Shard {
             Action::Audit(client, spec, source) => {
                 client.iter().for_each(|it| self.audit(it, spec, source))
             }
-            Action::Park(parked) => self.park(id, parked),
+            Action::Park(parked) => self.park_blocked(id, parked),
             Action::Commit(mut side_effects) => self.record_commit(id, &mut side_effects),
             Action::Reserve { epoch, stores } => {
                 self.collect_entry();
@@ -395,16 +414,18 @@ impl Shard {
         }
     }
 
-    /// Whether this shard can run a step itself, in the store of `shard`.
-    fn can_run(&mut self, shard: u16, step: &TransactionStep) -> bool {
-        shard == self.env.id || step.needs_only_store() && self.acquire_store(shard).is_ok()
+    /// The store of `shard`, if this shard can run a step there itself.
+    fn store_for(&mut self, shard: u16, step: &TransactionStep) -> Option<StorePermit> {
+        if shard == self.env.id || step.needs_only_store() { self.enter_store(shard) } else { None }
     }
 
     fn send_ending(&mut self, id: TransactionId, to: u16, ending: Ending, wire: &mut impl Wire) {
-        if self.acquire_store(to).is_ok() {
-            return self.with_store(to, |it| it.end_participant(id, ending, wire));
+        if let Some(at) = self.enter_store(to) {
+            return self.end_participant(at, id, ending, wire);
         }
-        self.loans.get_mut(to).into_iter().for_each(|store| store.participants().register(id));
+        if self.has_store(to) {
+            self.register_locks(id);
+        }
         self.env.send(to, Message::End { transaction: id, ending });
     }
 
@@ -418,20 +439,20 @@ impl Shard {
         let is_own = matches!(steps[..], [(shard, _)] if shard == self.env.id);
         // A lock on a whole shard would be too late as soon as the position has advanced.
         let has_only_slots = steps.iter().all(|(_, step)| step.locks.whole_mode().is_none());
+        let mut permit = Permit::default();
+        let mut enter =
+            |(shard, step): &(u16, _)| self.store_for(*shard, step).map(|it| permit.add(it));
         let position = match start {
-            Start::At(position) if is_own => Some(position),
-            Start::Now | Start::Parked
-                if has_only_slots
-                    && steps.iter().all(|(shard, step)| self.can_run(*shard, step)) =>
-            {
-                Some(self.take_position())
+            Start::At(position) if is_own => enter(&steps[0]).map(|()| position),
+            Start::Now | Start::Parked if has_only_slots => {
+                steps.iter().try_for_each(enter).map(|()| self.take_position())
             }
             _ => None,
         };
         if let Some(position) = position {
             let order = Order::At(position);
             for (shard, step) in steps {
-                self.run_step_in(shard, TransactionStep { order, ..step }, wire);
+                self.run_step_in(permit.store(shard), TransactionStep { order, ..step }, wire);
             }
             return;
         }
@@ -453,18 +474,17 @@ impl Shard {
             Message::Commit(request)
                 if Some(request.id.coordinator) == self.store.replication().me
                     && request.id.attempt.shard == self.env.id
-                    && self.acquire_store(to).is_ok() =>
+                    && let Some(at) = self.enter_store(to) =>
             {
-                let from = self.env.id;
-                return self.with_store(to, |it| it.accept_commit(from, request, wire));
+                return self.accept_commit(at, self.env.id, request, wire);
             }
             Message::Read(read) if to == self.env.id => return self.serve_own_read(id, read, wire),
             other => other,
         };
         match &mut message {
-            Message::Unblock { client } if self.acquire_store(to).is_ok() => {
-                let store = self.loans.store(&mut self.store, to);
-                return store.unblocked(&self.env, self.env.id, *client);
+            Message::Unblock { client } if let Some(at) = self.enter_store(to) => {
+                let (env, store) = self.env_and_store(at);
+                return store.unblocked(env, env.id, *client);
             }
             Message::Claim { blocked, ticket, is_servable } if to == self.env.id => {
                 return self.claim(to, *blocked, (*ticket, *is_servable), wire);
@@ -716,6 +736,9 @@ impl Shard {
             self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }
         if let Some(spec) = transaction.job.spec() {
+            if reply.bytes.len() >= LARGE_RESULT_BYTES {
+                self.env.budget.record_reply(reply.bytes.len());
+            }
             self.record_reply(transaction.job.client_shard, spec, reply);
             // One that ends at its first poll is counted like any other request.
             let has_waited =

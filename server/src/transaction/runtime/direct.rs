@@ -7,12 +7,12 @@
 //! never waits and keeps no undo log. In a cluster, a second replication log is a reason to wait
 //! (`request/confirm.rs`).
 
+use std::iter;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use smallvec::SmallVec;
 use velodrome_acl::user::User;
-use velodrome_atomics::ShardSet;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_commands::{
     EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
@@ -32,18 +32,21 @@ use velodrome_transactions::{
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::{Caller, Request, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Request, Scope, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Op, Task};
 use crate::planted::Bug;
 use crate::pubsub::Publication;
-use crate::request::confirm::{Deferral, Dependency};
-use crate::request::step::{self, Step, Stores};
+use crate::request::confirm::Deferral;
+use crate::request::step::{self, Step};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::gate::{Access, Needs, Permit, Reach, Size, StorePermit};
 use crate::shard::kept::full_databases;
 use crate::shard::loans::Obstacle;
+use crate::shard::store::Store;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::store::operations::Stop;
 use crate::transaction::coordinator::{Continuation, Host};
@@ -52,6 +55,7 @@ use crate::transaction::job::{
 };
 use crate::transaction::participant::Participant;
 use crate::transaction::reply_size::ReplySize;
+use crate::transaction::runtime::operations::run_data_command;
 use crate::transaction::side_effects::SideEffects;
 
 /// No other shard hears of it, so it needs no id of its own.
@@ -66,8 +70,8 @@ pub(crate) struct Origin<'a> {
     pub(crate) client: Option<&'a Arc<Client>>,
     /// The shard that has the client.
     pub(crate) client_shard: u16,
-    /// False if it has a position in a batch, which a loan would move.
-    pub(crate) may_borrow: bool,
+    /// Only this shard's store if it has a position in a batch, which a loan would move.
+    pub(crate) reach: Reach,
 }
 
 impl<'a> Origin<'a> {
@@ -75,7 +79,7 @@ impl<'a> Origin<'a> {
     #[inline]
     pub(crate) fn of(session: &'a mut Session, shard: u16) -> Self {
         let (caller, client) = (session.caller(), Some(session.client(shard)));
-        Self { caller, client, client_shard: shard, may_borrow: true }
+        Self { caller, client, client_shard: shard, reach: Reach::Any }
     }
 }
 
@@ -103,7 +107,7 @@ impl BegunScript {
 }
 
 /// A transaction's locks, undo log and journal in each store that it has used.
-pub(crate) type Parts = SmallVec<[(u16, Box<Participant>); 4]>;
+pub(crate) type Parts = SmallVec<[(StorePermit, Box<Participant>); 4]>;
 
 /// Why operations stop being function calls.
 struct Waits;
@@ -118,7 +122,8 @@ struct Direct<'s, W> {
     now_ms: u64,
     /// `None` if it is certain to run to its end.
     parts: Option<Parts>,
-    dependency: Dependency,
+    /// For its declared keys, with the dependency of all its calls so far.
+    permit: Permit,
     side_effects: SideEffects,
     reply_size: ReplySize,
     /// Its operations so far. Long values count as several.
@@ -151,13 +156,13 @@ impl Shard {
         origin: &Origin<'_>,
         wire: &impl Wire,
     ) -> Result<(Reply, Option<Deferral>), Interrupted> {
-        let dependency = self
-            .acquire_declared(call, origin)
+        let permit = self
+            .enter_declared(call, origin)
             .map_err(|obstacle| Interrupted { obstacle, script: None })?;
         let (mut reply, mut interpreter) = (self.new_reply(), None);
-        let mut direct = Direct::new(self, (origin, dependency), Some(Parts::new()), wire);
+        let mut direct = Direct::new(self, (origin, permit), Some(Parts::new()), wire);
         if poll_once(direct.run_command(call, &mut interpreter, &mut reply)) {
-            let deferral = direct.commit(ShardSet::default(), None);
+            let deferral = direct.commit(false, None);
             self.record_reply(origin.client_shard, call.spec, &reply);
             return Ok((reply, deferral));
         }
@@ -168,7 +173,7 @@ impl Shard {
             declared.for_each(|slot| direct.lock(slot, mode_of(call.spec)));
             if direct.parts.as_ref().is_some_and(Parts::is_empty) {
                 // A first step on another node would bring its own clock.
-                direct.participant(direct.shard.env.id);
+                direct.participant(direct.shard.own_store());
             }
         }
         let Direct { parts, side_effects, now_ms, obstacle, .. } = direct;
@@ -181,84 +186,56 @@ impl Shard {
         Err(Interrupted { obstacle, script: Some(Box::new(script)) })
     }
 
-    /// Runs an `EXEC` that cannot fail or wait. It may write to the stores of `written`. Returns its
-    /// reply, what that must wait for, and whether it lacks a result.
+    /// Runs an `EXEC` that cannot fail or wait. Returns its reply, what that must wait for, and whether it lacks a result.
     pub(crate) fn exec_direct(
         &mut self,
         queued: &MultiQueue,
         origin: &Origin<'_>,
-        (written, dependency): (ShardSet, Dependency),
+        permit: Permit,
         wire: &impl Wire,
     ) -> (Reply, Option<Deferral>, bool) {
         let mut reply = self.new_reply();
-        let mut direct = Direct::new(self, (origin, dependency), None, wire);
+        let mut direct = Direct::new(self, (origin, permit), None, wire);
         assert!(poll_once(exec(&mut direct, queued.calls(), &mut reply)), "it was checked");
-        let deferral = direct.commit(written, Some(queued.exec_name));
+        let deferral = direct.commit(queued.flags.contains(flags::WRITE), Some(queued.exec_name));
         (reply, deferral, direct.reply_size.is_incomplete())
     }
 
-    fn acquire_declared(
-        &mut self,
-        call: &Call<'_>,
-        origin: &Origin<'_>,
-    ) -> Result<Dependency, Obstacle> {
-        // Near the memory limit, only a coordinator admits or refuses writes and the flags of scripts.
-        let mode = mode_of(call.spec);
-        let needs_memory = mode == Mode::Exclusive || call.is_script();
-        let db = written_database(&call.command, origin.caller.db);
-        let slots = self.env.routes.slots(origin.caller.db);
-        if !self.env.allowed_routes.direct
-            || !self.env.routes.colocation.closed().is_empty()
-            || needs_memory && self.store.is_tight(Some(db), 0)
-            || mode == Mode::Exclusive
-                && self.store.replication().spans_logs(slots_of(&call.command, slots))
-        {
+    /// Passes the gate with the keys that a command or a script declares.
+    fn enter_declared(&mut self, call: &Call<'_>, origin: &Origin<'_>) -> Result<Permit, Obstacle> {
+        if !self.env.allowed_routes.direct {
             return Err(Obstacle::Other);
         }
-        let mut acquire =
-            |key| self.acquire_for(slots.of(key), (mode, needs_memory), origin).map(drop);
-        match call.command {
-            Command::Eval { keys, .. } | Command::Watch { keys } => {
-                keys.iter().try_for_each(|(key, _)| acquire(key))?;
-            }
-            _ => keys_of(&call.command).try_for_each(acquire)?,
+        let (mode, db, command) = (mode_of(call.spec), origin.caller.db, &call.command);
+        let declared = match *command {
+            Command::Eval { keys, .. } | Command::Watch { keys } => Some(keys),
+            _ => None,
+        };
+        let slots = self.env.routes.slots(db);
+        let slots: SmallVec<[u16; 16]> = match declared {
+            Some(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
+            None => slots_of(command, slots).collect(),
+        };
+        let size = |shard: &mut Self, permit| match command {
+            Command::Sort { .. } if shard.is_long(permit, command, db) => Size::Long,
+            // Near the memory limit, the flags of a script decide whether it runs.
+            _ if mode == Mode::Exclusive || call.is_script() => Size::Grows(0),
+            _ => Size::Atomic,
+        };
+        let needs = Needs::of(slots.iter().map(|slot| Access::Slot(*slot, mode)));
+        let caller = Caller { db: written_database(command, db), ..origin.caller };
+        let mut permit = self.enter(&caller, needs.within(origin.reach).sized(size))?;
+        if matches!(command, Command::Watch { .. }) {
+            // `EXEC` finds out whether watched keys are current.
+            permit.dependency = Default::default();
         }
-        if let Command::Sort { keys, .. } = &call.command {
-            let source = self.env.routes.shard_of(slots.of(keys.key(keys.len() - 1)));
-            if self.is_long_in(source, &call.command, origin.caller.db) {
-                return Err(Obstacle::Other);
-            }
-        }
-        let mut dependency = Dependency::default();
-        // `EXEC` finds out whether watched keys are current.
-        if self.store.is_replicated() && !matches!(call.command, Command::Watch { .. }) {
-            for key in keys_of(&call.command) {
-                self.depend_on(&mut dependency, &origin.caller, slots.of(key), mode)?;
-            }
-        }
-        Ok(dependency)
-    }
-
-    /// Acquires the store of a slot that may be used at once, and returns its shard.
-    fn acquire_for(
-        &mut self,
-        slot: u16,
-        (mode, needs_memory): (Mode, bool),
-        origin: &Origin<'_>,
-    ) -> Result<u16, Obstacle> {
-        if !origin.may_borrow && self.env.routes.shard_of(slot) != self.env.id {
-            return Err(Obstacle::Other);
-        }
-        let shard = self.acquire_store_of(slot, mode)?;
-        let is_tight =
-            needs_memory && self.acquired_store(shard).is_tight(Some(origin.caller.db), 0);
-        if is_tight { Err(Obstacle::Other) } else { Ok(shard) }
+        Ok(permit)
     }
 
     pub(crate) fn roll_back_direct(&mut self, parts: Parts) {
-        for (shard, mut participant) in parts {
-            let store = self.loans.store(&mut self.store, shard);
-            store.roll_back(&mut self.env, &mut participant);
+        for (at, mut participant) in parts {
+            let (env, store) = self.env_and_store(at);
+            store.roll_back(env, &mut participant);
             store.participants().retire(participant);
         }
     }
@@ -273,11 +250,11 @@ impl Shard {
     ) -> Continuation {
         let BegunScript { parts, interpreter, side_effects, now_ms } = script;
         let mut continuation = Continuation::new(interpreter, side_effects, (position, now_ms));
-        for (shard, mut participant) in parts {
+        for (at, mut participant) in parts {
             let journal = participant.journal_mut();
             journal.position = position;
-            continuation.add(shard, journal, self.env.log.has_files());
-            let store = self.acquired_store(shard);
+            continuation.add(at.shard(), journal, self.env.log.has_files());
+            let store = self.store_of(at);
             if Bug::UnlockedContinuation.is_planted() {
                 participant.is_registered = true;
             }
@@ -306,7 +283,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
     fn new(
         shard: &'s mut Shard,
-        (origin, dependency): (&'s Origin<'s>, Dependency),
+        (origin, permit): (&'s Origin<'s>, Permit),
         parts: Option<Parts>,
         wire: &'s W,
     ) -> Self {
@@ -318,7 +295,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             origin,
             caller: origin.caller,
             parts,
-            dependency,
+            permit,
             side_effects: SideEffects::default(),
             reply_size: ReplySize::default(),
             operations: 0,
@@ -343,22 +320,24 @@ impl<'s, W: Wire> Direct<'s, W> {
         }
     }
 
-    /// Returns what the reply must wait for.
+    /// Returns what the reply must wait for. Without an undo log, `writes` says whether it may have written.
     #[inline]
-    fn commit(&mut self, mut written: ShardSet, exec_name: Option<[u8; 4]>) -> Option<Deferral> {
+    fn commit(&mut self, writes: bool, exec_name: Option<[u8; 4]>) -> Option<Deferral> {
         let shard = &mut *self.shard;
-        for (owner, mut participant) in self.parts.iter_mut().flat_map(|parts| parts.drain(..)) {
-            let store = shard.loans.store(&mut shard.store, owner);
+        let mut written =
+            if writes { self.permit } else { Permit::depending_on(self.permit.dependency) };
+        for (at, mut participant) in self.parts.iter_mut().flat_map(|parts| parts.drain(..)) {
+            let (env, store) = shard.env_and_store(at);
             // Only now is the position final.
-            let (journal, position) = (participant.journal(), shard.env.mail.order.current());
+            let (journal, position) = (participant.journal(), env.mail.order.current());
             store.participants().locks.record_set(&journal.locks, position);
             if journal.has_written() {
-                written.insert(owner);
+                written.add(at);
             }
-            store.commit_changes(&mut shard.env, &mut participant);
+            store.commit_changes(env, &mut participant);
             store.participants().retire(participant);
         }
-        let deferral = shard.end_direct(written, self.dependency, &self.origin.caller);
+        let deferral = shard.end_direct(written, &self.origin.caller);
         let exec = exec_name.map(|name| (name, self.origin.caller.db));
         shard.commit_side_effects(&mut self.side_effects, self.origin.client, exec);
         deferral
@@ -377,58 +356,65 @@ impl<'s, W: Wire> Direct<'s, W> {
         self.shard.env.routes.slots(self.caller.db)
     }
 
-    fn wait_for(&mut self, obstacle: Obstacle) -> Waits {
-        self.obstacle = obstacle;
-        Waits
+    /// Passes the gate with something more.
+    #[inline(always)]
+    fn enter(
+        &mut self,
+        accesses: impl Iterator<Item = Access> + Clone,
+        size: Size,
+    ) -> Result<Permit, Waits> {
+        let needs = Needs::of(accesses).within(self.origin.reach).after(self.permit.dependency);
+        let entered = self.shard.enter(&self.origin.caller, needs.sized(|_, _| size));
+        self.obstacle = match entered {
+            // A loan advances the clock if the store has seen a later time. The next try has that too.
+            Ok(permit) if self.shard.env.ctx.now_ms != self.now_ms => {
+                Obstacle::Busy(permit.only().map_or(self.shard.env.id, StorePermit::shard))
+            }
+            Ok(permit) => {
+                self.permit.dependency = permit.dependency;
+                return Ok(permit);
+            }
+            Err(obstacle) => obstacle,
+        };
+        Err(Waits)
     }
 
-    /// Claims a slot, and returns its shard.
-    fn enter(&mut self, slot: u16, mode: Mode) -> Result<u16, Waits> {
+    /// Claims a slot, and returns its store.
+    fn claim(&mut self, slot: u16, mode: Mode) -> Result<StorePermit, Waits> {
         if self.shard.is_awaited_slot(slot) {
             return Err(Waits);
         }
-        let owner = self
-            .shard
-            .acquire_for(slot, (mode, mode == Mode::Exclusive), self.origin)
-            .map_err(|it| self.wait_for(it))?;
-        self.check_clock(owner)?;
-        self.shard
-            .depend_on(&mut self.dependency, &self.origin.caller, slot, mode)
-            .map_err(|it| self.wait_for(it))?;
-        self.participant(owner).journal_mut().locks.add(slot, mode);
-        Ok(owner)
+        let size = if mode == Mode::Exclusive { Size::Grows(0) } else { Size::Atomic };
+        let at = self.enter(iter::once(Access::Slot(slot, mode)), size)?.only().ok_or(Waits)?;
+        self.participant(at).journal_mut().locks.add(slot, mode);
+        Ok(at)
     }
 
-    /// Claims a slot that has been acquired.
+    /// Claims a declared slot.
     fn lock(&mut self, slot: u16, mode: Mode) {
-        self.participant(self.shard.env.routes.shard_of(slot)).journal_mut().locks.add(slot, mode);
+        let at = self.permit.store(self.shard.env.routes.shard_of(slot));
+        self.participant(at).journal_mut().locks.add(slot, mode);
     }
 
-    /// A loan advances the clock if the store has seen a later time. The next try has that too.
-    fn check_clock(&mut self, shard: u16) -> Result<(), Waits> {
-        let is_current = self.shard.env.ctx.now_ms == self.now_ms;
-        if is_current { Ok(()) } else { Err(self.wait_for(Obstacle::Busy(shard))) }
-    }
-
-    /// Its part in a store that has been acquired.
-    fn participant(&mut self, shard: u16) -> &mut Participant {
+    /// Its part in a store.
+    fn participant(&mut self, at: StorePermit) -> &mut Participant {
         let parts = self.parts.as_mut().expect("it keeps an undo log");
-        let at = parts.iter().position(|it| it.0 == shard).unwrap_or_else(|| {
+        let index = parts.iter().position(|it| it.0 == at).unwrap_or_else(|| {
             let position = self.shard.env.mail.order.current();
-            let mut participant = self.shard.acquired_store(shard).participants().create(position);
+            let mut participant = self.shard.store_of(at).participants().create(position);
             participant.now_ms = Some(self.now_ms);
-            parts.push((shard, participant));
+            parts.push((at, participant));
             parts.len() - 1
         });
-        &mut parts[at].1
+        &mut parts[index].1
     }
 
     /// Runs an operation in a store whose slots it has claimed. `slot` is one of them.
     fn operate<R>(
         &mut self,
-        (owner, slot, writes): (u16, u16, bool),
+        (owner, slot, writes): (StorePermit, u16, bool),
         spec: Option<&'static Spec>,
-        run: impl FnOnce(&mut Shard, &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
+        run: impl FnOnce((&mut Env, &mut Store), &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
     ) -> Result<R, Waits> {
         let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
         let request = Request { ticket, caller: self.caller, slot, args: ArgumentRange::default() };
@@ -437,9 +423,9 @@ impl<'s, W: Wire> Direct<'s, W> {
         let ctx = self.context();
         let parts = self.parts.iter_mut().flatten();
         let (_, participant) = { parts }.find(|it| it.0 == owner).expect("it has entered");
-        let (result, is_excessive) = self.shard.with_store(owner, |shard| {
-            (run(shard, participant, &op, &ctx), shard.store.excess_of(participant).is_some())
-        });
+        let (env, store) = self.shard.env_and_store(owner);
+        let result = run((env, store), participant, &op, &ctx);
+        let is_excessive = store.excess_of(participant).is_some();
         self.is_within_write |= writes && result.is_ok() || is_excessive;
         if !participant.journal().events.is_empty() {
             participant.journal_mut().events.drain(..).for_each(|it| self.side_effects.notify(it));
@@ -454,17 +440,17 @@ impl<'s, W: Wire> Direct<'s, W> {
         {
             return Err(Waits);
         }
-        let (mut owner, mut last_slot) = (0, 0);
+        let (mut owner, mut last_slot) = (self.shard.own_store(), 0);
         for slot in slots_of(&call.command, self.slots()) {
-            (owner, last_slot) = (self.enter(slot, mode_of(call.spec))?, slot);
+            (owner, last_slot) = (self.claim(slot, mode_of(call.spec))?, slot);
         }
         if self.shard.is_long_in(owner, &call.command, self.caller.db) {
             return Err(Waits);
         }
         let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
         let place = (owner, last_slot, call.spec.flags.contains(flags::WRITE));
-        let value = self.operate(place, Some(call.spec), |shard, participant, op, ctx| {
-            shard.run_data_command(participant, op, command, (ctx, true), out)
+        let value = self.operate(place, Some(call.spec), |store, participant, op, ctx| {
+            run_data_command(store, participant, op, command, (ctx, true), out)
         })?;
         reply.extend(b"", value.ok_or(Waits)?);
         Ok(())
@@ -473,18 +459,17 @@ impl<'s, W: Wire> Direct<'s, W> {
     /// Runs a command of an `EXEC` that has all its stores.
     #[inline]
     fn run_unjournaled(&mut self, call: &Call<'_>, reply: &mut Reply) {
-        let Self { shard, caller, .. } = self;
+        let Self { shard, caller, permit, .. } = self;
         let (ctx, start, hashed) = (&shard.env.context_of(caller), reply.bytes.len(), &mut None);
         let stores = match call.command.route() {
             Route::Key(bytes) => {
                 let key = hashed.insert(hash_key(shard.store.engine(), caller.db, bytes));
-                Stores::of(shard.env.routes.shard_of(key.slot))
+                permit.narrowed([shard.env.routes.shard_of(key.slot)])
             }
             _ => {
                 let owners =
                     keys_of(&call.command).map(|key| shard.env.routes.shard_of_key(caller.db, key));
-                let all: ShardSet = owners.collect();
-                Stores::new({ all }.next().filter(|_| all.count() == 1), all)
+                permit.narrowed(owners)
             }
         };
         let (spec, command, key) = (call.spec, &call.command, hashed.as_ref());
@@ -505,25 +490,21 @@ impl<'s, W: Wire> Direct<'s, W> {
             return Err(Waits);
         }
         if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
-            locks.slots().iter().try_for_each(|(slot, mode)| self.enter(*slot, *mode).map(drop))?;
+            locks.slots().iter().try_for_each(|(slot, mode)| self.claim(*slot, *mode).map(drop))?;
         }
         let (slot, writes) =
             (self.slots().select(operation.db).of(&operation.key), operation.writes());
-        let owner = self.enter(slot, Mode::of(writes))?;
+        let owner = self.claim(slot, Mode::of(writes))?;
         if let Some((command, _)) = operation.packed_command()
             && self.shard.is_long_in(owner, &command, operation.db)
         {
             return Err(Waits);
         }
         let spec = self.running.as_ref().map(|call| call.spec);
-        let output = self.operate((owner, slot, writes), spec, |shard, participant, op, ctx| {
-            step::apply(
-                &mut shard.env,
-                (&mut shard.store, participant),
-                (op, operation),
-                (ctx, true),
-            )
-        })?;
+        let output =
+            self.operate((owner, slot, writes), spec, |(env, store), participant, op, ctx| {
+                step::apply(env, (store, participant), (op, operation), (ctx, true))
+            })?;
         self.operations += 1 + output.as_ref().map_or(0, Output::len_bytes) / BYTES_PER_OPERATION;
         // Work on a long string would stall the stores' owners, and its result cannot be stored.
         let is_heavy = matches!(&output, Ok(Output::Item(Some(item)))
@@ -534,9 +515,8 @@ impl<'s, W: Wire> Direct<'s, W> {
     /// Runs a command that names no key, if that takes no message.
     fn run_keyless(&mut self, call: &Call<'_>, out: &mut Encoder<'_>) -> Result<(), Waits> {
         let shards = 0..self.shard.env.node_state.shard_count() as u16;
-        let is_alone = call.source == Source::Client;
         match call.command {
-            Command::Watch { keys } => self.shard.watch(&self.caller, keys, out),
+            Command::Watch { keys } => self.shard.watch(&self.permit, &self.caller, keys, out),
             _ if admin::run_for_script(self.shard, &call.command, out) => {}
             // The others concern all nodes.
             _ if self.shard.env.routes.is_clustered() => return Err(Waits),
@@ -550,9 +530,12 @@ impl<'s, W: Wire> Direct<'s, W> {
                 }
                 out.integer(worker.count_subscribers(topic, channel) as i64);
             }
-            Command::DbSize if is_alone => self.shard.count_keys(&self.caller, out).ok_or(Waits)?,
-            Command::Scan(scan) if is_alone => {
-                self.shard.scan_page(&self.caller, &scan, out).ok_or(Waits)?;
+            Command::DbSize
+                if call.source == Source::Client && self.caller.scope == Scope::Cluster =>
+            {
+                let (stores, db) = (self.enter_node(Mode::Shared)?.stores(), self.caller.db);
+                let lens = stores.map(|at| self.shard.store_of(at).engine().len(db));
+                out.integer(lens.sum::<u64>() as i64);
             }
             _ => {
                 // A coordinator would be too late for these locks, and would restart the script.
@@ -560,7 +543,9 @@ impl<'s, W: Wire> Direct<'s, W> {
                     is_irrevocable(&call.command) && call.command.route() == Route::AllShards;
                 let needed = locks_of(call.spec, &call.command, self.slots()).whole_mode();
                 if let Some(mode) = needed.max(changes_all.then_some(Mode::Exclusive)) {
-                    self.enter_node(mode)?;
+                    for at in self.enter_node(mode)?.stores() {
+                        self.participant(at).journal_mut().locks.merge(&LockSet::whole(mode));
+                    }
                 }
                 return Err(Waits);
             }
@@ -568,22 +553,10 @@ impl<'s, W: Wire> Direct<'s, W> {
         Ok(())
     }
 
-    /// Claims all slots of the node, or none.
-    fn enter_node(&mut self, mode: Mode) -> Result<(), Waits> {
+    /// Passes the gate with all slots of the node.
+    fn enter_node(&mut self, mode: Mode) -> Result<Permit, Waits> {
         let shards = 0..self.shard.env.node_state.shard_count() as u16;
-        for shard in shards.clone() {
-            let may_acquire = self.origin.may_borrow || shard == self.shard.env.id;
-            if !(may_acquire
-                && self.shard.acquire_store(shard).is_ok()
-                && self.shard.acquired_store(shard).participants().locks.is_idle())
-            {
-                return Err(Waits);
-            }
-        }
-        self.check_clock(self.shard.env.id)?;
-        let whole = LockSet::whole(mode);
-        shards.for_each(|shard| self.participant(shard).journal_mut().locks.merge(&whole));
-        Ok(())
+        self.enter(shards.map(|shard| Access::Whole(shard, mode)), Size::Atomic)
     }
 
     /// The sampling weight of a call; 0 if it is not timed. A script's calls are part of its time.
@@ -644,7 +617,7 @@ impl<W: Wire> FastPaths for Direct<'_, W> {
         };
         let mode = Mode::of(name == b"DEL");
         unless_waiting(
-            keys.iter().try_for_each(|(key, _)| self.enter(self.slots().of(key), mode).map(drop)),
+            keys.iter().try_for_each(|(key, _)| self.claim(self.slots().of(key), mode).map(drop)),
         )
         .await;
         let (mut args, mut count) = (ArgumentBuffer::default(), 0);

@@ -37,7 +37,7 @@ impl Shard {
                 participant.now_ms.filter(|_| participant.has_clock).or(step.step.now_ms);
             participant.has_clock = true;
             let position = participant.journal().position;
-            self.add_step(id, position, step, wire);
+            self.add_step(self.own_store(), id, position, step, wire);
             return self.store.participants().register(id);
         }
         let position = self.env.mail.order.advance();
@@ -59,7 +59,7 @@ impl Shard {
 
     /// Ends a participant as its coordinator on another node has decided.
     pub(crate) fn accept_finish(&mut self, id: TransactionId, commits: bool, wire: &mut impl Wire) {
-        self.end_participant(id, Ending::of(commits), wire);
+        self.end_participant(self.own_store(), id, Ending::of(commits), wire);
     }
 
     /// Makes sure that no lock outlives its owner. A step may have arrived after its coordinator
@@ -73,7 +73,7 @@ impl Shard {
                 self.env.send(transaction.shard, Message::Probe { transaction });
             } else {
                 report_end(&mut self.env, transaction, Err(Abort::Unserved));
-                self.end_participant(transaction, Ending::RollBack, wire);
+                self.end_participant(self.own_store(), transaction, Ending::RollBack, wire);
             }
         }
     }

@@ -2,12 +2,12 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `direct`, `keyspace` | runs one without locks or messages, until it has to wait |
+//! | `direct` | runs one without locks or messages, until it has to wait |
 //! | `coordinate`, `blocked` | polls coordinators; registers and wakes blocked clients |
 //! | `watch` | begins and ends `WATCH` |
 //! | `pipelining` | when a connection goes on before its transaction has replied |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
-//! | `long_command`, `swap` | operations on thousands of elements or keys, which must not stall the shard |
+//! | `swap` | `SWAPDB` in a cluster, key by key |
 //! | `distributed`, `remote` | steps from a coordinator on another node, which spells them as commands |
 //! | `validated_read`, `relocation` | a node's part of a read without locks; closed databases |
 //! | `atomic_commit` | commits across replication logs |
@@ -17,8 +17,6 @@ mod blocked;
 mod coordinate;
 pub(crate) mod direct;
 mod distributed;
-mod keyspace;
-mod long_command;
 mod operations;
 mod participate;
 mod pipelining;

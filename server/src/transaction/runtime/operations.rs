@@ -15,7 +15,10 @@ use crate::mail::batch::{Caller, Request, Scope};
 use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
 use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
+use crate::shard::env::Env;
 use crate::shard::exports::save_written_keys;
+use crate::shard::gate::StorePermit;
+use crate::shard::store::Store;
 use crate::shard::store::operations::Stop;
 use crate::shard::{Shard, search};
 use crate::transaction::job::{keys_of, slots_in};
@@ -38,6 +41,7 @@ impl Shard {
     /// Runs a step's next operation.
     pub(super) fn run_op(
         &mut self,
+        at: StorePermit,
         participant: &mut Participant,
         step: &mut PendingStep,
         wire: &impl Wire,
@@ -49,10 +53,10 @@ impl Shard {
         let outcome = match participant.failure {
             Some(_) if may_abort => Err(Stop::Unavailable(Unavailable::Retry)),
             Some(text) => Err(Stop::Failed(text.into())),
-            None if self.is_displaced_op(participant, op, &step.step) => {
+            None if self.is_displaced_op(at, participant, op, &step.step) => {
                 Err(Stop::Unavailable(Unavailable::Retry))
             }
-            None => self.perform(participant, step, wire),
+            None => self.perform(at, participant, step, wire),
         };
         let failed = |failure: Failure| match is_typed {
             true => OpResult::Output(Err(failure)),
@@ -74,9 +78,10 @@ impl Shard {
             Err(Stop::Unavailable(Unavailable::Error(text))) => failed(text.into()),
             Err(Stop::Failed(failure)) => failed(failure),
         };
+        let (env, store) = self.env_and_store(at);
         step.results.results.push((part, result));
-        if self.store.consumers().waiters.is_touched() {
-            let flushed = self.store.consumers_mut().waiters.take_flushed();
+        if store.consumers().waiters.is_touched() {
+            let flushed = store.consumers_mut().waiters.take_flushed();
             participant.journal_mut().ready_keys.extend(flushed);
         }
         if !participant.speaks_commands {
@@ -84,12 +89,12 @@ impl Shard {
             step.results.events.extend(journal.events.drain(..).map(|event| (part, event)));
             step.results.ready_keys.extend(journal.ready_keys.drain(..).map(|key| (part, key)));
         }
-        match self.store.excess_of(participant) {
+        match store.excess_of(participant) {
             Some(text) if may_abort => return Progress::Aborted(Abort::Refused(text)),
             // After a flush, the transaction can only run to its end.
             Some(_) if !participant.undo.is_complete() => {}
             Some(text) if participant.speaks_commands && participant.enlisted_ms.is_none() => {
-                self.store.roll_back(&mut self.env, participant);
+                store.roll_back(env, participant);
                 participant.failure = Some(text);
             }
             Some(text) => return Progress::Aborted(Abort::Refused(text)),
@@ -100,15 +105,17 @@ impl Shard {
 
     fn perform(
         &mut self,
+        at: StorePermit,
         participant: &mut Participant,
         step: &mut PendingStep,
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
+        let (env, store) = self.env_and_store(at);
         let op = &step.step.ops[step.next_op];
         let Op { request, task, .. } = op;
         let (caller, from) = (request.caller, step.step.transaction.shard);
         let now_ms = participant.now_ms.expect("its step has begun");
-        let ctx = ExecContext { now_ms, ..self.env.context_of(&caller) };
+        let ctx = ExecContext { now_ms, ..env.context_of(&caller) };
         let minds_eviction = step.step.rollback == Rollback::AlsoForEviction;
         let args = match task {
             Task::Run => step.step.args_of(op),
@@ -118,28 +125,27 @@ impl Shard {
                     && let Some(mut long) = step
                         .long
                         .take()
-                        .or_else(|| self.long_operation(participant, call, None, &ctx, wire)) =>
+                        .or_else(|| store.long_operation(participant, call, None, &ctx, wire)) =>
             {
-                let result = self
-                    .store
-                    .admit_operation(&mut self.env, participant, op, operation, minds_eviction)
+                let result = store
+                    .admit_operation(env, participant, op, operation, minds_eviction)
                     .and_then(|()| {
-                        self.run_long_part(participant, &mut long, call, mode, &ctx, wire)
+                        store.run_long_part(env, participant, &mut long, call, mode, &ctx, wire)
                     });
                 step.long = matches!(result, Err(Stop::Paused)).then_some(long);
                 return result;
             }
             Task::Apply(operation) => {
-                let store = (&mut *self.store, participant);
-                let output = apply(&mut self.env, store, (op, operation), (&ctx, minds_eviction))?;
-                self.env.budget.check_time(wire.now_ns());
+                let output =
+                    apply(env, (store, participant), (op, operation), (&ctx, minds_eviction))?;
+                env.budget.check_time(wire.now_ns());
                 return Ok(OpResult::Output(output));
             }
             Task::FindReady { key, skipped } => {
-                return Ok(self.store.find_ready(&mut self.env, key, skipped, now_ms));
+                return Ok(store.find_ready(env, key, skipped, now_ms));
             }
             Task::CheckPrimary(epochs) => {
-                return self.store.check_primary(&mut self.env, from, request, epochs);
+                return store.check_primary(env, from, request, epochs);
             }
         };
         let decoded = Spec::of(args).and_then(|spec| Ok((spec, spec.decode(args)?)));
@@ -150,25 +156,25 @@ impl Shard {
             let fits = ctx.result_limit.budget().check(step.reply_bytes);
             fits.map_err(|over| Stop::Failed(over.to_string().into()))?;
         }
-        if !self.store.has_room_for(&mut self.env, args) {
+        if !store.has_room_for(env, args) {
             return Err(Stop::Paused);
         }
         if let Command::SwapDb { dbs } = command
-            && self.store.is_replicated()
+            && store.is_replicated()
         {
             let progress = (&ctx, &mut step.swap);
-            self.store.swap_keys(&mut self.env, participant, (op, *dbs), progress, wire)?;
+            store.swap_keys(env, participant, (op, *dbs), progress, wire)?;
             return Ok(OpResult::reply(Reply::of(caller.proto, |out| out.ok()).bytes));
         }
         if let Command::MGet { keys } = command
             && keys.len() > 1
             && !participant.speaks_commands
-            && self.store.are_long(caller.db, keys, now_ms)
+            && store.are_long(caller.db, keys, now_ms)
         {
             return Ok(OpResult::LongValues);
         }
         let begin = || {
-            self.long_operation(
+            store.long_operation(
                 participant,
                 (command, caller),
                 step.step.received.as_ref(),
@@ -177,8 +183,8 @@ impl Shard {
             )
         };
         if let Some(mut long) = step.long.take().or_else(begin) {
-            self.admit_data_command(participant, op, call, minds_eviction)?;
-            let result = self.run_long(participant, &mut long, (command, caller), &ctx, wire);
+            admit_data_command((env, store), participant, op, call, minds_eviction)?;
+            let result = store.run_long(env, participant, &mut long, (command, caller), &ctx, wire);
             step.long = matches!(result, Err(Stop::Paused)).then_some(long);
             return result;
         }
@@ -187,9 +193,28 @@ impl Shard {
         let began_ns = if is_timed { wire.now_ns() } else { 0 };
         let mut bytes = Vec::new();
         let mut out = Encoder::new(&mut bytes, caller.proto);
-        let ran = self.run_data_command(participant, op, call, (&ctx, minds_eviction), &mut out)?;
+        let ran = run_data_command(
+            (env, store),
+            participant,
+            op,
+            call,
+            (&ctx, minds_eviction),
+            &mut out,
+        )?;
         let value = match ran {
             Some(value) => value,
+            None if let Command::Watch { keys } = command => {
+                let all =
+                    keys.iter().all(|(key, _)| store.start_watching(env, &caller, key, now_ms));
+                if all {
+                    out.ok()
+                } else {
+                    out.error(WATCHED_MUCH)
+                }
+                None
+            }
+            // The commands below concern the whole shard, so only its owner runs them.
+            None if at != self.own_store() => unreachable!("{command:?} needs more than a store"),
             // Unlike other commands on a whole shard, it has an effect that belongs to the commit.
             None if matches!(command, Command::SwapDb { .. }) => {
                 self.store.participants().activate(participant);
@@ -249,71 +274,6 @@ impl Shard {
         noted.map_err(Stop::Unavailable)
     }
 
-    /// Runs a command on data. `None` if it is of another kind.
-    pub(super) fn run_data_command(
-        &mut self,
-        participant: &mut Participant,
-        op: &Op,
-        (spec, command): (&'static Spec, &Command<'_>),
-        (ctx, minds_eviction): (&ExecContext, bool),
-        out: &mut Encoder<'_>,
-    ) -> Result<Option<Option<commands::ZeroCopyValue>>, Stop> {
-        self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
-        let (db, lookups_before) = (op.request.caller.db, participant.lookups);
-        let step = Step { spec, command, key: None, db, ctx, is_admitted: true };
-        let ran = step.run_journaled(&mut self.env, (&mut self.store, participant), out);
-        if !op.counts_lookups {
-            participant.lookups = lookups_before;
-        }
-        Ok(ran)
-    }
-
-    /// Checks that a command may run, saves what it may change, and registers who observes it.
-    fn admit_data_command(
-        &mut self,
-        participant: &mut Participant,
-        op: &Op,
-        (spec, command): (&'static Spec, &Command<'_>),
-        minds_eviction: bool,
-    ) -> Result<(), Stop> {
-        let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
-        if let Command::Eval { .. } = command {
-            return Err(Stop::Failed(UNKNOWN.into()));
-        }
-        let journal = participant.journal();
-        if minds_eviction
-            && journal.has_evictions()
-            && keys_of(command).any(|key| {
-                journal.was_evicted(self.store.consumers().databases.store(caller.db), key)
-            })
-        {
-            return Err(Stop::Evicted);
-        }
-        if self.store.is_replicated() {
-            self.store.participants().activate(participant);
-            let admitted = self.store.may_run(&mut self.env, &op.request, (spec, command));
-            self.store.participants().deactivate(participant);
-            admitted.map_err(Stop::Unavailable)?;
-            let slots = slots_in(command, op.request.slot, self.env.routes.slots(caller.db));
-            self.store.note_reads(&self.env, &caller, &slots, &mut participant.doubtful);
-        }
-        if writes {
-            participant.undo.save(self.store.engine(), command, caller.db);
-            let now_ms = participant.now_ms.unwrap_or(self.env.ctx.now_ms);
-            let ctx = &ExecContext { now_ms, ..self.env.ctx };
-            save_written_keys(self.store.engine_mut(), (spec, command), caller.db, ctx);
-        }
-        // A read that counts no miss notifies of none.
-        if !self.store.is_observed(&caller) || !(op.counts_lookups || writes || caller.tracks) {
-            return Ok(());
-        }
-        self.store.participants().activate(participant);
-        let keys = keys_of(command);
-        self.store.observe(&self.env, op.client_shard, &caller, spec, Some(command), keys);
-        self.store.participants().deactivate(participant);
-        Ok(())
-    }
-
     /// Runs a command that concerns this shard as a whole.
     fn run_shard_command(
         &mut self,
@@ -334,12 +294,6 @@ impl Shard {
                     return Err(Stop::Paused);
                 }
             }
-            Command::Watch { keys } => {
-                let all = keys.iter().all(|(key, _)| {
-                    self.store.start_watching(&self.env, &request.caller, key, ctx.now_ms)
-                });
-                if all { out.ok() } else { out.error(WATCHED_MUCH) }
-            }
             Command::Publish { topic, channel, .. } => {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }
@@ -356,4 +310,68 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+/// Runs a command on data. `None` if it is of another kind.
+pub(super) fn run_data_command(
+    (env, store): (&mut Env, &mut Store),
+    participant: &mut Participant,
+    op: &Op,
+    (spec, command): (&'static Spec, &Command<'_>),
+    (ctx, minds_eviction): (&ExecContext, bool),
+    out: &mut Encoder<'_>,
+) -> Result<Option<Option<commands::ZeroCopyValue>>, Stop> {
+    admit_data_command((env, store), participant, op, (spec, command), minds_eviction)?;
+    let (db, lookups_before) = (op.request.caller.db, participant.lookups);
+    let step = Step { spec, command, key: None, db, ctx, is_admitted: true };
+    let ran = step.run_journaled(env, (store, participant), out);
+    if !op.counts_lookups {
+        participant.lookups = lookups_before;
+    }
+    Ok(ran)
+}
+
+/// Checks that a command may run, saves what it may change, and registers who observes it.
+fn admit_data_command(
+    (env, store): (&mut Env, &mut Store),
+    participant: &mut Participant,
+    op: &Op,
+    (spec, command): (&'static Spec, &Command<'_>),
+    minds_eviction: bool,
+) -> Result<(), Stop> {
+    let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
+    if let Command::Eval { .. } = command {
+        return Err(Stop::Failed(UNKNOWN.into()));
+    }
+    let journal = participant.journal();
+    if minds_eviction
+        && journal.has_evictions()
+        && keys_of(command)
+            .any(|key| journal.was_evicted(store.consumers().databases.store(caller.db), key))
+    {
+        return Err(Stop::Evicted);
+    }
+    if store.is_replicated() {
+        store.participants().activate(participant);
+        let admitted = store.may_run(env, &op.request, (spec, command));
+        store.participants().deactivate(participant);
+        admitted.map_err(Stop::Unavailable)?;
+        let slots = slots_in(command, op.request.slot, env.routes.slots(caller.db));
+        store.note_reads(env, &caller, &slots, &mut participant.doubtful);
+    }
+    if writes {
+        participant.undo.save(store.engine(), command, caller.db);
+        let now_ms = participant.now_ms.unwrap_or(env.ctx.now_ms);
+        let ctx = &ExecContext { now_ms, ..env.ctx };
+        save_written_keys(store.engine_mut(), (spec, command), caller.db, ctx);
+    }
+    // A read that counts no miss notifies of none.
+    if !store.is_observed(&caller) || !(op.counts_lookups || writes || caller.tracks) {
+        return Ok(());
+    }
+    store.participants().activate(participant);
+    let keys = keys_of(command);
+    store.observe(env, op.client_shard, &caller, spec, Some(command), keys);
+    store.participants().deactivate(participant);
+    Ok(())
 }

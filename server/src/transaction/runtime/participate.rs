@@ -12,6 +12,7 @@ use crate::mail::deferred::UNCERTAIN;
 use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::gate::StorePermit;
 use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
 use crate::transaction::runtime::operations::Progress;
 use crate::transaction::runtime::remote::report_end;
@@ -45,7 +46,7 @@ impl Shard {
             // Another shard has passed it on.
             return self.enlist(position, PendingStep::new(step), wire);
         }
-        self.add_step(id, position, PendingStep::new(step), wire);
+        self.add_step(self.own_store(), id, position, PendingStep::new(step), wire);
         self.store.participants().register(id);
     }
 
@@ -60,27 +61,31 @@ impl Shard {
         (participant.speaks_commands, participant.enlisted_ms) = (true, Some(self.env.ctx.now_ms));
         participant.has_clock = step.step.now_ms.is_some() || !step.step.ops.is_empty();
         self.store.participants().put(id, participant);
-        self.add_step(id, position, step, wire);
+        self.add_step(self.own_store(), id, position, step, wire);
         self.store.participants().register(id);
     }
 
-    /// Runs a step of the transaction that this shard is polling, in a store that it has acquired.
-    /// Until the transaction has to wait, nothing else runs, so its locks need not be in the table.
-    pub(super) fn run_step_in(&mut self, shard: u16, step: TransactionStep, wire: &mut impl Wire) {
+    /// Runs a step of the transaction that this shard is polling. Until the transaction has to wait,
+    /// nothing else runs, so its locks need not be in the table.
+    pub(super) fn run_step_in(
+        &mut self,
+        at: StorePermit,
+        step: TransactionStep,
+        wire: &mut impl Wire,
+    ) {
         let Order::At(position) = step.order else { unreachable!("it has its position") };
-        self.with_store(shard, |it| {
-            it.add_step(step.transaction, position, PendingStep::new(step), wire)
-        });
+        self.add_step(at, step.transaction, position, PendingStep::new(step), wire);
     }
 
     pub(super) fn add_step(
         &mut self,
+        at: StorePermit,
         id: TransactionId,
         position: Position,
         step: PendingStep,
         wire: &mut impl Wire,
     ) {
-        let participants = self.store.participants();
+        let participants = self.store_of(at).participants();
         let mut participant =
             participants.take(id).unwrap_or_else(|| participants.create(position));
         participant.speaks_commands |= step.is_spelt;
@@ -89,8 +94,8 @@ impl Shard {
         }
         participant.steps.push_back(step);
         match participant.state() {
-            State::Idle => self.advance(id, participant, wire),
-            _ => self.store.participants().put(id, participant),
+            State::Idle => self.advance(at, id, participant, wire),
+            _ => self.store_of(at).participants().put(id, participant),
         }
     }
 
@@ -108,7 +113,7 @@ impl Shard {
                 LockWaiter::Step(id) => {
                     let mut participant = self.store.participants().take(id).expect("it waits");
                     self.store.locks_granted(&self.env, &mut participant);
-                    self.advance(id, participant, wire);
+                    self.advance(self.own_store(), id, participant, wire);
                 }
                 LockWaiter::Snapshot => {
                     self.store.participants().release(position);
@@ -134,7 +139,7 @@ impl Shard {
                         {
                             return;
                         }
-                        shard.serve_unlocked(from, &request, call, args, None);
+                        shard.serve_unlocked(from, &request, call, args);
                         if shard.store.consumers().waiters.is_touched() {
                             shard.serve_touched(Start::At(position), wire);
                         }
@@ -147,7 +152,9 @@ impl Shard {
     /// Continues a step that has paused, unless its transaction has ended meanwhile.
     fn continue_step(&mut self, id: TransactionId, wire: &mut impl Wire) {
         match self.store.participants().take(id) {
-            Some(it) if it.state() == State::Running => self.advance(id, it, wire),
+            Some(it) if it.state() == State::Running => {
+                self.advance(self.own_store(), id, it, wire)
+            }
             other => other.into_iter().for_each(|it| self.store.participants().put(id, it)),
         }
     }
@@ -155,37 +162,38 @@ impl Shard {
     /// Runs a participant's steps as far as its locks and the time slice allow.
     pub(super) fn advance(
         &mut self,
+        at: StorePermit,
         id: TransactionId,
         mut participant: Box<Participant>,
         wire: &mut impl Wire,
     ) {
-        match self.run_steps(id, &mut participant, wire) {
-            Next::Waits => self.store.participants().put(id, participant),
+        match self.run_steps(at, id, &mut participant, wire) {
+            Next::Waits => self.store_of(at).participants().put(id, participant),
             Next::Pauses => {
                 participant.slice_ops = 0;
-                self.store.participants().put(id, participant);
-                self.store.participants().resume_later(id);
+                self.store_of(at).participants().put(id, participant);
+                self.store_of(at).participants().resume_later(id);
             }
-            Next::Ended => self.leave(participant, wire),
+            Next::Ended => self.leave(at, participant, wire),
         }
     }
 
     fn run_steps(
         &mut self,
+        at: StorePermit,
         id: TransactionId,
         participant: &mut Participant,
         wire: &mut impl Wire,
     ) -> Next {
         while !participant.steps.is_empty() {
-            if participant.state() == State::Idle
-                && !self.store.request_locks(&self.env, id, participant)
-            {
+            let (env, store) = self.env_and_store(at);
+            if participant.state() == State::Idle && !store.request_locks(env, id, participant) {
                 return Next::Waits;
             }
             let mut step = participant.steps.pop_front().expect("there is one");
             let unfinished = match step.results.end {
                 Some(_) => None,
-                None => self.run_ops(participant, &mut step, wire),
+                None => self.run_ops(at, participant, &mut step, wire),
             };
             let is_over = unfinished.is_none();
             if participant.enlisted_ms.is_some() {
@@ -197,11 +205,12 @@ impl Shard {
                     return Next::Ended;
                 }
             } else if is_over && step.can_commit() {
-                self.store.commit(&mut self.env, participant, None, None);
-                self.report(participant, &mut step, is_over);
+                let (env, store) = self.env_and_store(at);
+                store.commit(env, participant, None, None);
+                self.report(at, participant, &mut step, is_over);
                 return Next::Ended;
             } else {
-                self.report(participant, &mut step, is_over);
+                self.report(at, participant, &mut step, is_over);
             }
             if let Some(next) = unfinished {
                 participant.steps.push_front(step);
@@ -215,13 +224,14 @@ impl Shard {
     /// Runs a step's operations for one time slice. Returns how it goes on, unless it is over.
     fn run_ops(
         &mut self,
+        at: StorePermit,
         participant: &mut Participant,
         step: &mut PendingStep,
         wire: &impl Wire,
     ) -> Option<Next> {
         let first = step.next_op;
         if first == 0
-            && let Some(abort) = self.refusal_of_step(participant, step)
+            && let Some(abort) = self.refusal_of_step(at, participant, step)
         {
             step.results.end = Some(Err(abort));
             return None;
@@ -235,12 +245,13 @@ impl Shard {
                 return Some(Next::Pauses);
             }
             participant.slice_ops += step.step.weight_of(step.next_op);
-            match self.run_op(participant, step, wire) {
+            match self.run_op(at, participant, step, wire) {
                 Progress::Done => step.next_op += 1,
                 Progress::Paused => return Some(Next::Pauses),
                 Progress::Blocked(slot) => {
                     let waiter = LockWaiter::Search(step.step.transaction);
-                    let is_queued = self.store.await_commit(&mut self.env, slot, waiter);
+                    let (env, store) = self.env_and_store(at);
+                    let is_queued = store.await_commit(env, slot, waiter);
                     return Some(if is_queued { Next::Waits } else { Next::Pauses });
                 }
                 Progress::Aborted(abort) => {
@@ -253,7 +264,13 @@ impl Shard {
     }
 
     /// Sends a coordinator on this node what its step has produced.
-    fn report(&mut self, participant: &Participant, step: &mut PendingStep, is_over: bool) {
+    fn report(
+        &mut self,
+        at: StorePermit,
+        participant: &Participant,
+        step: &mut PendingStep,
+        is_over: bool,
+    ) {
         let (id, has_committed) = (step.step.transaction, is_over && step.can_commit());
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
@@ -274,7 +291,7 @@ impl Shard {
             step.step.may_commit = false;
         }
         match id.shard == self.env.id {
-            true => self.take_step_results(self.store.id(), report),
+            true => self.take_step_results(at.shard(), report),
             false => self.env.send(id.shard, Message::StepResults(report)),
         }
     }
@@ -282,47 +299,42 @@ impl Shard {
     /// Ends a transaction on this shard.
     pub(crate) fn end_participant(
         &mut self,
+        at: StorePermit,
         id: TransactionId,
         ending: Ending,
         wire: &mut impl Wire,
     ) {
-        let Some(mut participant) = self.store.participants().take(id) else { return };
+        let (env, store) = self.env_and_store(at);
+        let Some(mut participant) = store.participants().take(id) else { return };
         match ending {
-            Ending::RollBack => self.store.roll_back(&mut self.env, &mut participant),
+            Ending::RollBack => store.roll_back(env, &mut participant),
             Ending::Commit { entry, acknowledgement } => {
                 let request = acknowledgement.as_ref();
-                let receipt = self.store.commit(&mut self.env, &mut participant, entry, request);
+                let receipt = store.commit(env, &mut participant, entry, request);
                 if let Some((request, receipt)) = acknowledgement.zip(receipt) {
-                    let bytes = &mut self.env.mail.outbox[id.shard].reply_bytes;
+                    let bytes = &mut env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();
                     let mut out = Encoder::new(bytes, request.caller.proto);
                     match participant.failure {
                         Some(_) => out.error(UNCERTAIN),
                         None => out.ok(),
                     }
-                    self.store.reply_after(
-                        &mut self.env,
-                        &receipt,
-                        id.shard,
-                        &request,
-                        start,
-                        None,
-                    );
+                    store.reply_after(env, &receipt, id.shard, &request, start, None);
                 }
             }
         }
-        self.leave(participant, wire);
+        self.leave(at, participant, wire);
     }
 
     /// Releases the locks of a participant that has committed or rolled back.
-    fn leave(&mut self, mut participant: Box<Participant>, wire: &mut impl Wire) {
+    fn leave(&mut self, at: StorePermit, mut participant: Box<Participant>, wire: &mut impl Wire) {
         let (position, serves) = (participant.journal().position, participant.speaks_commands);
         if participant.is_registered {
             // It has paused or waited, so the saved items may no longer share their pages.
-            participant.undo.discard(self.store.engine_mut());
+            participant.undo.discard(self.store_of(at).engine_mut());
         }
-        self.store.participants().retire(participant);
-        if serves && self.store.consumers().waiters.is_touched() {
+        self.store_of(at).participants().retire(participant);
+        if serves && self.store_of(at).consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
     }
@@ -336,7 +348,7 @@ impl Shard {
         for id in
             self.store.participants().ids(|id, it| shards.contains(&id.shard) && !is_ending(it))
         {
-            self.end_participant(id, Ending::RollBack, wire);
+            self.end_participant(self.own_store(), id, Ending::RollBack, wire);
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::mail::batch::Request;
 use crate::mail::step::{Op, Task, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::Shard;
+use crate::shard::gate::StorePermit;
 use crate::transaction::attempt::failure_of;
 use crate::transaction::job::{Job, slots_of, uses_closed, uses_other_slots};
 use crate::transaction::participant::Participant;
@@ -23,6 +24,7 @@ impl Shard {
     #[inline]
     pub(super) fn is_displaced_op(
         &self,
+        at: StorePermit,
         participant: &Participant,
         op: &Op,
         step: &TransactionStep,
@@ -38,7 +40,7 @@ impl Shard {
         }
         let (closed, slots) = (colocation.closed(), colocation.slots(caller.db));
         let is_locked = |slot| {
-            self.store.owns(&self.env, slot)
+            (self.env.routes.cluster.is_none() || self.env.routes.shard_of(slot) == at.shard())
                 && participant.journal().locks.covers(slot, Mode::Shared)
         };
         match &op.task {

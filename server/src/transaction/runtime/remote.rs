@@ -20,8 +20,10 @@ use crate::mail::step::{Abort, Op, OpResult, Rollback, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::gate::StorePermit;
 use crate::shard::kept::full_databases;
 use crate::shard::replication::Receipt;
+use crate::shard::store::Store;
 use crate::transaction::job::{locks_of, writes_to};
 use crate::transaction::participant::{CROWDED, Participant, PendingStep};
 
@@ -48,56 +50,31 @@ impl Shard {
         self.env.mail.order.move_to(position);
         let mut step = PendingStep { commits: true, ..spelt_step(id, batch) };
         step.step.locks = locks_of_ops(&step.step, &self.env.routes);
-        self.add_step(id, position, step, wire);
+        self.add_step(self.own_store(), id, position, step, wire);
         self.store.participants().register(id);
     }
 
     /// Why a step may not begin. Only its client's own node has checked its disk for it.
     pub(super) fn refusal_of_step(
-        &self,
+        &mut self,
+        at: StorePermit,
         participant: &Participant,
         step: &PendingStep,
     ) -> Option<Abort> {
+        let (env, store) = self.env_and_store(at);
         let TransactionStep { transaction, ops, rollback, .. } = &step.step;
         let is_unchecked = || {
-            !self.env.routes.is_local(transaction.shard)
+            !env.routes.is_local(transaction.shard)
                 && !participant.journal().has_written()
                 && ops.iter().any(writes)
-                && self.store.replication().primary_epochs().next().is_some()
+                && store.replication().primary_epochs().next().is_some()
         };
         let may_restart = participant.enlisted_ms.is_some() && *rollback != Rollback::Never;
-        match (self.store.write_error(), self.store.aof_backpressure()) {
+        match (store.write_error(), store.aof_backpressure()) {
             (Some(text), _) if is_unchecked() => Some(Abort::Refused(text)),
             (_, Backpressure::Delay) if may_restart && is_unchecked() => Some(Abort::Unserved),
-            _ => self.memory_error_of_step(participant, step).map(Abort::Refused),
+            _ => memory_error_of_step(store, participant, step).map(Abort::Refused),
         }
-    }
-
-    /// The error if a step must be refused as a whole, as the first to write on a full shard or to a
-    /// full database.
-    fn memory_error_of_step(
-        &self,
-        participant: &Participant,
-        step: &PendingStep,
-    ) -> Option<&'static str> {
-        if !step.needs_admission || participant.journal().has_written() {
-            return None;
-        }
-        let (TransactionStep { args, ops, .. }, full) =
-            (&step.step, full_databases(self.store.engine()));
-        let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_grow_database(it)))
-        {
-            (Task::Apply(operation), Some(_)) => operation.writes() && full.contains(operation.db),
-            (Task::Run, Some(spec)) => {
-                writes_to(full, op.request.caller.db, spec, args.get(op.request.args))
-            }
-            _ => false,
-        };
-        if !full.is_empty() && ops.iter().any(fills_database) {
-            return Some(KEPT_FULL);
-        }
-        let needs_memory = |op: &Op| op.spec.is_some_and(|it| it.flags.contains(flags::DENYOOM));
-        (ops.iter().any(needs_memory) && self.store.is_full()).then_some(OUT_OF_MEMORY)
     }
 
     /// Answers a step that is over. Returns whether the transaction has ended here.
@@ -184,6 +161,31 @@ impl Shard {
         }
         self.store.reply_after(&mut self.env, receipt, to, request, start, large);
     }
+}
+
+/// The error if a step must be refused as a whole, as the first to write on a full shard or to a
+/// full database.
+fn memory_error_of_step(
+    store: &Store,
+    participant: &Participant,
+    step: &PendingStep,
+) -> Option<&'static str> {
+    if !step.needs_admission || participant.journal().has_written() {
+        return None;
+    }
+    let (TransactionStep { args, ops, .. }, full) = (&step.step, full_databases(store.engine()));
+    let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_grow_database(it))) {
+        (Task::Apply(operation), Some(_)) => operation.writes() && full.contains(operation.db),
+        (Task::Run, Some(spec)) => {
+            writes_to(full, op.request.caller.db, spec, args.get(op.request.args))
+        }
+        _ => false,
+    };
+    if !full.is_empty() && ops.iter().any(fills_database) {
+        return Some(KEPT_FULL);
+    }
+    let needs_memory = |op: &Op| op.spec.is_some_and(|it| it.flags.contains(flags::DENYOOM));
+    (ops.iter().any(needs_memory) && store.is_full()).then_some(OUT_OF_MEMORY)
 }
 
 /// The step that runs a batch's operations.

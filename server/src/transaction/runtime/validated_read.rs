@@ -1,22 +1,22 @@
 //! A node's part of a read without locks (`transaction/validated_read.rs`), in stores that it acquires.
 
 use smallvec::SmallVec;
-use velodrome_atomics::ShardSet;
 use velodrome_commands::{Engines, hash_key};
-use velodrome_engine::is_string_tag;
+use velodrome_engine::{Key, is_string_tag};
 use velodrome_protocol::command::Command;
-use velodrome_protocol::resp::Encoder;
-use velodrome_transactions::{Call, Mode, Source};
+use velodrome_transactions::{Call, Mode, Reply, Source};
 
-use crate::limits::{KEYS_PER_OP_MAX, STORE_RETRIES_MAX, VALUE_BYTES_PER_OP_MAX};
+use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::mail::Delivery;
-use crate::mail::batch::{Message, MessageBatch, TransactionId};
+use crate::mail::batch::{Caller, Message, MessageBatch, TransactionId};
 use crate::mail::distributed::{KeysVersion, Read};
 use crate::mail::step::OpResult;
+use crate::mail::waiting::Waiter;
 use crate::planted::Bug;
-use crate::request::step::{Step, Stores};
+use crate::request::step::Step;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::gate::{Access, Needs};
 use crate::shard::loans::Obstacle;
 
 const NEEDS_LOCKS: &str = "TRYAGAIN These keys must be read under locks";
@@ -25,7 +25,11 @@ impl Shard {
     /// Serves a read of this shard's own coordinator. A loan must not overtake undelivered batches.
     pub(super) fn serve_own_read(&mut self, id: TransactionId, read: Read, wire: &impl Wire) {
         match self.env.has_undelivered() {
-            true => self.env.mail.remote.push(delivery(self.env.id, read)),
+            true => self.env.mail.remote.push(Delivery {
+                from: self.env.id,
+                position: None,
+                batch: batch_of(read),
+            }),
             false => self.serve_read(self.env.id, read, wire),
         }
         // The coordinator compares the age of the values with the time that all reads took.
@@ -35,13 +39,11 @@ impl Shard {
     /// Answers a read, or makes it wait for a store that is busy.
     pub(crate) fn serve_read(&mut self, from: u16, mut read: Read, wire: &impl Wire) {
         let mut reply = self.new_reply();
-        let retries_max = STORE_RETRIES_MAX * self.env.node_state.shard_count();
-        match self.read(&read, &mut reply.encoder(read.caller.proto), wire) {
+        match self.read(&read, &mut reply, wire) {
             Ok(()) => self.env.budget.add_output(reply.bytes.len()),
-            Err(Obstacle::Busy(shard)) if read.retries < retries_max => {
-                read.retries += 1;
-                self.loans.await_store(&self.env, shard);
-                return self.env.mail.postponed.push((shard, delivery(from, read)));
+            Err(obstacle) if let Some(reason) = self.reason_to_wait(obstacle, &mut read.waited) => {
+                let waiter = Waiter::Forwarded(from, Box::new(batch_of(read)));
+                return self.env.mail.waiting.push(reason, waiter);
             }
             Err(_) => reply.encoder(read.caller.proto).error(NEEDS_LOCKS),
         }
@@ -57,7 +59,7 @@ impl Shard {
     fn read(
         &mut self,
         Read { caller, args, is_validation, .. }: &Read,
-        out: &mut Encoder<'_>,
+        reply: &mut Reply,
         wire: &impl Wire,
     ) -> Result<(), Obstacle> {
         let call = Some(args.all()).filter(|it| (2..=KEYS_PER_OP_MAX + 1).contains(&it.len()));
@@ -69,38 +71,30 @@ impl Shard {
         else {
             return Err(Obstacle::Other);
         };
-        let cluster = self
-            .env
-            .routes
-            .cluster
-            .as_ref()
-            .filter(|it| !it.colocation.closed().contains(caller.db));
-        let revision =
-            cluster.filter(|_| self.store.is_replicated()).ok_or(Obstacle::Other)?.revision;
+        let cluster = self.env.routes.cluster.as_ref().filter(|_| self.store.is_replicated());
+        let revision = cluster.ok_or(Obstacle::Other)?.revision;
         let keys: SmallVec<[_; 8]> =
             keys.iter().map(|(key, _)| hash_key(self.store.engine(), caller.db, key)).collect();
-        let mut shards = ShardSet::default();
-        // Each loan may advance the clock, so all come before the leases are checked.
-        for key in &keys {
-            let shard = self.env.routes.shard_of(key.slot);
-            self.acquire_store(shard)?;
-            self.acquired_store(shard).prefetch_slot(key.slot, true);
-            shards.insert(shard);
+        // A transaction writes in place before it commits, and a failover may drop a change. Either leaves
+        // a value without a version.
+        let routes = self.env.routes.clone();
+        let access = |key: &Key<'_>| match Bug::VersionUnderLock.is_planted() {
+            false => Access::Slot(key.slot, Mode::Shared),
+            true => Access::Store(routes.shard_of(key.slot)),
+        };
+        let reader = Caller { consistency: None, ..*caller };
+        let permit = self.enter(&reader, Needs::of(keys.iter().map(access)))?;
+        if permit.dependency.is_doubtful {
+            return Err(Obstacle::Other);
         }
-        self.acquired_stores().prefetch(keys.iter());
+        self.engines_of(&permit).prefetch(keys.iter());
         let (mut sum, mut count, mut bytes) = (0_u64, 0, 0);
-        let (now_ns, mut age_ns) = (wire.now_ns(), u64::MAX);
+        let (now_ns, now_ms, mut age_ns) = (wire.now_ns(), self.env.ctx.now_ms, u64::MAX);
         for key in &keys {
-            let store = self.loans.store(&mut self.store, self.env.routes.shard_of(key.slot));
-            // A transaction writes in place before it commits, and a failover may drop a change.
-            let has_version =
-                store.is_unlocked(key.slot, Mode::Shared) && store.is_settled(&self.env, key.slot);
-            if !has_version && !Bug::VersionUnderLock.is_planted() {
-                return Err(Obstacle::Other);
-            }
+            let store = self.store_of(permit.store(routes.shard_of(key.slot)));
             sum = sum.wrapping_add(store.engine().slot_version(key.slot).0);
             age_ns = age_ns.min(store.age_ns(revision, key.slot, now_ns));
-            if let Some(item) = store.engine().peek(key, self.env.ctx.now_ms) {
+            if let Some(item) = store.engine().peek(key, now_ms) {
                 count += 1;
                 bytes += if is_string_tag(item.tag) { item.value.len() } else { 0 };
             } else if store.engine().peek(key, 0).is_some() {
@@ -113,19 +107,22 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         let version: KeysVersion = [revision, sum, count];
+        let out = &mut reply.encoder(caller.proto);
         out.bulk(version.map(u64::to_le_bytes).as_flattened());
         if !is_validation {
             out.bulk(&age_ns.to_le_bytes());
             let ctx = &self.env.context_of(caller);
             let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
-            self.run_step(&step, Stores::new(None, shards), caller, out);
+            let tail = self.run_step(&step, permit, caller, out);
+            reply.extend(b"", tail);
+            reply.flatten();
         }
         Ok(())
     }
 }
 
-fn delivery(from: u16, read: Read) -> Delivery {
+fn batch_of(read: Read) -> MessageBatch {
     let mut batch = MessageBatch::default();
     batch.push_message(Message::Read(read));
-    Delivery { from, position: None, batch }
+    batch
 }

@@ -2,23 +2,28 @@
 
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
-use velodrome_transactions::Mode;
 
 use crate::mail::batch::{Caller, Message};
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::gate::Permit;
 
 pub(super) const WATCHED_MUCH: &str =
     "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
 
 impl Shard {
-    /// Watches keys in stores that this shard has acquired.
-    pub(crate) fn watch(&mut self, caller: &Caller, keys: Keys<'_>, out: &mut Encoder<'_>) {
+    /// Watches keys without locks.
+    pub(crate) fn watch(
+        &mut self,
+        permit: &Permit,
+        caller: &Caller,
+        keys: Keys<'_>,
+        out: &mut Encoder<'_>,
+    ) {
         let all = keys.iter().all(|(key, _)| {
-            let slot = self.env.routes.slots(caller.db).of(key);
-            self.stamp(slot, Mode::Shared);
-            let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot));
-            store.start_watching(&self.env, caller, key, self.env.ctx.now_ms)
+            let at = permit.store(self.env.routes.shard_of_key(caller.db, key));
+            let (env, store) = self.env_and_store(at);
+            store.start_watching(env, caller, key, env.ctx.now_ms)
         });
         if all { out.ok() } else { out.error(WATCHED_MUCH) }
     }
@@ -35,8 +40,8 @@ impl Shard {
         shards.dedup();
         for shard in shards {
             // The client's next WATCH may run here before a message would arrive.
-            if self.acquire_store(shard).is_ok() {
-                self.acquired_store(shard).consumers_mut().watch.forget(watcher);
+            if let Some(at) = self.enter_store(shard) {
+                self.store_of(at).consumers_mut().watch.forget(watcher);
             } else if self.env.mail.outbox.get_mut(shard).is_some() {
                 self.env.send(shard, Message::Unwatch { watcher });
             }

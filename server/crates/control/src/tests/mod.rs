@@ -15,6 +15,7 @@ use openraft::{RaftSnapshotBuilder, Vote};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use tokio::sync::mpsc::Sender;
 use velodrome_acl::users::{Edit, LatestUsers};
 use velodrome_config::ClusterSecrets;
 use velodrome_protocol::resp::SimpleReply;
@@ -34,8 +35,7 @@ use super::message::{Response, Rpc};
 use super::peer::authenticate;
 use super::state_machine::StateMachine;
 use super::{
-    Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, raft,
-    relay, start,
+    Control, ControlConfig, ControlEvent, ControlRequest, Operation, Shards, raft, relay, start,
 };
 use crate::registry::ScriptStore;
 
@@ -48,7 +48,7 @@ struct MockShards {
     node: NodeId,
     observed: Mutex<Observed>,
     changed: Condvar,
-    handle: OnceLock<ControlHandle>,
+    requests: OnceLock<Sender<ControlRequest>>,
     /// Groups that report load, and since when.
     busy: OnceLock<(Vec<u16>, Instant)>,
     sickness: Mutex<Option<Sickness>>,
@@ -173,8 +173,8 @@ impl MockShards {
         let groups = (0..).zip(&cluster.groups);
         let commands: Vec<_> =
             groups.filter_map(|(group, state)| Some((group, act(&state.configuration)?))).collect();
-        if let Some(handle) = self.handle.get().filter(|_| !commands.is_empty()) {
-            let _ = handle.send(ControlRequest::Propose(commands));
+        if let Some(requests) = self.requests.get().filter(|_| !commands.is_empty()) {
+            let _ = requests.try_send(ControlRequest::Propose(commands));
         }
     }
 }
@@ -236,7 +236,7 @@ impl Node {
         let (users, scripts) = (setup.users.clone(), setup.scripts.clone());
         let shards = Arc::new(MockShards { node, ..shards });
         let control = start(setup, shards.clone()).expect("the peer port is free");
-        assert!(shards.handle.set(control.handle()).is_ok(), "it is set once");
+        assert!(shards.requests.set(control.local.requests.clone()).is_ok(), "it is set once");
         control.start_joining();
         Node { name: name.to_owned(), port, control: Some(control), shards, users, scripts }
     }
@@ -372,7 +372,7 @@ fn three_nodes() -> Vec<Node> {
 impl Node {
     fn operate(&self, operation: Operation) -> Result<SimpleReply, String> {
         let (sender, response) = channel();
-        let handle = self.shards.handle.get().expect("it runs");
+        let handle = self.control.as_ref().expect("it runs").handle();
         handle.submit_operation(operation, Box::new(move |outcome| _ = sender.send(outcome)));
         response.recv_timeout(DEADLINE).expect("a response")
     }
@@ -735,10 +735,10 @@ fn links_cover_all_cores_and_are_reopened() {
     for node in &nodes {
         let (peer, link) = node.wait("links to both others", linked);
         let lost = lock(&node.shards.observed).links.remove(&(peer, link));
-        node.shards
-            .handle
-            .get()
+        node.control
+            .as_ref()
             .expect("it runs")
+            .handle()
             .send(ControlRequest::LinkLost { peer, link })
             .expect("the queue has capacity");
         node.wait("new link", linked);

@@ -7,6 +7,7 @@
 //!
 //! `VELODROME_COMBINATION` selects those whose description has all its words, such as `nodes=4 Wiped`.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -137,11 +138,12 @@ impl Combination {
                 fate => deployment.start(*at, fate != Fate::Wiped),
             }
         }
-        let after = deployment.wait(|deployment| deployment.one_cluster().is_ok());
-        let after = after.and_then(|()| deployment.one_cluster())?.id;
+        // A second look could fall into a handover, during which a group has no primary.
+        let after = Cell::new(None);
+        deployment.wait(|it| it.one_cluster().map(|it| after.set(Some(it.id))).is_ok())?;
         let has_lost_all = victims.len() == self.nodes
             && (self.fate == Fate::Wiped || self.storage == Storage::Memory);
-        match has_lost_all || after == before {
+        match has_lost_all || after.get() == Some(before) {
             true => Ok(since.elapsed()),
             false => Err("it is another cluster".to_owned()),
         }

@@ -15,26 +15,15 @@ use velodrome_transactions::Reply;
 use crate::mail::batch::Caller;
 use crate::mail::step::OpResult;
 use crate::session::wire::Wire;
-use crate::shard::Shard;
 use crate::shard::consumers::Engine;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
 use crate::transaction::participant::{LongOperation, Participant};
 
-impl Shard {
-    /// Whether a command on keys of the current store is too long to run at once.
-    #[inline]
-    pub(crate) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
-        commands::is_long(self.store.engine(), command, db, self.env.ctx.now_ms)
-    }
-
-    /// The same for the store of a shard, which has been acquired.
-    pub(crate) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
-        let now_ms = self.env.ctx.now_ms;
-        commands::is_long(self.acquired_store(shard).engine(), command, db, now_ms)
-    }
-
+impl Store {
     /// The long operation that a participant's command is, if any.
-    pub(super) fn long_operation(
+    pub(crate) fn long_operation(
         &self,
         participant: &Participant,
         (command, caller): (&Command<'_>, Caller),
@@ -42,7 +31,7 @@ impl Shard {
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Option<LongOperation> {
-        let (engine, db, now_ms) = (self.store.engine(), caller.db, ctx.now_ms);
+        let (engine, db, now_ms) = (self.engine(), caller.db, ctx.now_ms);
         if let Some(work) = LongPacked::of(engine, command, (db, caller.proto), received, ctx) {
             return Some(LongOperation::Packed { work: Box::new(work), began_ns: wire.now_ns() });
         }
@@ -56,8 +45,9 @@ impl Shard {
     }
 
     /// Runs a long operation that has been admitted, for one time slice at most.
-    pub(super) fn run_long(
+    pub(crate) fn run_long(
         &mut self,
+        env: &mut Env,
         participant: &mut Participant,
         long: &mut LongOperation,
         (command, caller): (&Command<'_>, Caller),
@@ -65,22 +55,21 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
-        let key = commands::hash_key(self.store.engine(), caller.db, bytes);
+        let key = commands::hash_key(self.engine(), caller.db, bytes);
         if let LongOperation::Packed { work, began_ns } = long {
             let call = (command, &key, caller);
-            return self.run_packed(participant, (work, *began_ns), call, ctx, wire);
+            return self.run_packed(env, participant, (work, *began_ns), call, ctx, wire);
         }
-        let Self { store, env, .. } = self;
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
-            let item = store.run_journaled(env, participant, Writes::Nothing, fetch, |_| false);
+            let item = self.run_journaled(env, participant, Writes::Nothing, fetch, |_| false);
             return Ok(OpResult::Snapshot(item.expect("it was just found")));
         };
         let count = loop {
             let events_len = participant.journal().events.len();
             let remove = |engine: &mut Engine| removal.step(engine, &key, ctx);
             let removed =
-                store.run_journaled(env, participant, Writes::Repeatably, remove, |_| false);
+                self.run_journaled(env, participant, Writes::Repeatably, remove, |_| false);
             if let Some(count) = removed.map_err(Stop::Failed)? {
                 break count;
             }
@@ -96,8 +85,9 @@ impl Shard {
     }
 
     /// Continues the part of a command that concerns one of its keys, such as that of `JSON.MGET`.
-    pub(super) fn run_long_part(
+    pub(crate) fn run_long_part(
         &mut self,
+        env: &mut Env,
         participant: &mut Participant,
         long: &mut LongOperation,
         (command, caller): (&Command<'_>, Caller),
@@ -108,14 +98,13 @@ impl Shard {
         if let (PackedRun::Trial, LongOperation::Packed { work, .. }, Route::Key(key)) =
             (mode, &mut *long, command.route())
         {
-            self.step_packed(work, wire)?;
-            let (engine, key) =
-                (self.store.engine(), commands::hash_key(self.store.engine(), caller.db, key));
+            step_packed(env, work, wire)?;
+            let (engine, key) = (self.engine(), commands::hash_key(self.engine(), caller.db, key));
             return Ok(OpResult::Output(
                 work.finish_trial(engine, &key, ctx).map(|()| Output::Done),
             ));
         }
-        match self.run_long(participant, long, (command, caller), ctx, wire)? {
+        match self.run_long(env, participant, long, (command, caller), ctx, wire)? {
             OpResult::Reply { bytes, value, .. } => {
                 let values = value.map(|value| (bytes.len(), value)).into_iter().collect();
                 let mut reply = Reply { bytes, values };
@@ -126,27 +115,16 @@ impl Shard {
         }
     }
 
-    /// Runs a command until only its end is left, or until the time slice is over.
-    fn step_packed(&mut self, work: &mut LongPacked, wire: &impl Wire) -> Result<(), Stop> {
-        while !work.step() {
-            self.env.budget.check_time(wire.now_ns());
-            if self.env.budget.slice_expired() {
-                return Err(Stop::Paused);
-            }
-        }
-        Ok(())
-    }
-
     fn run_packed(
         &mut self,
+        env: &mut Env,
         participant: &mut Participant,
         (work, began_ns): (&mut LongPacked, u64),
         (command, key, caller): (&Command<'_>, &Key<'_>, Caller),
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
-        self.step_packed(work, wire)?;
-        let Self { store, env, .. } = self;
+        step_packed(env, work, wire)?;
         let writes = match command {
             Command::Packed { command, .. } if command.writes => Writes::OneKey,
             _ => Writes::Nothing,
@@ -159,8 +137,19 @@ impl Shard {
         let lacks_memory = |result: &Result<_, Failure>| {
             result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
         };
-        let value = store.run_journaled(env, participant, writes, finish, lacks_memory);
+        let value = self.run_journaled(env, participant, writes, finish, lacks_memory);
         let value = value.map_err(Stop::Failed)?;
         Ok(OpResult::Reply { bytes, value, took_ns: wire.now_ns() - began_ns })
     }
+}
+
+/// Runs a command until only its end is left, or until the time slice is over.
+fn step_packed(env: &mut Env, work: &mut LongPacked, wire: &impl Wire) -> Result<(), Stop> {
+    while !work.step() {
+        env.budget.check_time(wire.now_ns());
+        if env.budget.slice_expired() {
+            return Err(Stop::Paused);
+        }
+    }
+    Ok(())
 }

@@ -1,0 +1,348 @@
+//! The gate decides whether a request may run now, without locks, in the stores of its keys.
+//!
+//! A request states its [`Needs`], and gets a [`Permit`] or an [`Obstacle`]. Outside `shard/`, only a
+//! permit leads to another shard's store. It holds until this shard next sends its batches. A new rule
+//! for all requests belongs in [`Shard::enter`], whatever their command or origin.
+
+use velodrome_atomics::ShardSet;
+use velodrome_ring::group_of;
+use velodrome_transactions::{LockSet, Mode};
+
+use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::mail::batch::Caller;
+use crate::mail::waiting::{Reason, Waited, Waiter};
+use crate::planted::Bug;
+use crate::session::Session;
+use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::loans::{AcquiredStores, Obstacle};
+use crate::shard::store::Store;
+
+/// What a command, an `EXEC` or a call of a script needs in order to run at once.
+pub(crate) struct Needs<A, S> {
+    accesses: A,
+    reach: Reach,
+    /// What its transaction depends on already.
+    dependency: Dependency,
+    size: S,
+}
+
+/// One thing that a request uses.
+#[derive(Clone, Copy)]
+pub(crate) enum Access {
+    Slot(u16, Mode),
+    /// All slots of this shard. Only a standalone node allows that without locks.
+    Whole(u16, Mode),
+    /// This shard's store, for a transaction that takes locks there, or for no key at all.
+    Store(u16),
+}
+
+/// The stores in which a request can run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Any,
+    /// Any that has no blocked clients, because the request would not serve them there.
+    Unawaited,
+    /// Only this shard's. A loan would move the position of the request, or copy a large value.
+    Own,
+}
+
+/// How much a request does with its keys as they are.
+pub(crate) enum Size {
+    /// It cannot run out of memory half way.
+    Atomic,
+    /// It writes up to this many bytes in several pieces.
+    Grows(u64),
+    /// It would stall the owners of its stores, so it must run in time slices.
+    Long,
+}
+
+/// The right to run a request in some stores.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Permit {
+    first: Option<u16>,
+    others: ShardSet,
+    pub(crate) dependency: Dependency,
+}
+
+/// One store of a [`Permit`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StorePermit(u16);
+
+/// What replicas must confirm of a request. Nothing on a standalone node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Dependency {
+    /// The replication log, a slot in it that the request has used, and that slot's store.
+    pub(crate) log: Option<(u16, u16, StorePermit)>,
+    /// It may have seen what no quorum has.
+    pub(crate) is_doubtful: bool,
+    /// The bits that are set in some of its slots, and those that are clear in some.
+    slot_bits: (u16, u16),
+}
+
+impl Shard {
+    /// Acquires a request's stores, and then checks its size, memory and replicas. Its slots are stamped
+    /// with the current position.
+    #[inline(always)]
+    pub(crate) fn enter(
+        &mut self,
+        caller: &Caller,
+        needs: Needs<impl Iterator<Item = Access> + Clone, impl FnOnce(&mut Self, Permit) -> Size>,
+    ) -> Result<Permit, Obstacle> {
+        let Needs { accesses, reach, dependency, size } = needs;
+        let mut permit = Permit::depending_on(dependency);
+        // The slot of a request with one key was prefetched with its batch.
+        let is_prefetched = accesses.size_hint().1 == Some(1);
+        for access in accesses.clone() {
+            let shard = match access {
+                Access::Slot(slot, _) => self.env.routes.shard_of(slot),
+                Access::Whole(shard, _) | Access::Store(shard) => shard,
+            };
+            if shard != self.env.id {
+                self.borrow_within(reach, shard)?;
+            }
+            let store = self.loans.store(&mut self.store, shard);
+            match access {
+                Access::Slot(slot, mode) if store.is_unlocked(slot, mode) => {
+                    if !is_prefetched {
+                        store.prefetch_slot(slot, mode == Mode::Exclusive);
+                    }
+                }
+                Access::Whole(..) if store.participants().locks.is_idle() => {}
+                Access::Slot(..) | Access::Whole(..) => return Err(Obstacle::Locked(shard)),
+                Access::Store(_) => {}
+            }
+            permit.add(StorePermit(shard));
+        }
+        // Each loan may have advanced the position and the clock, so all that depends on them follows here.
+        let fits = match size(self, permit) {
+            Size::Atomic => true,
+            Size::Grows(bytes) => !self.is_tight(permit, caller.db, bytes),
+            Size::Long => false,
+        };
+        if !fits {
+            return Err(Obstacle::Other);
+        }
+        let (position, only) = (self.env.mail.order.current(), permit.only());
+        for access in accesses {
+            let (slot, mode) = match access {
+                Access::Slot(slot, mode) => (slot, mode),
+                Access::Whole(shard, mode) => {
+                    let locks = &mut self.store_of(StorePermit(shard)).participants().locks;
+                    locks.record_set(&LockSet::whole(mode), position);
+                    continue;
+                }
+                Access::Store(_) => continue,
+            };
+            let at = only.unwrap_or_else(|| StorePermit(self.env.routes.shard_of(slot)));
+            let (env, store) = self.env_and_store(at);
+            store.participants().locks.record(slot, mode, position);
+            if store.is_replicated() {
+                permit.dependency = permit.dependency.and(env, store, caller, (slot, mode))?;
+            }
+        }
+        Ok(permit)
+    }
+
+    /// A store for a participant of a transaction, or for bookkeeping about a client.
+    #[inline]
+    pub(crate) fn enter_store(&mut self, shard: u16) -> Option<StorePermit> {
+        self.enter(&Caller::internal(), Needs::of([Access::Store(shard)])).ok()?.only()
+    }
+
+    /// This shard's own store, for what runs there at the position of its batch.
+    #[inline]
+    pub(crate) fn own_store(&self) -> StorePermit {
+        StorePermit(self.env.id)
+    }
+
+    #[inline(always)]
+    pub(crate) fn store_of(&mut self, at: StorePermit) -> &mut Store {
+        self.loans.store(&mut self.store, at.0)
+    }
+
+    #[inline(always)]
+    pub(crate) fn env_and_store(&mut self, at: StorePermit) -> (&mut Env, &mut Store) {
+        (&mut self.env, self.loans.store(&mut self.store, at.0))
+    }
+
+    /// The engines of a request that has a permit, by slot.
+    #[inline]
+    pub(crate) fn engines_of(&mut self, _: &Permit) -> AcquiredStores<'_> {
+        AcquiredStores { own: &mut self.store, loans: &mut self.loans, routes: &self.env.routes }
+    }
+
+    /// Whether a request waits until an obstacle may be gone, and for what. If not, it goes by message.
+    ///
+    /// Messages would be the next obstacle for other shards, and a coordinator's locks for other
+    /// transactions. Without this wait, a loaded node would never return to borrowing.
+    #[cold]
+    pub(crate) fn reason_to_wait(
+        &mut self,
+        obstacle: Obstacle,
+        waited: &mut Waited,
+    ) -> Option<Reason> {
+        let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
+        let patience_ms =
+            if self.store.is_replicated() { CLUSTER_LOCK_PATIENCE_MS } else { LOCK_PATIENCE_MS };
+        let retries_max = STORE_RETRIES_MAX + self.env.node_state.shard_count();
+        match obstacle {
+            _ if !self.loans.may_borrow() => None,
+            Obstacle::Busy(shard) if usize::from(waited.retries) < retries_max => {
+                waited.retries += 1;
+                self.loans.await_store(&self.env, shard);
+                Some(Reason::Store(shard))
+            }
+            Obstacle::Locked(shard)
+                if now_ms < *waited.since_ms.get_or_insert(now_ms) + patience_ms =>
+            {
+                waited.retries = 0;
+                self.store_of(StorePermit(shard)).watch_locks(id);
+                Some(Reason::Store(shard))
+            }
+            Obstacle::Busy(_) | Obstacle::Locked(_) | Obstacle::Other => None,
+        }
+    }
+
+    /// Parks a client's request if it waits for an obstacle, and returns whether it does.
+    #[cold]
+    pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
+        let reason = self.reason_to_wait(obstacle, &mut session.inbound_mut().waited);
+        reason.map(|reason| self.park(session, reason)).is_some()
+    }
+
+    /// Makes a client's request wait in the table, to be admitted again later.
+    pub(crate) fn park(&mut self, session: &mut Session, reason: Reason) {
+        session.park(reason);
+        self.env.mail.waiting.push(reason, Waiter::Session(session.conn()));
+    }
+
+    #[inline]
+    fn borrow_within(&mut self, reach: Reach, shard: u16) -> Result<(), Obstacle> {
+        if reach == Reach::Own || self.restricted {
+            return Err(Obstacle::Other);
+        }
+        let store = self.borrow(shard)?;
+        let is_awaited = reach == Reach::Unawaited && !store.consumers().waiters.is_empty();
+        if is_awaited { Err(Obstacle::Other) } else { Ok(()) }
+    }
+
+    /// Near the memory limit, only a coordinator can admit or refuse a write as a whole.
+    #[inline]
+    fn is_tight(&mut self, permit: Permit, db: u8, bytes: u64) -> bool {
+        let own = self.own_store();
+        self.store.is_tight(Some(db), bytes)
+            || permit.only() != Some(own)
+                && permit.stores().any(|at| self.store_of(at).is_tight(Some(db), bytes))
+    }
+}
+
+impl<A: Iterator<Item = Access> + Clone> Needs<A, fn(&mut Shard, Permit) -> Size> {
+    /// The needs of a short request that can run in any store.
+    #[inline(always)]
+    pub(crate) fn of(accesses: impl IntoIterator<IntoIter = A>) -> Self {
+        let (accesses, dependency) = (accesses.into_iter(), Dependency::default());
+        Self { accesses, reach: Reach::Any, dependency, size: |_, _| Size::Atomic }
+    }
+
+    #[inline(always)]
+    pub(crate) fn within(self, reach: Reach) -> Self {
+        Self { reach, ..self }
+    }
+
+    #[inline(always)]
+    pub(crate) fn after(self, dependency: Dependency) -> Self {
+        Self { dependency, ..self }
+    }
+
+    /// `size` may look at the request's keys, because it is called once their stores are acquired.
+    #[inline(always)]
+    pub(crate) fn sized<S: FnOnce(&mut Shard, Permit) -> Size>(self, size: S) -> Needs<A, S> {
+        Needs { accesses: self.accesses, reach: self.reach, dependency: self.dependency, size }
+    }
+}
+
+impl Permit {
+    /// A permit without stores.
+    #[inline(always)]
+    pub(crate) fn depending_on(dependency: Dependency) -> Self {
+        Self { dependency, ..Self::default() }
+    }
+
+    #[inline(always)]
+    pub(crate) fn add(&mut self, StorePermit(shard): StorePermit) {
+        if *self.first.get_or_insert(shard) != shard {
+            self.others.insert(shard);
+        }
+    }
+
+    /// The store that has all keys, if there is one.
+    #[inline(always)]
+    pub(crate) fn only(&self) -> Option<StorePermit> {
+        self.first.filter(|_| self.others.is_empty()).map(StorePermit)
+    }
+
+    #[inline]
+    pub(crate) fn stores(&self) -> impl Iterator<Item = StorePermit> + use<> {
+        self.first.into_iter().chain(self.others).map(StorePermit)
+    }
+
+    /// The store of a shard that the request has asked for.
+    #[inline(always)]
+    pub(crate) fn store(&self, shard: u16) -> StorePermit {
+        debug_assert!(self.stores().any(|it| it.0 == shard), "shard {shard} was not needed");
+        StorePermit(shard)
+    }
+
+    /// The part for these of its shards.
+    #[inline(always)]
+    pub(crate) fn narrowed(&self, shards: impl IntoIterator<Item = u16>) -> Self {
+        let mut part = Self::default();
+        shards.into_iter().for_each(|shard| part.add(self.store(shard)));
+        part
+    }
+}
+
+impl StorePermit {
+    /// The shard that owns the store.
+    #[inline(always)]
+    pub(crate) fn shard(self) -> u16 {
+        self.0
+    }
+}
+
+impl Dependency {
+    pub(crate) fn spans_groups(self) -> bool {
+        group_of(self.slot_bits.0 & self.slot_bits.1) != 0
+    }
+
+    /// Adds a slot, if its replicas allow the access now. `request/confirm.rs` explains why a request may
+    /// depend on one replication log only.
+    #[inline]
+    fn and(
+        mut self,
+        env: &mut Env,
+        store: &mut Store,
+        caller: &Caller,
+        (slot, mode): (u16, Mode),
+    ) -> Result<Self, Obstacle> {
+        self.slot_bits = (self.slot_bits.0 | slot, self.slot_bits.1 | !slot);
+        let is_sure = caller.consistency.is_none()
+            && (store.is_settled(env, slot)
+                || Bug::UnconfirmedRead.is_planted() && store.may_use(env, caller, slot, mode));
+        if !env.routes.colocation.closed().is_empty() {
+            return Err(Obstacle::Other);
+        } else if is_sure && mode == Mode::Shared {
+            return Ok(self);
+        }
+        self.is_doubtful |= !is_sure;
+        let log = store.replication().log_of(group_of(slot));
+        let is_one_log = self.log.get_or_insert((log, slot, StorePermit(store.id()))).0 == log
+            || Bug::TwoDependencies.is_planted();
+        if is_one_log && store.may_use(env, caller, slot, mode) {
+            Ok(self)
+        } else {
+            Err(Obstacle::Other)
+        }
+    }
+}
