@@ -44,10 +44,6 @@ pub struct DriverConfig {
     pub choice: DriverChoice,
     /// Its limits.
     pub limits: Limits,
-    /// Disables completion batching: a wait ends at the first completion. By default, if recent
-    /// turns each had many completions, io_uring may wait up to 50 µs longer for half as many
-    /// again. That never happens with only a few connections.
-    pub never_batch: bool,
     /// Uses a separate block for every receive, and more but smaller blocks, as on kernels before
     /// 6.12. Newer kernels put several receives into one block.
     pub whole_blocks: bool,

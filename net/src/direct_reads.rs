@@ -15,9 +15,7 @@ use rustix::net::{RecvFlags, recv};
 
 use crate::connections::{ConnId, Connections};
 use crate::event::Event;
-use crate::limits::{DIRECT_READ_BYTES_MAX, DIRECT_READ_QUANTUM_BYTES, LOW_WATER_BYTES_MIN};
-use crate::low_water::LowWaterMarks;
-use crate::timers::Timers;
+use crate::limits::{DIRECT_READ_BYTES_MAX, DIRECT_READ_QUANTUM_BYTES};
 
 /// The connections whose input the driver leaves to the server.
 #[derive(Default)]
@@ -25,7 +23,6 @@ pub(crate) struct DirectReads {
     queued: VecDeque<Reader>,
     /// Those that got `Event::Readable` in this turn, each with the bytes that the server has left.
     reported: Vec<(Reader, usize)>,
-    pub(crate) marks: LowWaterMarks,
 }
 
 #[derive(Clone, Copy)]
@@ -35,8 +32,6 @@ struct Reader {
     quantum_bytes: usize,
     /// The kernel has reported it readable, so if it has no input, its stream has ended.
     is_ready: bool,
-    /// How much input is worth waiting for, if the server has said so since its last read.
-    awaited_len: Option<usize>,
 }
 
 impl DirectReads {
@@ -51,7 +46,7 @@ impl DirectReads {
         assert!(!connection.reads_directly && !connection.receiving);
         connection.reads_directly = true;
         let quantum_bytes = DIRECT_READ_QUANTUM_BYTES;
-        self.queued.push_back(Reader { conn, quantum_bytes, is_ready: false, awaited_len: None });
+        self.queued.push_back(Reader { conn, quantum_bytes, is_ready: false });
     }
 
     /// The same for one that has become readable. If it is the only one, it is reported in this turn.
@@ -71,22 +66,11 @@ impl DirectReads {
         }
     }
 
-    /// Takes the length of the rest of a long input, after the server has seen all events. It is of no use
-    /// while the driver receives, because more events would outdate it.
-    pub(crate) fn expect(&mut self, conn: ConnId, missing_len: usize) {
-        let reported = self.reported.iter_mut().map(|(reader, _)| reader);
-        if let Some(reader) = reported.chain(&mut self.queued).find(|it| it.conn == conn) {
-            reader.awaited_len = Some(missing_len.min(DIRECT_READ_BYTES_MAX))
-                .filter(|len| *len >= LOW_WATER_BYTES_MIN);
-        }
-    }
-
     /// Reports queued connections, up to one turn's bytes. Returns those for which the driver must
     /// wait again.
     pub(crate) fn advance(
         &mut self,
         connections: &mut Connections,
-        timers: &mut Timers,
         events: &mut VecDeque<Event>,
     ) -> Vec<ConnId> {
         let mut returned = Vec::new();
@@ -94,13 +78,10 @@ impl DirectReads {
             // The server has not yet seen all heads, or all reports.
             return returned;
         }
-        let mut marks = std::mem::take(&mut self.marks);
         let mut give_back = |connections: &mut Connections, reader: Reader, needs_head: bool| {
             if let Some(connection) = connections.get_mut(reader.conn) {
                 connection.reads_directly = false;
                 connection.expects_long_input &= !needs_head;
-                let mark = reader.awaited_len.filter(|_| connection.expects_long_input);
-                marks.set((connections, timers), reader.conn, mark);
                 returned.push(reader.conn);
             }
         };
@@ -119,7 +100,6 @@ impl DirectReads {
                 len => left -= len,
             }
         }
-        self.marks = marks;
         returned
     }
 
@@ -127,7 +107,7 @@ impl DirectReads {
     fn report(
         &mut self,
         connections: &mut Connections,
-        Reader { conn, quantum_bytes, awaited_len, .. }: Reader,
+        Reader { conn, quantum_bytes, .. }: Reader,
         len_max: usize,
         events: &mut VecDeque<Event>,
     ) -> usize {
@@ -137,14 +117,10 @@ impl DirectReads {
         let Some(len @ 1..) = socket.and_then(|it| rustix::io::ioctl_fionread(it).ok()) else {
             return 0;
         };
-        // Others would begin their values meanwhile.
-        if self.queued.is_empty() && awaited_len.is_some_and(|it| (len as usize) < it) {
-            return 0;
-        }
         connection.expects_long_input = false;
         let len = (len as usize).min(len_max);
         let quantum_bytes = quantum_bytes.saturating_sub(len);
-        let reader = Reader { conn, quantum_bytes, is_ready: false, awaited_len: None };
+        let reader = Reader { conn, quantum_bytes, is_ready: false };
         self.reported.push((reader, len));
         events.push_back(Event::Readable { conn, len });
         len
@@ -155,10 +131,10 @@ impl DirectReads {
         let report = self.reported.iter_mut().find(|(reader, _)| reader.conn == conn);
         let connection = connections.get(conn).filter(|it| it.is_receivable());
         let socket = connection.and_then(|it| it.socket.as_ref());
-        let (Some((reader, unread_len)), Some(socket)) = (report, socket) else { return 0 };
+        let (Some((_, unread_len)), Some(socket)) = (report, socket) else { return 0 };
         // After a failure, the driver's next receive finds the stream ended.
         let Ok((len, _)) = recv(socket, to, RecvFlags::DONTWAIT) else { return 0 };
-        (reader.awaited_len, *unread_len) = (None, unread_len.saturating_sub(len));
+        *unread_len = unread_len.saturating_sub(len);
         len
     }
 }

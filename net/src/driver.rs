@@ -50,7 +50,7 @@ impl Driver {
         let hub = Hub::new(config.limits, config.shed_reply)?;
         let mut fallback_reason = None;
         if config.choice != DriverChoice::Epoll {
-            match UringDriver::new(&hub.limits, !config.never_batch, !config.whole_blocks) {
+            match UringDriver::new(&hub.limits, !config.whole_blocks) {
                 Ok(mut uring) => {
                     uring.attach(&hub.waker);
                     let backend = Backend::Uring(Box::new(uring));
@@ -210,13 +210,6 @@ impl Driver {
         connection.map(|connection| connection.output.push_bytes(bytes)).is_some()
     }
 
-    /// Sends borrowed bytes after everything appended so far. If the output buffer is empty, this
-    /// is a non-blocking write, and only the rest of a partial write is buffered. Returns false if
-    /// the connection accepts no output.
-    pub fn send_now(&mut self, conn: ConnId, parts: &[io::IoSlice<'_>]) -> bool {
-        self.hub.send_now(conn, parts)
-    }
-
     /// Sends a connection's output at once, instead of at the next `poll`. It has no effect on
     /// more than 16 KiB, or while the socket is full.
     pub fn expedite(&mut self, conn: ConnId) {
@@ -256,14 +249,11 @@ impl Driver {
 
     /// Has the connection's next input reported as `Readable`, so that the server can
     /// [`read`](Driver::read) it without a copy. Call it again after each event, for as long as that
-    /// input goes on. The report may wait until `missing_len` bytes have arrived. It has no effect with TLS.
-    pub fn expect_long_input(&mut self, conn: ConnId, missing_len: usize) {
+    /// input goes on. It has no effect with TLS.
+    pub fn expect_long_input(&mut self, conn: ConnId) {
         let connection = self.hub.connections.get_mut(conn);
         let Some(connection) = connection.filter(|it| it.output.tls.is_none()) else { return };
         connection.expects_long_input = true;
-        if connection.reads_directly && self.hub.events.is_empty() {
-            self.hub.direct_reads.expect(conn, missing_len);
-        }
         let heads_left = std::mem::replace(&mut connection.heads_left, HEADS_PER_LONG_INPUT);
         if let (0, true, Backend::Uring(uring)) =
             (heads_left, connection.receiving, &mut self.backend)

@@ -149,7 +149,7 @@ impl EpollDriver {
     /// timers.
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
         if !hub.direct_reads.is_empty() {
-            hub.direct_reads.advance(&mut hub.connections, &mut hub.timers, &mut hub.events);
+            hub.direct_reads.advance(&mut hub.connections, &mut hub.events);
         }
         self.flush(hub);
         let mut sleep = hub.sleep(wait);
@@ -240,7 +240,7 @@ impl EpollDriver {
                     hub.accept_failed(slot, Errno::NOMEM);
                 }
                 Due::Linger(conn) => self.end(hub, conn, true),
-                Due::Accept(_) | Due::Token(_) | Due::LowWater => {}
+                Due::Accept(_) | Due::Token(_) => {}
             }
         }
     }

@@ -2,7 +2,7 @@
 //! is implemented here, so that they behave identically.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -109,20 +109,6 @@ impl Hub {
             self.dirty.push(conn);
         }
         Some(connection)
-    }
-
-    /// Writes `parts` to the socket if no earlier output is waiting, and queues what it does not take.
-    pub(crate) fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]) -> bool {
-        let Some(connection) = self.writable(conn) else { return false };
-        let is_idle = connection.phase == Phase::Open
-            && !connection.sending
-            && connection.output.is_empty()
-            && connection.output.tls.is_none();
-        let socket = connection.socket.as_ref().filter(|_| is_idle);
-        // After a failure all is queued, and the next flush reports it.
-        let sent = socket.and_then(|socket| sockets::try_send(socket, parts).ok());
-        connection.output.push_unsent(parts, sent.unwrap_or(0));
-        true
     }
 
     /// Marks a connection for the next flush.
@@ -440,7 +426,6 @@ impl Hub {
         loop {
             match self.timers.take_due(now_ns)? {
                 Due::Token(token) => self.events.push_back(Event::Timer { token }),
-                Due::LowWater => self.direct_reads.marks.reset_all(&self.connections),
                 Due::Linger(conn)
                     if self.connections.get(conn).is_none_or(|c| c.phase != Phase::Closing) => {}
                 due => return Some(due),

@@ -13,7 +13,6 @@ mod event;
 mod hub;
 mod limits;
 mod listeners;
-mod low_water;
 mod output;
 mod send_budget;
 mod sockets;

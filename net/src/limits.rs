@@ -24,10 +24,6 @@ pub(crate) const DIRECT_READ_BYTES_MAX: usize = 512 << 10;
 /// A connection reads this much before the next one has its turn. If all took turns piece by piece,
 /// their values would all be in memory at once, and all be late.
 pub(crate) const DIRECT_READ_QUANTUM_BYTES: usize = 8 << 20;
-/// A connection sleeps until its next direct read is complete, if that lacks at least this much.
-pub(crate) const LOW_WATER_BYTES_MIN: usize = 32 << 10;
-/// It does so for at most this long.
-pub(crate) const LOW_WATER_MS_MAX: u64 = 50;
 /// Bytes that are received ahead of a direct read, from which the server learns its destination.
 pub(crate) const HEAD_BYTES: usize = 2 << 10;
 /// Heads that are received after each notice of long input. A client that mixes short and long
@@ -64,15 +60,6 @@ pub(crate) const TINY_SEND_SLEEP_US_MAX: u64 = 20_000;
 pub(crate) const RECEIVE_PIECE_BYTES: usize = 64 << 10;
 /// Approximate receive budget per turn while received data must also be copied.
 pub(crate) const RECEIVE_BYTES_THROTTLED_MAX: usize = 256 << 10;
-/// Maximum receives that a batching wait targets.
-pub(crate) const BATCH_COMPLETIONS_MAX: u32 = 25;
-/// A batching wait targets at most one receive per this many connections.
-pub(crate) const BATCH_CONNECTIONS_PER_RECEIVE: usize = 4;
-/// Maximum latency that a batching wait may add.
-///
-/// Batching raises unpipelined throughput over 50 connections from 0.94 to 1.06 times that of
-/// Redis. On an idle shard it would double the latency.
-pub(crate) const BATCH_WAIT_US_MAX: u32 = 50;
 /// How long output stays corked by default. A reply from another core arrives sooner.
 ///
 /// With corking, the replies to 16 requests over two shards take 2.5 TCP segments instead of 3.0.

@@ -118,15 +118,6 @@ impl Output {
         self.queued_to_piece();
     }
 
-    /// Appends the bytes of `parts` after the first `sent`, which are already in the socket.
-    pub(crate) fn push_unsent(&mut self, parts: &[IoSlice<'_>], mut sent: usize) {
-        self.sent_total += sent as u64;
-        for part in parts {
-            let skipped = sent.min(part.len());
-            self.queued.extend_from_slice(&part[skipped..]);
-            sent -= skipped;
-        }
-    }
 
     /// Starts another append buffer if this one is long. It would otherwise double, and be freed only
     /// once all of it is sent.

@@ -41,10 +41,6 @@ pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Resul
     Ok(flags.contains(OFlags::NONBLOCK))
 }
 
-/// Sends as much as fits into the socket's buffer, without blocking. Returns the number of bytes.
-pub(crate) fn try_send(socket: impl AsFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-    SockRef::from(&socket).send_vectored_with_flags(parts, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
-}
 
 /// A socket that can connect to `address`.
 pub(crate) fn open_for(address: &SockAddr) -> io::Result<OwnedFd> {

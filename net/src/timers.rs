@@ -15,12 +15,6 @@ pub fn mono_ns() -> u64 {
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-/// CPU time of this thread, in nanoseconds.
-pub(crate) fn thread_cpu_ns() -> u64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
-}
-
 /// What to do when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Due {
@@ -30,8 +24,6 @@ pub(crate) enum Due {
     Linger(ConnId),
     /// Resume accepting on a listener, by slot.
     Accept(usize),
-    /// Reset all receive low-water marks.
-    LowWater,
 }
 
 #[derive(Default)]

@@ -94,14 +94,6 @@ pub(crate) const LOCK_WAITERS_MAX: usize = 4096;
 /// over without a copy.
 pub(crate) const REPLY_COPIED_BYTES_MAX: usize = 64 << 10;
 
-/// GET sends a value of this length straight from its record. For a shorter one, the system call
-/// would cost more than the copy.
-pub(crate) const DIRECT_SEND_BYTES_MIN: usize = 32 << 10;
-
-/// GET looks for such a value only in a store whose mean record is longer than this, because it
-/// takes a second lookup.
-pub(crate) const DIRECT_SEND_MEAN_RECORD_BYTES: u64 = 2 << 10;
-
 /// The time limit for a script that has not written anything.
 pub(crate) const SCRIPT_MS_MAX: u64 = 60_000;
 
@@ -282,8 +274,7 @@ pub(crate) const COALESCE_CHANGES_MIN: u64 = 16;
 pub(crate) const COALESCE_SHARED_LOG_WEIGHT: usize = 2;
 /// A change is delayed by at most this many further turns.
 ///
-/// Most of the cost of replication is per group and round, largely in cache misses, so batching
-/// turns cuts the primary's CPU time for a SET at `quorum` by 14 %.
+/// Most of the cost of replication is per group and round, largely in cache misses.
 pub(crate) const COALESCE_TURNS_MAX: u32 = 3;
 
 /// Payloads of at least this size are sent to other nodes in chunks of this size.
@@ -307,9 +298,6 @@ pub(crate) const LINK_CORK_BYTES_MAX: usize = 8 << 10;
 pub(crate) const LINK_CORK_US_MAX: u64 = 5_000;
 /// A turn that has served this many connections sends to other nodes first, with a system call for each.
 pub(crate) const EXPEDITE_CONNECTIONS_MIN: usize = 8;
-
-/// The time slice of the thread that acknowledges a primary's writes: the shortest that Linux grants.
-pub(crate) const SHORT_TIME_SLICE_NS: u64 = 100_000;
 
 /// A link accepts no more requests while its unsent bytes exceed this plus the maximum value size.
 pub(crate) const LINK_UNSENT_BYTES_MAX: usize = 64 << 20;

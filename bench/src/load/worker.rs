@@ -127,7 +127,7 @@ impl<'a> Worker<'a> {
         let count = clients * endpoints.len();
         let limits = Limits { connections_max: count as u32 * 2 + 16, ..Limits::default() };
         // Waiting for more completions would add to the server's measured latency.
-        let config = DriverConfig { limits, never_batch: true, ..DriverConfig::default() };
+        let config = DriverConfig { limits, ..DriverConfig::default() };
         let generator = plan.workload.generator(number as u64, plan.threads as u64);
         let preload_pipeline = PRELOAD_BYTES_MAX / *plan.workload.size.end() as usize;
         let mut worker = Worker {

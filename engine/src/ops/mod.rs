@@ -77,7 +77,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether the mean length of the records is above `len`.
     #[inline]
-    pub fn has_records_above(&self, len: u64) -> bool {
+    fn has_records_above(&self, len: u64) -> bool {
         self.segments.totals().live_bytes > self.index.items() * len
     }
 

@@ -4,7 +4,6 @@
 //! enters the kernel once, and turns completions into events. A connection counts its in-flight
 //! requests, and nothing that they reference is freed before their final completion.
 
-mod batching;
 mod receive_ring;
 mod requests;
 mod ring;
@@ -17,7 +16,6 @@ use io_uring::types::{Napi, Timespec};
 use rustix::io::Errno;
 use socket2::SockAddr;
 
-use self::batching::Batching;
 use self::receive_ring::{GROUP, ReceiveRing};
 use self::requests::{Headers, SendMode, raw_fd};
 use self::ring::{Completion, Ring, Token};
@@ -25,14 +23,13 @@ use crate::connections::{ConnId, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, HEAD_BYTES, Limits, RECEIVE_PIECE_BYTES,
-    SEND_BLOCKING_BYTES_MAX, SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX,
-    TINY_SEND_SLEEP_US_MAX,
+    DROP_ROUNDS_MAX, HEAD_BYTES, Limits, RECEIVE_PIECE_BYTES, SEND_BLOCKING_BYTES_MAX,
+    SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
 };
 use crate::listeners::is_transient;
 use crate::send_budget::SendBudget;
 use crate::sockets;
-use crate::timers::{Due, mono_ns, thread_cpu_ns};
+use crate::timers::Due;
 use crate::waker::Waker;
 
 /// The longest sleep after tiny sends, and after others.
@@ -54,10 +51,6 @@ pub(crate) struct UringDriver {
     throttled: Vec<ConnId>,
     /// Drivers that this one has woken, by the index in `Token::Wake`.
     targets: Vec<Waker>,
-    /// `None` if waits are never batched.
-    batching: Option<Batching>,
-    /// Number of receives in this turn.
-    receives: u32,
     /// Number of sends queued since the last system call that will complete within the next one,
     /// and the length of the longest.
     sends: u32,
@@ -71,29 +64,22 @@ pub(crate) struct UringDriver {
 
 impl UringDriver {
     /// Sets up the ring, and runs one request to make sure that the kernel really supports it.
-    pub(crate) fn new(
-        limits: &Limits,
-        batching: bool,
-        incremental: bool,
-    ) -> io::Result<UringDriver> {
+    pub(crate) fn new(limits: &Limits, incremental: bool) -> io::Result<UringDriver> {
         let mut ring = Ring::new()?;
         ring.nop();
-        ring.enter(Sleep::Forever, 1, 0)?;
+        ring.enter(Sleep::Forever, 1)?;
         let probe = ring.next_completion();
         if probe.is_none_or(|completion| completion.result < 0) {
             return Err(io::Error::from_raw_os_error(libc::ENOSYS));
         }
         let receive_ring = ReceiveRing::new(ring.submitter(), limits, incremental)?;
         Ok(UringDriver {
-            batching: (batching && ring.parameters().is_feature_min_timeout())
-                .then(Batching::default),
             ring,
             receive_ring,
             headers: Headers::default(),
             starved: Vec::new(),
             throttled: Vec::new(),
             targets: Vec::new(),
-            receives: 0,
             sends: 0,
             longest_send_bytes: 0,
             send_budget: SendBudget::FULL,
@@ -245,9 +231,7 @@ impl UringDriver {
             self.arm_receive(hub, conn);
         }
         if !hub.direct_reads.is_empty() {
-            for conn in
-                hub.direct_reads.advance(&mut hub.connections, &mut hub.timers, &mut hub.events)
-            {
+            for conn in hub.direct_reads.advance(&mut hub.connections, &mut hub.events) {
                 self.arm_receive(hub, conn);
             }
         }
@@ -259,12 +243,10 @@ impl UringDriver {
             sleep = Sleep::Never;
         }
         let entered = if sleep != Sleep::Never || self.ring.has_work() {
-            let (min_completions, batch_us) = match sleep {
-                Sleep::Never => (0, 0),
-                _ => self.min_completions(hub.connections.len()),
-            };
+            // Our own sends complete within the system call, so they must not end the wait.
+            let min_completions = 1 + self.sends;
             (self.sends, self.longest_send_bytes, self.send_budget) = (0, 0, SendBudget::FULL);
-            self.ring.enter(sleep, min_completions, batch_us)
+            self.ring.enter(sleep, min_completions)
         } else {
             Ok(())
         };
@@ -353,23 +335,10 @@ impl UringDriver {
         Sleep::Forever
     }
 
-    /// How many completions to wait for, and how many microseconds to wait after the first (0 means
-    /// no limit). Our own sends complete within the system call, so they must not count.
-    fn min_completions(&mut self, connections: usize) -> (u32, u32) {
-        match self.batching.as_mut().and_then(|batching| batching.next_target(connections)) {
-            Some(receives) => (receives + self.sends, BATCH_WAIT_US_MAX),
-            None => (1 + self.sends, 0),
-        }
-    }
-
     /// Drains and handles the completion queue.
     fn reap(&mut self, hub: &mut Hub) {
-        self.receives = 0;
         while let Some(completion) = self.ring.next_completion() {
             self.complete(hub, completion);
-        }
-        if let Some(batching) = &mut self.batching {
-            batching.record_turn(self.receives, mono_ns(), thread_cpu_ns);
         }
     }
 
@@ -378,7 +347,7 @@ impl UringDriver {
             match due {
                 Due::Accept(slot) => self.arm_accept(hub, slot),
                 Due::Linger(conn) => self.end(hub, conn, true),
-                Due::Token(_) | Due::LowWater => {}
+                Due::Token(_) => {}
             }
         }
     }
@@ -409,7 +378,6 @@ impl UringDriver {
     fn received(&mut self, hub: &mut Hub, conn: ConnId, completion: Completion) {
         let result = completion.result;
         if result > 0 {
-            self.receives += 1;
             let bytes = self.receive_ring.take(completion.flags, result as usize);
             hub.received(conn, bytes);
         } else {
@@ -561,7 +529,7 @@ impl UringDriver {
         self.ring.cancel_everything();
         for _ in 0..DROP_ROUNDS_MAX {
             let timeout = Duration::from_millis(10);
-            let entered = self.ring.enter(Sleep::For(timeout), 1, 0);
+            let entered = self.ring.enter(Sleep::For(timeout), 1);
             while let Some(completion) = self.ring.next_completion() {
                 if matches!(completion.token, Token::Accept(_)) && completion.result >= 0 {
                     drop(ring::accepted_socket(completion.result));
@@ -597,7 +565,7 @@ mod tests {
         one.wake(&waker);
         one.poll(&mut hub, Wait::Now).unwrap();
         let mode = Duration::from_secs(30);
-        other.ring.enter(Sleep::For(mode), 1, 0).unwrap();
+        other.ring.enter(Sleep::For(mode), 1).unwrap();
         let completion = other.ring.next_completion().expect("the message");
         assert_eq!(completion.token, Token::Message);
         assert!(waker.unpark());
@@ -612,7 +580,7 @@ mod tests {
         (0..count).for_each(|_| ring.nop());
         let mut completed = 0;
         while completed < count {
-            ring.enter(Sleep::Forever, 1, 0).unwrap();
+            ring.enter(Sleep::Forever, 1).unwrap();
             while ring.next_completion().is_some() {
                 completed += 1;
             }

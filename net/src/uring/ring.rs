@@ -27,9 +27,6 @@ const ENTER_GETEVENTS: u32 = 1 << 0;
 /// `IORING_ENTER_EXT_ARG`: the argument is a timeout structure.
 const ENTER_EXT_ARG: u32 = 1 << 3;
 
-/// Practically forever.
-const TIMEOUT_FOREVER: Timespec = Timespec::new().sec(3600);
-
 /// Identifies the source of a completion: a request, or a message from another ring. Packed in 64
 /// bits:
 ///
@@ -161,9 +158,6 @@ impl Ring {
         self.parent().as_raw_fd()
     }
 
-    pub(crate) fn parameters(&self) -> &Parameters {
-        self.parent().params()
-    }
 
     pub(crate) fn submitter(&self) -> &Submitter<'static> {
         &self.submitter
@@ -288,14 +282,8 @@ impl Ring {
     }
 
     /// The one system call: submits everything and sleeps until there are `min_completions`
-    /// completions. If `batch_us` is above 0, it returns that long after the first completion, even
-    /// with fewer.
-    pub(crate) fn enter(
-        &mut self,
-        sleep: Sleep,
-        min_completions: u32,
-        batch_us: u32,
-    ) -> io::Result<()> {
+    /// completions.
+    pub(crate) fn enter(&mut self, sleep: Sleep, min_completions: u32) -> io::Result<()> {
         self.sq.sync();
         self.push_overflow();
         self.sq.sync();
@@ -303,21 +291,13 @@ impl Ring {
         let mut args = SubmitArgs::new();
         let min_completions = match sleep {
             Sleep::Never => 0,
-            Sleep::Forever if batch_us == 0 => min_completions,
-            // Without a timeout, the kernel would end the whole wait when `batch_us` has elapsed.
-            Sleep::Forever => {
-                args = args.timespec(&TIMEOUT_FOREVER);
-                min_completions
-            }
+            Sleep::Forever => min_completions,
             Sleep::For(duration) => {
                 timeout = timespec(duration);
                 args = args.timespec(&timeout);
                 min_completions
             }
         };
-        if batch_us > 0 {
-            args = args.min_wait_usec(batch_us);
-        }
         let (submit, flags) = (self.sq.len() as u32, ENTER_GETEVENTS | ENTER_EXT_ARG);
         // SAFETY: the argument is the structure that EXT_ARG requires, and it lives for the whole
         // call. The callers of `queue_with_memory` keep the memory of submitted requests valid.

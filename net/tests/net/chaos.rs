@@ -197,16 +197,8 @@ impl Chaos {
             1 => self.driver.abort(conn),
             2..10 => return self.driver.pause(conn),
             10..22 => return self.driver.resume(conn),
-            22..25 => return self.driver.expect_long_input(conn, 1),
-            25..32 => {
-                let sent = bytes(end.queued, len);
-                let (first, second) = sent.split_at(len / 3);
-                if self.driver.send_now(conn, &[first, second].map(std::io::IoSlice::new)) {
-                    end.queued += len;
-                }
-                return;
-            }
-            step @ 32..45 => {
+            22..25 => return self.driver.expect_long_input(conn),
+            step @ 25..45 => {
                 if let Some(output) = self.driver.output(conn) {
                     output.extend(bytes(end.queued, len));
                     end.queued += len;
@@ -252,7 +244,7 @@ impl Chaos {
                     end.received += count;
                     self.read_directly += count;
                     if self.rng.random_bool(0.7) {
-                        self.driver.expect_long_input(conn, self.rng.random_range(0..1 << 16));
+                        self.driver.expect_long_input(conn);
                     }
                 }
                 Event::PeerClosed { conn, reason } => self.peer_closed(conn, reason),

@@ -107,13 +107,7 @@ fn echo_works_without_incremental_buffers() {
     for_each_backend(|choice| {
         for (receive_blocks, receive_block_bytes) in [(32, 128 << 10), (2, 4096)] {
             let limits = Limits { receive_blocks, receive_block_bytes, ..Limits::default() };
-            let config = DriverConfig {
-                choice,
-                limits,
-                never_batch: true,
-                whole_blocks: true,
-                ..Default::default()
-            };
+            let config = DriverConfig { choice, limits, whole_blocks: true, ..Default::default() };
             echo_with(Rig::with_driver(Driver::new(config).unwrap()), 20, 500_000, 5000);
         }
     });
@@ -173,31 +167,6 @@ fn shared_pieces_stay_in_order() {
             Arc::strong_count(&value) == 1 && rig.driver.unsent_bytes(conn) == 0
         });
         assert_eq!(rig.seen(conn).sent, 1, "one backlog, one report");
-        reading.join().unwrap();
-    });
-}
-
-#[test]
-fn borrowed_bytes_are_copied_only_if_the_socket_is_full() {
-    for_each_backend(|choice| {
-        let mut rig = Rig::new(choice);
-        let (mut client, conn) = rig.pair();
-        let parts = [pattern(1000, 1), pattern(16 << 20, 2), pattern(10, 3)];
-        let slices = parts.each_ref().map(|part| std::io::IoSlice::new(part));
-        assert!(rig.driver.send_now(conn, &slices[..1]));
-        assert_eq!((rig.driver.unsent_bytes(conn), rig.driver.sent_total(conn)), (0, 1000));
-        assert!(rig.driver.send_now(conn, &slices[1..2]));
-        assert!((1..16 << 20).contains(&rig.driver.unsent_bytes(conn)));
-        assert!(rig.driver.send_now(conn, &slices[2..]));
-        let expected = parts.concat();
-        let total = expected.len() as u64;
-        let reading = thread::spawn(move || {
-            let mut got = vec![0; expected.len()];
-            client.read_exact(&mut got).unwrap();
-            assert!(got == expected);
-            client
-        });
-        rig.until("all is sent", |rig| rig.driver.sent_total(conn) == total);
         reading.join().unwrap();
     });
 }

@@ -139,7 +139,7 @@ fn long_input_is_read_directly_within_the_budget_of_a_turn() {
         let (mut written, mut read_len) = ([0; 3], 0);
         let received = |rig: &Rig| rig.seen.values().map(|seen| seen.received).sum::<usize>();
         while received(&rig) < clients.len() * sent.len() {
-            conns.iter().for_each(|conn| rig.driver.expect_long_input(*conn, 1));
+            conns.iter().for_each(|conn| rig.driver.expect_long_input(*conn));
             for (client, written) in clients.iter_mut().zip(&mut written) {
                 *written += client.write(&sent[*written..]).unwrap_or_default();
             }
@@ -156,40 +156,6 @@ fn long_input_is_read_directly_within_the_budget_of_a_turn() {
         }
         assert!(read_len > received(&rig) / 10 * 9, "{read_len} bytes were read directly");
         assert_eq!(rig.driver.read(conns[0], &mut [0; 1]), 0);
-    });
-}
-
-#[test]
-fn long_input_is_reported_once_it_is_complete_or_has_waited_too_long() {
-    const PART_BYTES: usize = 20 << 10;
-    for_each_backend(|choice| {
-        let mut rig = Rig::new(choice);
-        rig.echo = false;
-        let (mut client, conn) = rig.pair();
-        let part = pattern(PART_BYTES, 3);
-        // Returns the length of the next report, after which `missing_len` bytes are to come.
-        let read = |rig: &mut Rig, missing_len| {
-            let mut events =
-                (0..100).flat_map(|_| rig.turn(Wait::Until(Some(mono_ns() + 20_000_000))));
-            let Some(Event::Readable { len, .. }) = events.next() else { panic!("no report") };
-            assert_eq!(rig.driver.read(conn, &mut vec![0; len]), len);
-            rig.driver.expect_long_input(conn, missing_len);
-            len
-        };
-        rig.driver.expect_long_input(conn, 4 * PART_BYTES);
-        (0..3).for_each(|_| assert!(rig.turn(Wait::Now).is_empty()));
-        client.write_all(&part).unwrap();
-        assert_eq!(read(&mut rig, 3 * PART_BYTES), PART_BYTES);
-
-        client.write_all(&part).unwrap();
-        let started_ns = mono_ns();
-        assert_eq!(read(&mut rig, 2 * PART_BYTES), PART_BYTES, "a slow peer's progress is seen");
-        assert!(mono_ns() - started_ns >= 50_000_000, "it has waited for the rest");
-
-        client.write_all(&part).unwrap();
-        assert!(rig.turn(Wait::Now).is_empty());
-        client.write_all(&part).unwrap();
-        assert!(read(&mut rig, 0) >= PART_BYTES);
     });
 }
 

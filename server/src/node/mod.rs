@@ -13,7 +13,6 @@ mod pacing;
 mod redis_data;
 pub(crate) mod replay;
 mod shutdown;
-mod time_slice;
 pub(crate) mod turn;
 mod watchdog;
 

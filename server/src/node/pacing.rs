@@ -82,12 +82,6 @@ impl CpuSharing {
         connections >= self.connections_min
     }
 
-    /// Whether a turn's output is sent before that, so that the answers arrive meanwhile and make one
-    /// batch. Among shards that saves a tenth to two fifths of the CPU time; beside clients alone it costs 5 %.
-    pub(super) fn sends_first(&self) -> bool {
-        self.connections_min == 0
-    }
-
     /// Lets the other shards on a CPU run. A busy program there would take a time slice each time,
     /// so if none of them has run for long, the shards keep that CPU for a while.
     pub(super) fn take_turns(

@@ -28,7 +28,6 @@ use crate::limits::{
     DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS, RECLAIM_SPIN_NS_MAX,
     SELF_DELIVERY_ROUNDS_MAX, TICK_MS,
 };
-use crate::log::handle::SENDER;
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::event::ShardEvent;
 use crate::mail::listener_kind::ListenerKind;
@@ -36,7 +35,6 @@ use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::node::compression_worker::CompressionWorker;
 use crate::node::pacing::{CpuSharing, Spin};
 use crate::node::replay::Replay;
-use crate::node::time_slice::TimeSlice;
 use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::input::Input;
@@ -125,18 +123,12 @@ impl Turn<Driver> {
         self.shard.env.metrics.turn_times.start(self.wire.cpu_ns());
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         lazy_free::enable();
-        let (is_sender, mut time_slice) = (self.shard.env.id == SENDER, TimeSlice::default());
         while !self.stopped() {
-            // Writes wait for a follower's acknowledgement. On other shards, preemption would shrink the batches.
-            time_slice.set_short(is_sender && self.shard.store.replication().follows_log());
             let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
             if has_siblings {
                 self.lend_store();
             }
             if let Some(sharing) = sharing.filter(|it| it.is_due(self.served_connections)) {
-                if sharing.sends_first() {
-                    self.wire.poll(Wait::Now)?;
-                }
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
             if lazy_free::free_step() || has_work {

@@ -45,11 +45,10 @@ use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
-use crate::limits::DIRECT_SEND_MEAN_RECORD_BYTES;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::{Outcome, is_about_node};
-use crate::request::step::{Step, get_long_value};
+use crate::request::step::Step;
 use crate::session::Session;
 use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
@@ -232,18 +231,13 @@ impl Shard {
             return self.step(session, (spec, command), Some(key), permit, wire);
         }
         let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
-        if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
-            && matches!(command, Command::Get { .. })
-            && get_long_value(env, (engine, key, ctx), session, wire))
-        {
-            let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
-            reply_with_tail(session, wire, |out| {
-                let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
-                let reply = (out.written_from(start), tail.as_ref());
-                record::reply(&mut env.metrics, &mut env.budget, spec, reply);
-                tail
-            });
-        }
+        let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
+        reply_with_tail(session, wire, |out| {
+            let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
+            let reply = (out.written_from(start), tail.as_ref());
+            record::reply(&mut env.metrics, &mut env.budget, spec, reply);
+            tail
+        });
         if store.consumers().waiters.is_touched() {
             self.adopt_touched_keys(shard);
         }

@@ -10,13 +10,12 @@ use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 
-use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
 use crate::mail::remote::address_of_client;
 use crate::mail::step::Op;
 use crate::request::record;
 use crate::session::Session;
-use crate::session::output::{replies_directly, reply_now, reply_with_tail};
+use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
@@ -296,23 +295,4 @@ pub(crate) fn apply(
         participant.journal_mut().events.truncate(events_len);
     }
     Ok(output)
-}
-
-/// Answers a GET straight from the value's record. Returns false if that does not pay.
-#[inline(never)]
-pub(super) fn get_long_value(
-    env: &mut Env,
-    (engine, key, ctx): (&mut Engine, &Key<'_>, &ExecContext),
-    session: &Session,
-    wire: &mut impl Wire,
-) -> bool {
-    if !replies_directly(session) {
-        return false;
-    }
-    let Some(value) = commands::get_in_place(engine, key, DIRECT_SEND_BYTES_MIN, ctx) else {
-        return false;
-    };
-    env.metrics.reply_bytes = reply_now(session, wire, value);
-    env.budget.add_output(env.metrics.reply_bytes);
-    true
 }

@@ -1,7 +1,6 @@
 //! Writes replies: directly to the connection's output, or to its queue if earlier replies are
 //! outstanding.
 
-use std::io::IoSlice;
 
 use velodrome_commands::ZeroCopyValue;
 use velodrome_net::ConnId;
@@ -50,21 +49,6 @@ pub(crate) fn reply_with_tail(
         Some(tail) => insert_large_value(session.conn, wire, tail),
         None => {}
     }
-}
-
-/// Whether the reply to the current command is the next that the client gets.
-pub(crate) fn replies_directly(session: &Session) -> bool {
-    session.options.reply_mode == ReplyMode::On && session.replies.is_empty()
-}
-
-/// Sends a string as the reply without copying it first. Returns the reply's length.
-pub(crate) fn reply_now(session: &Session, wire: &mut impl Wire, value: &[u8]) -> usize {
-    assert!(replies_directly(session));
-    let mut header = Vec::new();
-    Encoder::new(&mut header, session.proto()).bulk_header(value.len());
-    let parts = [&header, value, b"\r\n"];
-    wire.send_now(session.conn, &parts.map(IoSlice::new));
-    parts.iter().map(|part| part.len()).sum()
 }
 
 /// Like [`reply`], for a reply that has been assembled.

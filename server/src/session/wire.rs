@@ -1,6 +1,6 @@
 //! What a shard needs from its driver: sending, events and time. The simulation implements it too.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -35,8 +35,8 @@ pub(crate) trait Wire {
     fn wake(&mut self, waker: &Waker);
     /// Chooses whether to receive small amounts at a time or everything available.
     fn throttle_receives(&mut self, throttled: bool);
-    /// Asks for [`Event::Readable`] in place of most of the connection's next `missing_len` bytes.
-    fn expect_long_input(&mut self, conn: ConnId, missing_len: usize);
+    /// Asks for [`Event::Readable`] in place of most of the long argument that the connection is sending.
+    fn expect_long_input(&mut self, conn: ConnId);
     /// Reads the input of an [`Event::Readable`], and returns its length.
     fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize;
     /// The buffer for replies to this connection; `None` if it is closed.
@@ -45,8 +45,6 @@ pub(crate) trait Wire {
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
-    /// Writes to the socket without blocking, and buffers the rest of a partial write.
-    fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]);
     /// Sends short output at once, ahead of the other connections'.
     fn expedite(&mut self, conn: ConnId);
     /// Delays sending, because more output will follow soon: within `us_max`, or else the driver's default.
@@ -137,8 +135,8 @@ impl Wire for Driver {
         Driver::throttle_receives(self, throttled);
     }
 
-    fn expect_long_input(&mut self, conn: ConnId, missing_len: usize) {
-        Driver::expect_long_input(self, conn, missing_len);
+    fn expect_long_input(&mut self, conn: ConnId) {
+        Driver::expect_long_input(self, conn);
     }
 
     fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize {
@@ -156,10 +154,6 @@ impl Wire for Driver {
 
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>) {
         Driver::send_bytes(self, conn, bytes);
-    }
-
-    fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]) {
-        Driver::send_now(self, conn, parts);
     }
 
     fn expedite(&mut self, conn: ConnId) {

@@ -550,10 +550,9 @@ impl Shard {
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.worker.session(conn) else { return false };
-        if let Some(end) = partial.long_argument_end() {
-            let received_len = session.inbound().pending.len();
-            wire.expect_long_input(conn, end.saturating_sub(received_len));
-            if received_len <= INPUT_BYTES_ALWAYS {
+        if partial.long_argument_end().is_some() {
+            wire.expect_long_input(conn);
+            if session.inbound().pending.len() <= INPUT_BYTES_ALWAYS {
                 // It takes a spare mapping only once it is read, so that few serve many connections.
                 return false;
             }

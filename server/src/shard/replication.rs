@@ -143,14 +143,6 @@ impl Replication {
         if self.has_one_order() { SHARED_LOG } else { group }
     }
 
-    /// Whether writes to these slots need an atomic commit.
-    #[inline]
-    pub(crate) fn spans_logs(&self, slots: impl Iterator<Item = u16>) -> bool {
-        let mut groups = slots.map(group_of);
-        matches!(self.logs, Logs::PerGroup { .. })
-            && groups.next().is_some_and(|first| groups.any(|it| it != first))
-    }
-
     /// The epoch of a group, if this store is its primary.
     #[inline]
     pub(crate) fn primary_epoch(&self, group: u16) -> Option<u32> {
@@ -171,12 +163,6 @@ impl Replication {
     #[inline]
     pub(crate) fn leads_log(&self) -> bool {
         matches!(self.logs, Logs::Shared(SharedRole { primary_epoch: Some(_), .. }))
-    }
-
-    /// Whether this store is a follower of the shared log.
-    #[inline]
-    pub(crate) fn follows_log(&self) -> bool {
-        self.has_one_order() && !self.leads_log()
     }
 
     /// Prefetches what a batch will use: for each slot whether it is written. `of_store` finds the

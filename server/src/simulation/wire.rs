@@ -184,7 +184,7 @@ impl Wire for SimulatedWire {
 
     fn throttle_receives(&mut self, _: bool) {}
 
-    fn expect_long_input(&mut self, _: ConnId, _: usize) {}
+    fn expect_long_input(&mut self, _: ConnId) {}
 
     fn read(&mut self, _: ConnId, _: &mut [u8]) -> usize {
         unreachable!("simulated input is always received, as with TLS")
@@ -204,12 +204,6 @@ impl Wire for SimulatedWire {
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>) {
         if let Some(output) = self.output(conn) {
             output.extend(bytes);
-        }
-    }
-
-    fn send_now(&mut self, conn: ConnId, parts: &[std::io::IoSlice<'_>]) {
-        if let Some(output) = self.output(conn) {
-            parts.iter().for_each(|part| output.extend_from_slice(part));
         }
     }
 

@@ -10,9 +10,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
-use crate::mail::batch::{
-    Caller, Message, NO_SLOT, Request, Ticket, TransactionBatch, TransactionId,
-};
+use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket, TransactionId};
 use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep};

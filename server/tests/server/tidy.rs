@@ -87,13 +87,7 @@ const LAYERS: [&str; 17] = [
 const DUTIES: [(&str, &[&str]); 4] = [
     (
         "request/step.rs",
-        &[
-            "commands::run(",
-            "commands::on_key",
-            "commands::on_shard(",
-            "commands::get_in_place(",
-            "operation.apply(",
-        ],
+        &["commands::run(", "commands::on_key", "commands::on_shard(", "operation.apply("],
     ),
     (
         "request/record.rs",

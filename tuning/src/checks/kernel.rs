@@ -11,8 +11,7 @@ pub(super) const KERNEL: &[Check] = &[
         name: "kernel release",
         recommended: "6.12 or newer",
         why: "Linux 6.1 defers io_uring completion work until a shard polls, without which a \
-              request costs about twice as much; 6.12 adds incremental receive buffers and batched \
-              waits",
+              request costs about twice as much; 6.12 adds incremental receive buffers",
         assess: release,
     },
     Check {
@@ -74,7 +73,7 @@ const IO_URING_DISABLED_PATH: &str = "proc/sys/kernel/io_uring_disabled";
 
 /// The oldest release whose io_uring has all features that a shard needs.
 const RELEASE_MIN: (u32, u32) = (6, 1);
-/// Since this release, receive buffers can be consumed incrementally and waits can be batched.
+/// Since this release, receive buffers can be consumed incrementally.
 const RELEASE_RECOMMENDED: (u32, u32) = (6, 12);
 /// Since this release, there is a setting that disables io_uring.
 const RELEASE_WITH_IO_URING_SYSCTL: (u32, u32) = (6, 6);

@@ -97,22 +97,6 @@ pub(crate) fn get(
     }
 }
 
-/// GET of a string that lies uncompressed in its record and has at least `len_min` bytes. `None` if
-/// the key has no such value; it has not been read then.
-pub fn get_in_place<'e>(
-    engine: &'e mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    len_min: usize,
-    ctx: &ExecContext,
-) -> Option<&'e [u8]> {
-    let found = engine.peek(key, ctx.now_ms).filter(|item| is_string_tag(item.tag))?;
-    if !matches!(found.value, ValueRef::Inline(bytes) if bytes.len() >= len_min) {
-        return None;
-    }
-    let ValueRef::Inline(bytes) = read(engine, key, ctx)?.value else { return None };
-    Some(bytes)
-}
-
 /// GETITEM: version, TTL in milliseconds (-1 for none), client flags and value, which for a hash is
 /// a map. The value comes last, because a large one is sent without copying.
 pub(crate) fn get_item(

@@ -59,7 +59,7 @@ pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, dump_item, file, packed_of_payload, parse_functions,
     restore_payload_of_packed, restore_payloads, restore_payloads_from_rdb,
 };
-pub use get::{PACKED_ITEM, get_in_place};
+pub use get::PACKED_ITEM;
 pub use growth::{
     growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_grow_database,
     may_need_memory, moves_element, written_database,

@@ -89,9 +89,8 @@ impl Store {
         &mut self,
         env: &mut Env,
         participant: &mut Participant,
-        long: &mut LongOperation,
+        (long, mode): (&mut LongOperation, PackedRun),
         (command, caller): (&Command<'_>, Caller),
-        mode: PackedRun,
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {

@@ -130,7 +130,7 @@ impl Shard {
                 let result = store
                     .admit_operation(env, participant, op, operation, minds_eviction)
                     .and_then(|()| {
-                        store.run_long_part(env, participant, &mut long, call, mode, &ctx, wire)
+                        store.run_long_part(env, participant, (&mut long, mode), call, &ctx, wire)
                     });
                 step.long = matches!(result, Err(Stop::Paused)).then_some(long);
                 return result;
