@@ -27,7 +27,7 @@ pub use connections::ConnId;
 pub use driver::Driver;
 pub use event::{CloseReason, Event};
 pub use hub::Wait;
-pub use limits::Limits;
+pub use limits::{HEAD_BYTES, Limits};
 pub use listeners::{BindError, bind_tcp, bind_unix};
 pub use output::SharedBytes;
 pub use timers::mono_ns;

@@ -25,7 +25,7 @@ pub(crate) const DIRECT_READ_BYTES_MAX: usize = 512 << 10;
 /// their values would all be in memory at once, and all be late.
 pub(crate) const DIRECT_READ_QUANTUM_BYTES: usize = 8 << 20;
 /// Bytes that are received ahead of a direct read, from which the server learns its destination.
-pub(crate) const HEAD_BYTES: usize = 2 << 10;
+pub const HEAD_BYTES: usize = 2 << 10;
 /// Heads that are received after each notice of long input. A client that mixes short and long
 /// requests thus keeps its direct reads, and a pipeline of short ones soon gets whole blocks again.
 pub(crate) const HEADS_PER_LONG_INPUT: u8 = 64;

@@ -12,7 +12,6 @@
 //! `queued` into it.
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
 use std::mem;
 use std::sync::Arc;
 
@@ -117,7 +116,6 @@ impl Output {
         self.queued = bytes;
         self.queued_to_piece();
     }
-
 
     /// Starts another append buffer if this one is long. It would otherwise double, and be freed only
     /// once all of it is sent.

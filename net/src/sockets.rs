@@ -1,6 +1,6 @@
 //! Socket options and calls, the same for both drivers.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
@@ -40,7 +40,6 @@ pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Resul
     }
     Ok(flags.contains(OFlags::NONBLOCK))
 }
-
 
 /// A socket that can connect to `address`.
 pub(crate) fn open_for(address: &SockAddr) -> io::Result<OwnedFd> {

@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::logs::{FIRST_GROUP, Logs};
 use crate::node::NodeId;
 use crate::placement::Placement;
-use crate::programs::{Lesson, Programs};
+use crate::programs::{ProgramEdit, Programs};
 use crate::replication::{Configuration, Member, Proposal, Version};
 use crate::settings::{COLOCATE_DATABASES, REPLICAS, Settings, SettingsEdit};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
@@ -208,7 +208,7 @@ pub enum Change {
     /// Cancels `Leave`: the node keeps its groups and regains those that have migrated.
     Stay(NodeId),
     /// Changes function libraries or scripts.
-    Teach(Lesson),
+    EditPrograms(ProgramEdit),
     /// Sets the target primary of each of these groups to one of its owners.
     Lead(Vec<(u16, NodeId)>),
     /// Sets the sizes of the nodes, by which groups are placed from now on.
@@ -381,7 +381,7 @@ impl Cluster {
             }
             Change::Replicas(_) => false,
             Change::Indexes(edit) => self.indexes.get_or_insert_default().edit(edit).is_ok(),
-            Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
+            Change::EditPrograms(edit) => self.programs.apply(edit).is_ok(),
             Change::Lead(assignments) => {
                 let lead = |(group, node)| self.placement.lead(group, node);
                 assignments.into_iter().map(lead).fold(false, |any, changed| any | changed)

@@ -21,7 +21,7 @@ pub struct Programs {
 
 /// A script registry update: FUNCTION LOAD, RESTORE, DELETE or FLUSH, or SCRIPT LOAD or FLUSH.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lesson {
+pub enum ProgramEdit {
     /// FUNCTION LOAD or RESTORE: adds libraries.
     Load {
         /// By name.
@@ -37,14 +37,14 @@ pub enum Lesson {
     /// FUNCTION FLUSH: removes all libraries.
     DeleteAll,
     /// SCRIPT LOAD: caches a script.
-    Keep {
+    LoadScript {
         /// Its SHA-1 digest.
         sha1: String,
         /// Its source.
         text: Vec<u8>,
     },
     /// SCRIPT FLUSH: removes all scripts.
-    Forget,
+    FlushScripts,
 }
 
 /// The restore policy of FUNCTION RESTORE: what happens to existing libraries when others are
@@ -64,9 +64,9 @@ impl Programs {
     ///
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
-    pub fn learn(&mut self, change: Lesson) -> Result<(), String> {
+    pub fn apply(&mut self, change: ProgramEdit) -> Result<(), String> {
         match change {
-            Lesson::Load { libraries, before } => {
+            ProgramEdit::Load { libraries, before } => {
                 let existing =
                     || libraries.keys().filter_map(|name| self.libraries.get_key_value(name));
                 if before == Before::Stay
@@ -85,18 +85,18 @@ impl Programs {
                 }
                 self.libraries.extend(libraries);
             }
-            Lesson::Delete { library } => {
+            ProgramEdit::Delete { library } => {
                 self.libraries.remove(&library).ok_or("Library not found")?;
             }
-            Lesson::DeleteAll => self.libraries.clear(),
-            Lesson::Keep { sha1, text } => {
+            ProgramEdit::DeleteAll => self.libraries.clear(),
+            ProgramEdit::LoadScript { sha1, text } => {
                 self.check_growth(
                     sha1.len() + text.len(),
                     bytes_of(self.scripts.get_key_value(&sha1)),
                 )?;
                 self.scripts.insert(sha1, text);
             }
-            Lesson::Forget => self.scripts.clear(),
+            ProgramEdit::FlushScripts => self.scripts.clear(),
         }
         Ok(())
     }
@@ -104,25 +104,25 @@ impl Programs {
     /// Whether an update to the function libraries or scripts is already applied. Cluster clients
     /// send the same update to every node.
     #[must_use]
-    pub fn know(&self, change: &Lesson) -> bool {
+    pub fn has_applied(&self, change: &ProgramEdit) -> bool {
         match change {
-            Lesson::Load { libraries, before: Before::Go } => self.libraries == *libraries,
-            Lesson::Load { libraries, .. } => {
+            ProgramEdit::Load { libraries, before: Before::Go } => self.libraries == *libraries,
+            ProgramEdit::Load { libraries, .. } => {
                 libraries.iter().all(|(name, text)| self.libraries.get(name) == Some(text))
             }
-            Lesson::Delete { library } => !self.libraries.contains_key(library),
-            Lesson::DeleteAll => self.libraries.is_empty(),
-            Lesson::Keep { sha1, .. } => self.scripts.contains_key(sha1),
-            Lesson::Forget => self.scripts.is_empty(),
+            ProgramEdit::Delete { library } => !self.libraries.contains_key(library),
+            ProgramEdit::DeleteAll => self.libraries.is_empty(),
+            ProgramEdit::LoadScript { sha1, .. } => self.scripts.contains_key(sha1),
+            ProgramEdit::FlushScripts => self.scripts.is_empty(),
         }
     }
 
     /// The snapshot of the registry: the updates that recreate it from an empty one.
-    pub fn lessons(&self) -> impl Iterator<Item = Lesson> + '_ {
+    pub fn edits(&self) -> impl Iterator<Item = ProgramEdit> + '_ {
         let (libraries, before) = (&self.libraries, Before::Go);
-        let load =
-            (!libraries.is_empty()).then(|| Lesson::Load { libraries: libraries.clone(), before });
-        let keep = |(sha1, text): (&String, &Vec<u8>)| Lesson::Keep {
+        let load = (!libraries.is_empty())
+            .then(|| ProgramEdit::Load { libraries: libraries.clone(), before });
+        let keep = |(sha1, text): (&String, &Vec<u8>)| ProgramEdit::LoadScript {
             sha1: sha1.clone(),
             text: text.clone(),
         };
@@ -149,9 +149,9 @@ fn bytes_of<'a>(texts: impl IntoIterator<Item = (&'a String, &'a Vec<u8>)>) -> u
 mod tests {
     use super::*;
 
-    fn load(names: &[&str], text: &str, before: Before) -> Lesson {
+    fn load(names: &[&str], text: &str, before: Before) -> ProgramEdit {
         let libraries = names.iter().map(|name| ((*name).to_owned(), text.into())).collect();
-        Lesson::Load { libraries, before }
+        ProgramEdit::Load { libraries, before }
     }
 
     #[test]
@@ -161,28 +161,34 @@ mod tests {
             (load(&["a", "b"], "1", Before::Stay), Ok(())),
             (load(&["b", "c"], "2", Before::Stay), Err("Library 'b' already exists")),
             (load(&["b", "c"], "2", Before::Replaced), Ok(())),
-            (Lesson::Delete { library: "x".into() }, Err("Library not found")),
-            (Lesson::Delete { library: "c".into() }, Ok(())),
-            (Lesson::Keep { sha1: "5".into(), text: "return 1".into() }, Ok(())),
+            (ProgramEdit::Delete { library: "x".into() }, Err("Library not found")),
+            (ProgramEdit::Delete { library: "c".into() }, Ok(())),
+            (ProgramEdit::LoadScript { sha1: "5".into(), text: "return 1".into() }, Ok(())),
             (
                 load(&["d"], &"-".repeat(PROGRAMS_BYTES_MAX), Before::Stay),
                 Err("Functions and loaded scripts are limited to 4 MiB in total: delete some"),
             ),
         ] {
             let before = programs.clone();
-            assert_eq!(programs.learn(change.clone()), outcome.map_err(str::to_owned));
-            assert!(if outcome.is_ok() { programs.know(&change) } else { programs == before });
+            assert_eq!(programs.apply(change.clone()), outcome.map_err(str::to_owned));
+            assert!(if outcome.is_ok() {
+                programs.has_applied(&change)
+            } else {
+                programs == before
+            });
         }
         let mut others = Programs::default();
-        programs.lessons().for_each(|change| others.learn(change).unwrap());
+        programs.edits().for_each(|change| others.apply(change).unwrap());
         assert_eq!(others, programs);
         let texts: Vec<_> =
             programs.libraries.iter().map(|(name, text)| (&name[..], &text[..])).collect();
         assert_eq!(texts, [("a", &b"1"[..]), ("b", b"2")]);
-        for change in [load(&["z"], "9", Before::Go), Lesson::DeleteAll, Lesson::Forget] {
-            assert!(!programs.know(&change));
-            programs.learn(change.clone()).unwrap();
-            assert!(programs.know(&change));
+        for change in
+            [load(&["z"], "9", Before::Go), ProgramEdit::DeleteAll, ProgramEdit::FlushScripts]
+        {
+            assert!(!programs.has_applied(&change));
+            programs.apply(change.clone()).unwrap();
+            assert!(programs.has_applied(&change));
         }
         assert_eq!(programs, Programs::default());
     }

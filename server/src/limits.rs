@@ -1,7 +1,10 @@
 //! The limits of the server, each with its unit in its name.
 
 use std::ops::RangeInclusive;
+
 use std::time::Duration;
+use velodrome_engine::limits::INLINE_VALUE_PAGES_MAX;
+use velodrome_net::HEAD_BYTES;
 
 use velodrome_monitoring::sample::IDLE_PUBLISH_MS;
 
@@ -49,6 +52,9 @@ pub(crate) const SPARE_MAPPINGS_BYTES_MAX: usize = 64 << 20;
 /// A longer argument is read from the socket to where it belongs. For a shorter one, the system calls
 /// would cost more than the copy.
 pub(crate) const DIRECT_READ_BYTES_MIN: usize = 60 << 10;
+// Only a value with a mapping of its own is read in place, and its start must fit into the input.
+const _: () = assert!(DIRECT_READ_BYTES_MIN == INLINE_VALUE_PAGES_MAX * 4096);
+const _: () = assert!(HEAD_BYTES < INPUT_BYTES_ALWAYS && DIRECT_READ_BYTES_MIN < INPUT_STALL_BYTES);
 
 /// Receives are throttled for this long after part of a large value arrives.
 pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
@@ -436,7 +442,7 @@ pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 pub(crate) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 
 /// A longer transaction is not forwarded whole. Its client's shard sends it in pieces.
-pub(crate) const BARRIER_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FENCE_BYTES_MAX: usize = 16 << 20;
 
 /// The compression thread frees its codec contexts after being idle for this long.
 pub(crate) const COMPRESSOR_IDLE_MS_MAX: u64 = 1_000;

@@ -553,8 +553,8 @@ mod tests {
     #[test]
     fn a_sleeping_ring_is_woken_by_a_message() {
         let limits = Limits::default();
-        let (mut one, mut other) = match (Ring::new(), UringDriver::new(&limits, false, true)) {
-            (Ok(_), Ok(other)) => (UringDriver::new(&limits, false, true).unwrap(), other),
+        let (mut one, mut other) = match (Ring::new(), UringDriver::new(&limits, true)) {
+            (Ok(_), Ok(other)) => (UringDriver::new(&limits, true).unwrap(), other),
             (Err(error), _) | (_, Err(error)) => {
                 return println!("skipped: io_uring refused: {error}");
             }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use io_uring::squeue::Flags;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
-use io_uring::{CompletionQueue, IoUring, Parameters, SubmissionQueue, Submitter, opcode, squeue};
+use io_uring::{CompletionQueue, IoUring, SubmissionQueue, Submitter, opcode, squeue};
 
 use crate::connections::ConnId;
 use crate::hub::Sleep;
@@ -157,7 +157,6 @@ impl Ring {
     pub(crate) fn fd(&self) -> RawFd {
         self.parent().as_raw_fd()
     }
-
 
     pub(crate) fn submitter(&self) -> &Submitter<'static> {
         &self.submitter

@@ -40,6 +40,15 @@ impl<E: Clone + Weight> Backlog<E> {
         self.last() + 1 - self.effects.len() as u64
     }
 
+    pub(super) fn check(&self) {
+        if let (Some((first, _)), Some((last, _))) = (self.effects.front(), self.effects.back()) {
+            assert_eq!((first.seq(), last.seq()), (self.oldest(), self.last()), "it has a gap");
+            assert!(first.epoch() <= last.epoch(), "epochs only grow");
+        } else {
+            assert_eq!(self.bytes, 0);
+        }
+    }
+
     /// The effect that is dropped next.
     pub(super) fn front(&self) -> Option<&E> {
         self.effects.front().map(|(_, effect)| effect)

@@ -53,6 +53,11 @@ impl Follower {
         Self { resync: mixed.then_some(resync) }
     }
 
+    pub(super) fn check(&self) {
+        let has_ranges = self.resync.as_ref().is_some_and(|it| it.after > 0);
+        assert!(!has_ranges || self.is_mixed(), "part of a resynchronisation mixes the store");
+    }
+
     pub(super) fn is_resynchronising(&self) -> bool {
         self.resync.is_some()
     }

@@ -305,6 +305,18 @@ impl<E: Clone + Weight> Primary<E> {
         self.waiting.retain(|it| !is_cancelled(it.ticket));
     }
 
+    pub(super) fn check(&self, promised: u32) {
+        let last = self.backlog.last();
+        self.backlog.check();
+        assert_eq!(self.epoch, promised, "a promise for a later epoch ends this one");
+        assert_eq!(self.epoch, self.backlog.position().epoch());
+        assert!(self.waiting.back().is_none_or(|it| it.seq <= last), "nobody awaits the future");
+        for peer in &self.peers {
+            assert!(peer.to != self.me, "a primary counts once towards its quorum");
+            assert!(peer.acked.max(Some(peer.received)) <= Some(last), "no peer is ahead");
+        }
+    }
+
     /// Processes a peer's acknowledgement and completes the requests that it satisfies.
     pub(super) fn acknowledged(
         &mut self,

@@ -254,6 +254,7 @@ impl<E: Clone + Weight> Replica<E> {
             }
             Role::Primary(primary) => primary.acknowledged(now_ms, from, message, actions),
         }
+        self.check();
     }
 
     /// Whether a message has overtaken effects that this replica has yet to receive. If they are still
@@ -353,7 +354,7 @@ impl<E: Clone + Weight> Replica<E> {
 
     /// Replicates an effect without waiting for acknowledgements; use `confirm` to wait. Does
     /// nothing unless this is the primary.
-    pub fn follow(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
+    pub fn append(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
         if let Role::Primary(primary) = &mut self.role {
             primary.append(now_ms, effect, actions);
         }
@@ -486,6 +487,20 @@ impl<E: Clone + Weight> Replica<E> {
         }
         if let Role::Primary(primary) = &mut self.role {
             primary.end_turn(now_ms, heartbeat, actions);
+        }
+        self.check();
+    }
+
+    /// Asserts the invariants that one replica can see, in builds for tests and simulations.
+    #[inline]
+    fn check(&self) {
+        match &self.role {
+            _ if !cfg!(debug_assertions) => {}
+            Role::Follower(follower, backlog) => {
+                follower.check();
+                backlog.check();
+            }
+            Role::Primary(primary) => primary.check(self.promised),
         }
     }
 

@@ -490,7 +490,7 @@ impl Cluster {
             Some(new) => replica.prepare(now_ms, level).map(|version| {
                 operation.seen = (version, new);
                 store.insert(key, (version, new));
-                replica.follow(now_ms, (key, new), &mut actions);
+                replica.append(now_ms, (key, new), &mut actions);
                 match level {
                     Level::One => actions.push(Action::Answer(ticket, Outcome::Confirmed)),
                     _ => replica.confirm(now_ms, ticket, level).expect("`prepare` allowed it"),

@@ -149,7 +149,7 @@ impl Harness {
         let (now_ms, level, effect) = (self.now_ms, Level::Quorum, Effect(self.effect_bytes));
         self.replicas[node].prepare(now_ms, level).expect("a primary with live replicas");
         self.step(node, |replica, out| {
-            replica.follow(now_ms, effect, out);
+            replica.append(now_ms, effect, out);
             replica.confirm(now_ms, ticket, level).expect("a primary");
         });
     }
@@ -157,7 +157,7 @@ impl Harness {
     /// Node 0 writes more than its backlog keeps, and no replica receives it.
     fn overflow_backlog(&mut self) {
         for _ in 0..2 * BACKLOG_EFFECTS_MAX {
-            self.replicas[0].follow(self.now_ms, Effect(0), &mut Vec::new());
+            self.replicas[0].append(self.now_ms, Effect(0), &mut Vec::new());
         }
     }
 
@@ -260,7 +260,7 @@ fn a_confirmed_write_beats_a_later_epoch() -> bool {
     // anyway.
     let now_ms = harness.now_ms;
     harness.step(second, |replica, out| {
-        replica.follow(now_ms, Effect(0), out);
+        replica.append(now_ms, Effect(0), out);
         out.push(Action::Answer(2, Outcome::Confirmed));
     });
     harness.elect(&[0, third]);
@@ -472,7 +472,7 @@ fn handover_waits_for_writes_that_need_more_replicas() {
     let mut harness = Harness::new();
     let (now_ms, revision) = (harness.now_ms, harness.configuration.revision);
     harness.step(0, |replica, out| {
-        replica.follow(now_ms, Effect(0), out);
+        replica.append(now_ms, Effect(0), out);
         replica.confirm(now_ms, 1, Level::All).expect("a primary");
         replica.wait_for_copies(2, 3, u64::MAX).expect("a primary");
     });
@@ -489,7 +489,7 @@ fn handover_waits_for_writes_that_need_more_replicas() {
 fn primary_tracks_replica_lag() {
     let mut harness = Harness::new();
     harness.write(0, 1);
-    harness.replicas[0].follow(harness.now_ms, Effect(0), &mut Vec::new());
+    harness.replicas[0].append(harness.now_ms, Effect(0), &mut Vec::new());
     let lags =
         |harness: &Harness| harness.replicas[0].lags().map(|(_, lag)| lag).collect::<Vec<_>>();
     assert_eq!((lags(&harness), harness.replicas[0].position().seq()), (vec![Some(2), Some(2)], 2));

@@ -291,7 +291,7 @@ impl World {
         items[at] = Some((version, number));
         self.waiting.insert(ticket, (group, number.0));
         self.step(node, group, |replica, out| {
-            replica.follow(now_ms, number, out);
+            replica.append(now_ms, number, out);
             replica.confirm(now_ms, ticket, Level::Quorum).expect("`prepare` allowed it");
         });
     }

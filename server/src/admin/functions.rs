@@ -5,7 +5,7 @@ use velodrome_control::Operation;
 use velodrome_protocol::command::{Command, FunctionCommand, RestorePolicy, ScriptCommand};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, SimpleReply};
-use velodrome_ring::programs::{Before, Lesson, Programs};
+use velodrome_ring::programs::{Before, ProgramEdit, Programs};
 
 use crate::mail::batch::{Caller, Scope};
 use crate::mail::remote::is_local_client;
@@ -41,7 +41,7 @@ pub(crate) fn change_of(
         Command::Function(command) => Some(function_change_of(shard, session, command)),
         Command::Script(ScriptCommand::Flush { .. }) => {
             shard.env.node_state.scripts.flush();
-            Some(Ok(Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)))
+            Some(Ok(Operation::ChangeScripts(ProgramEdit::FlushScripts, SimpleReply::Ok)))
         }
         _ => None,
     }
@@ -55,7 +55,7 @@ pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, tex
     let is_first_shard = shard.env.routes.local_shards().first() == Some(&shard.env.id)
         && is_local_client(caller.client);
     if is_first_shard && !shard.env.node_state.script_store.get().scripts.contains_key(sha1) {
-        let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
+        let change = ProgramEdit::LoadScript { sha1: sha1.to_owned(), text: text.to_vec() };
         let operation = Operation::ChangeScripts(change, SimpleReply::Ok);
         shard.worker.operations_mut().push((None, operation));
     }
@@ -94,9 +94,9 @@ fn function_change_of(
         }
         FunctionCommand::Delete { library } => {
             let library = String::from_utf8_lossy(library).into_owned();
-            (Lesson::Delete { library }, SimpleReply::Ok)
+            (ProgramEdit::Delete { library }, SimpleReply::Ok)
         }
-        FunctionCommand::Flush => (Lesson::DeleteAll, SimpleReply::Ok),
+        FunctionCommand::Flush => (ProgramEdit::DeleteAll, SimpleReply::Ok),
         _ => unreachable!("{command:?} changes nothing"),
     };
     // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
@@ -105,13 +105,17 @@ fn function_change_of(
         session.options().scope == Scope::Cluster && config.cluster_client_port != Some(0);
     if is_plain && config.is_clustered() {
         let mut store = Programs::clone(&node_state.script_store.get());
-        store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
+        store.apply(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
     }
     Ok(Operation::ChangeScripts(change, reply))
 }
 
 /// Validates function libraries, and returns the change that loads them along with their names.
-fn load(shard: &Shard, sources: &[&[u8]], before: Before) -> Result<(Lesson, Vec<String>), String> {
+fn load(
+    shard: &Shard,
+    sources: &[&[u8]],
+    before: Before,
+) -> Result<(ProgramEdit, Vec<String>), String> {
     let host = shard.worker.host();
     let added: Vec<_> =
         sources.iter().map(|source| host.validate_library(source)).collect::<Result<_, _>>()?;
@@ -125,7 +129,7 @@ fn load(shard: &Shard, sources: &[&[u8]], before: Before) -> Result<(Lesson, Vec
     {
         return Err(format!("ERR Function {name} already exists"));
     }
-    Ok((Lesson::Load { libraries, before }, names))
+    Ok((ProgramEdit::Load { libraries, before }, names))
 }
 
 fn list(functions: &Functions, pattern: Option<&[u8]>, with_code: bool, out: &mut Encoder<'_>) {

@@ -335,7 +335,7 @@ impl Log {
                 let primary = primary.expect("only promoted stores make changes");
                 let bytes = entry.changes.iter().map(Weight::bytes).sum();
                 for change in entry.changes {
-                    primary.follow(self.now_ms, change, &mut self.actions);
+                    primary.append(self.now_ms, change, &mut self.actions);
                 }
                 self.sequencer.appended(primary.position().seq(), number, bytes);
                 self.positions.append(entry.groups, primary.standing());
@@ -451,7 +451,7 @@ impl Log {
                 self.inbox.0.pop_front_if(|(_, it)| !(self.is_disk_behind && it.has_changes()))
         {
             bytes += message.bytes() + size_of::<Addressed>();
-            self.follow(from, message, &mut acks);
+            self.receive_from_primary(from, message, &mut acks);
         }
         if Bug::EarlyLogAck.is_planted() {
             acks.drain(..).for_each(|(to, ack)| self.outbox.push(to, ack));
@@ -488,7 +488,12 @@ impl Log {
     }
 
     /// Passes a primary's message to the replica, and assigns its changes to the stores.
-    fn follow(&mut self, from: Member, mut message: Message<Change>, acks: &mut Vec<Addressed>) {
+    fn receive_from_primary(
+        &mut self,
+        from: Member,
+        mut message: Message<Change>,
+        acks: &mut Vec<Addressed>,
+    ) {
         let has_groups = self.stores.of(FIRST_GROUP).is_some();
         // A primary steps down only for a configuration, which a later epoch's message foretells.
         let Some(replica) = self.replica.as_mut().filter(|it| has_groups && !it.is_primary())

@@ -18,7 +18,7 @@ use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
 use velodrome_process::signals;
 use velodrome_protocol::resp::{Proto, SimpleReply};
-use velodrome_ring::programs::Lesson;
+use velodrome_ring::programs::ProgramEdit;
 
 use crate::admin;
 use crate::allocator::lazy_free;
@@ -592,7 +592,7 @@ impl<W: Wire> Turn<W> {
     /// blocking task, since it may write to disk.
     fn submit_operation(&self, ticket: Option<Ticket>, operation: Operation) {
         let (shard, mailboxes) = (self.shard.env.id, self.mailboxes.clone());
-        let is_flush = matches!(operation, Operation::ChangeScripts(Lesson::Forget, _));
+        let is_flush = matches!(operation, Operation::ChangeScripts(ProgramEdit::FlushScripts, _));
         let flushed = is_flush.then(|| self.shard.env.node_state.clone());
         let notify = move |outcome| match (ticket, outcome) {
             (Some(ticket), outcome) => {

@@ -37,7 +37,7 @@ impl Shard {
             if dependency.log.is_some() {
                 only_reads &=
                     !store.consumers().recorded.iter().any(|(.., is_requested)| *is_requested);
-                store.follow(env);
+                store.log_changes(env);
             }
             has_logged |= store.count_changes(env);
             self.adopt_touched_keys(at.shard());

@@ -13,7 +13,7 @@
 //! | `plan` | where it runs, by what the gate (`shard/gate.rs`) permits |
 //! | `step` | runs one command in its stores; the only caller of command code |
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
-//! | `barrier` | sends a transaction whole to the node of its keys; runs it there |
+//! | `fence` | sends a transaction whole to the node of its keys; runs it there |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
@@ -25,9 +25,9 @@
 //! tracking and the append-only log do not change it.
 
 mod admit;
-mod barrier;
 pub(crate) mod confirm;
 mod connection;
+mod fence;
 mod forward;
 mod multi;
 mod plan;

@@ -47,7 +47,7 @@ impl Shard {
     ) {
         let (caller, mode, is_own) = (&request.caller, mode_of(spec), home == self.env.id);
         let (position, key) = (self.env.mail.order.current(), key.filter(|_| spec.routes_by_key));
-        let is_barrier = key.is_none() && self.is_barrier(caller.db, spec, command);
+        let is_fence = key.is_none() && self.is_fence(caller.db, spec, command);
         let reach = match mode {
             _ if is_own => Reach::Own,
             Mode::Shared => Reach::Any,
@@ -69,7 +69,7 @@ impl Shard {
             }
             None if let Route::Keys(keys) = command.route()
                 && spec.routes_by_key
-                && !is_barrier =>
+                && !is_fence =>
             {
                 self.enter_step(caller, &Call::of_client(spec, command, args), keys, reach)
             }
@@ -84,7 +84,7 @@ impl Shard {
                 self.serve_step((at, may_wait), from, request, (spec, command), key);
             }
             _ if !is_own => return self.pass_on(home, sender, request, spec, args),
-            _ if is_barrier => {
+            _ if is_fence => {
                 let call = Call::of_client(spec, command, args);
                 return self.serve_transaction(sender, request, &call, wire);
             }
@@ -109,7 +109,7 @@ impl Shard {
             || is_displaced(&self.env.routes, request, spec, args)
     }
 
-    /// Runs a script of this node, or a barrier (`barrier.rs`).
+    /// Runs a script of this node, or a fence (`fence.rs`).
     #[inline(never)]
     fn serve_transaction(
         &mut self,

@@ -1,6 +1,6 @@
 //! A client's command that is a transaction.
 //!
-//! It goes whole to another node that has all its keys (`barrier.rs`). Otherwise it begins as a direct
+//! It goes whole to another node that has all its keys (`fence.rs`). Otherwise it begins as a direct
 //! transaction if it is probably short. What that cannot finish goes to a coordinator: on this shard,
 //! or for a script that has not begun, on the shard of its keys.
 

@@ -1,7 +1,6 @@
 //! Writes replies: directly to the connection's output, or to its queue if earlier replies are
 //! outstanding.
 
-
 use velodrome_commands::ZeroCopyValue;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;

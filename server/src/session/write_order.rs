@@ -7,7 +7,7 @@
 //!   which other clients learn that these are done: a push, `XADD`, `PUBLISH`, a delete, or any
 //!   write to several keys.
 //! - Whatever follows a conditional write, such as `SET NX`, runs after that is acknowledged.
-//! - A *barrier* runs after all earlier commands, and before all later ones. It is `EXEC`, `WATCH`, a
+//! - A *fence* runs after all earlier commands, and before all later ones. It is `EXEC`, `WATCH`, a
 //!   script, which may use keys that it does not declare, or a command on several slots.
 //!
 //! Commands on one slot do not wait for each other. They take the same path, on which retries keep
@@ -28,9 +28,9 @@ use crate::planted::Bug;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteOrder {
     /// Some use keys or publish.
-    delays_barriers: bool,
+    delays_fences: bool,
     writes: Slots,
-    /// Barriers and conditional writes, which nothing may overtake.
+    /// Fences and conditional writes, which nothing may overtake.
     guards: Slots,
     /// The groups that the connection may ever have written, which `WAIT` asks.
     written_groups: GroupSet,
@@ -50,7 +50,7 @@ enum Slots {
 impl WriteOrder {
     /// All earlier commands have their replies.
     pub(crate) fn reset(&mut self) {
-        (self.delays_barriers, self.writes, self.guards) = (false, Slots::None, Slots::None);
+        (self.delays_fences, self.writes, self.guards) = (false, Slots::None, Slots::None);
         self.outside_log = 0;
     }
 
@@ -77,7 +77,7 @@ impl WriteOrder {
             && (is_on_keys || matches!(spec.name, "eval" | "evalsha" | "multi" | "exec"));
         if self.runs_ahead {
             (self.writes, self.guards) = (Slots::Several, Slots::Several);
-            (self.delays_barriers, self.written_groups) = (true, GroupSet::ALL);
+            (self.delays_fences, self.written_groups) = (true, GroupSet::ALL);
         }
         self.runs_ahead
     }
@@ -106,16 +106,16 @@ impl WriteOrder {
         let is_script =
             spec.flags.contains(flags::RUNS_SCRIPT) && !Bug::OvertakingScript.is_planted();
         let slot = if is_on_keys && !is_script { slot() } else { None };
-        let is_barrier = slot.is_none() && (is_on_keys || matches!(spec.name, "exec" | "watch"));
+        let is_fence = slot.is_none() && (is_on_keys || matches!(spec.name, "exec" | "watch"));
         let slots = slot.map_or(Slots::Several, Slots::One);
         let overtakes = |earlier| earlier != Slots::None && (earlier != slots || slot.is_none());
-        if is_barrier && self.delays_barriers
+        if is_fence && self.delays_fences
             || overtakes(self.guards)
             || overtakes(self.writes) && is_signal(spec, args)
         {
             return false;
         }
-        self.delays_barriers |= is_on_keys || is_barrier || is_signal(spec, args);
+        self.delays_fences |= is_on_keys || is_fence || is_signal(spec, args);
         match slot {
             Some(slot) if writes => self.written_groups.add(group_of(slot)),
             None if writes || spec.name == "exec" => self.written_groups = GroupSet::ALL,
@@ -124,7 +124,7 @@ impl WriteOrder {
         if writes {
             self.writes = if overtakes(self.writes) { Slots::Several } else { slots };
         }
-        if is_barrier || writes && is_conditional(spec, args) {
+        if is_fence || writes && is_conditional(spec, args) {
             self.guards = slots;
         }
         true
@@ -194,15 +194,15 @@ mod tests {
     }
 
     #[test]
-    fn barriers_wait_for_earlier_commands_and_delay_later_ones() {
+    fn fences_wait_for_earlier_commands_and_delay_later_ones() {
         let scripts = ["EVAL 1 0", "EVAL_RO 1 0", "EVAL 1 1 a", "EVALSHA 1 2 a a", "FCALL f 1 a"];
         let others = ["EXEC", "WATCH a", "DBSIZE", "KEYS *", "FLUSHALL"];
-        for barrier in scripts.into_iter().chain(others) {
+        for fence in scripts.into_iter().chain(others) {
             for other in ["SET a 1", "GET a", "GET bb", "PUBLISH a 1"] {
-                assert!(!runs_at_once(&[other, barrier]), "{other}, {barrier}");
-                assert!(!runs_at_once(&[barrier, other]), "{barrier}, {other}");
+                assert!(!runs_at_once(&[other, fence]), "{other}, {fence}");
+                assert!(!runs_at_once(&[fence, other]), "{fence}, {other}");
             }
-            assert!(runs_at_once(&["PING", barrier]), "{barrier}");
+            assert!(runs_at_once(&["PING", fence]), "{fence}");
         }
         assert!(runs_at_once(&["SET a 1", "PING"]));
     }

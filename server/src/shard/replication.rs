@@ -238,8 +238,8 @@ impl Replication {
             && all.clone().map(Weight::bytes).sum::<usize>() <= UNCOMMITTED_BYTES_MAX
             && all.clone().map(Change::copied_len).sum::<usize>() <= ENTRY_BYTES_MAX;
         match joins {
-            true => replica.follow(now_ms, Change::compound(all), &mut actions),
-            false => all.for_each(|change| replica.follow(now_ms, change.clone(), &mut actions)),
+            true => replica.append(now_ms, Change::compound(all), &mut actions),
+            false => all.for_each(|change| replica.append(now_ms, change.clone(), &mut actions)),
         }
         let last = if Bug::UnconfirmedSlot.is_planted() { 0 } else { replica.position().seq() };
         changes.iter().for_each(|(slot, ..)| env.log.last_entry(*slot).store(last, Relaxed));

@@ -1,6 +1,7 @@
 //! The crate's integration tests. They are one program, because each further one is compiled and linked
 //! on its own.
 
+mod admission;
 mod backup;
 mod client_limits;
 mod clients;

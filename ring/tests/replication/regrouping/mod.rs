@@ -285,7 +285,7 @@ impl Cluster {
         node.apply(write);
         node.last_writes[groups_of(group)].fill(version);
         self.step(at, log, |replica, _, actions| {
-            replica.follow(now_ms, write, actions);
+            replica.append(now_ms, write, actions);
             replica.confirm(now_ms, write.id, Level::Quorum).expect("`prepare` allowed it");
         });
     }

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::user::{User, to_hex};
+use super::user::User;
 
 /// The prefix of API keys, which makes leaked keys recognisable.
 const KEY_PREFIX: &str = "vk_";
@@ -54,7 +54,7 @@ pub fn new_secret(digits: usize) -> Result<String, String> {
     let mut random = vec![0; digits.div_ceil(2)];
     getrandom::fill(&mut random)
         .map_err(|error| format!("cannot get random bytes from the operating system: {error}"))?;
-    let mut secret = to_hex(&random);
+    let mut secret = hex::encode(random);
     secret.truncate(digits);
     Ok(secret)
 }

@@ -195,7 +195,7 @@ impl User {
 
     /// The SHA-256 of each password, in hexadecimal digits.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
-        self.passwords.iter().map(|password| to_hex(password))
+        self.passwords.iter().map(hex::encode)
     }
 
     /// Whether this is one of the user's passwords. All are compared in constant time, to avoid a
@@ -309,18 +309,11 @@ pub fn hash(password: &[u8]) -> Hash {
 }
 
 fn parse_hash(digits: &str) -> Result<Hash, &'static str> {
-    let byte = |at: usize| u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok();
-    let hash: Hash = std::array::from_fn(|at| byte(at).unwrap_or(0));
-    (to_hex(&hash) == digits).then_some(hash).ok_or(
+    let hash = hex::FromHex::from_hex(digits).ok();
+    hash.filter(|hash: &Hash| hex::encode(hash) == digits).ok_or(
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
          characters",
     )
-}
-
-/// Encodes bytes as hexadecimal.
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 #[cfg(test)]
@@ -352,7 +345,7 @@ mod tests {
 
     #[test]
     fn rules_round_trip() {
-        let hash = to_hex(&hash(b"pw"));
+        let hash = hex::encode(hash(b"pw"));
         for (rules, shown) in [
             ("", "off resetchannels -@all"),
             ("on nopass allkeys allchannels allcommands", "on nopass ~* &* +@all"),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use serde::Serialize;
+use velodrome_config::human::bytes;
 use velodrome_config::{Config, redis_names};
 use velodrome_control::settings::SettingsReport;
 use velodrome_control::status::{Status, WAITING};
@@ -22,7 +23,7 @@ use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
 use crate::hot_transactions::HotTransaction;
-use crate::table::{bytes, has_colour, number};
+use crate::table::{has_colour, number};
 use crate::{Failure, Output, busy_primary, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
@@ -566,7 +567,7 @@ mod tests {
         let epoll = [("multiplexing_fallback", "refused")];
         type Pairs<'a> = &'a [(&'a str, &'a str)];
         let cases: [(Pairs<'_>, Pairs<'_>, &str); 9] = [
-            (&memory_full, &[("maxmemory-policy", "noeviction")], "970 B of 1.0 KiB"),
+            (&memory_full, &[("maxmemory-policy", "noeviction")], "970 B of 1 KiB"),
             (&memory_full, &[("maxmemory-policy", "allkeys-lru")], ""),
             (&busy, &[], "95 of 100 connections"),
             (&[], &[("bind", "127.0.0.1 ::1")], ""),

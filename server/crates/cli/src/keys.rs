@@ -5,12 +5,13 @@ use std::io::{self, IsTerminal};
 
 use clap::{ArgGroup, Parser};
 use serde::Serialize;
+use velodrome_config::human::{bytes, duration};
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
 use crate::Failure;
 use crate::connection::{Connection, NodeOptions, RequestError, text_of};
-use crate::table::{bar, bytes, duration, number, percent, sanitise, table};
+use crate::table::{bar, number, percent, sanitise, table};
 
 /// The COUNT argument of KEYTREE. Only the largest of the returned entries are shown.
 const KEYTREE_COUNT: &str = "10000";
@@ -272,7 +273,7 @@ mod tests {
         };
         let expected = " memory    share  keys  expiring  next in  name
 2.9 KiB   37.5 %     4         2     90 s  user:2:
-2.0 KiB   25.0 %     1         0        -  user:x
+  2 KiB   25.0 %     1         0        -  user:x
 2.9 KiB   37.5 %     5         1        -  all others
 7.8 KiB  100.0 %    10         3     90 s  total
 ";

@@ -42,33 +42,11 @@ pub(crate) fn percent(share: impl Into<f64>) -> String {
     format!("{:.1} %", share.into() * 100.0)
 }
 
-/// Formats a size with a binary unit: `1.5 MiB`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut amount, mut unit) = (bytes as f64, 0);
-    while amount >= 1000.0 && unit + 1 < UNITS.len() {
-        (amount, unit) = (amount / 1024.0, unit + 1);
-    }
-    let decimals = usize::from(unit > 0 && amount < 100.0);
-    format!("{amount:.decimals$} {}", UNITS[unit])
-}
-
 /// Formats a number with thousands separators.
 pub(crate) fn number(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
         _ => format!("{},{:03}", self::number(number / 1000), number % 1000),
-    }
-}
-
-/// Formats a duration as a whole number of a suitable unit: `90 s`.
-pub(crate) fn duration(ms: u64) -> String {
-    match ms {
-        1..1000 => format!("{ms} ms"),
-        0..120_000 => format!("{} s", ms / 1000),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
-        _ => format!("{} d", ms / 86_400_000),
     }
 }
 
@@ -108,19 +86,7 @@ mod tests {
 
     #[test]
     fn values_are_formatted_compactly() {
-        for (amount, expected) in [
-            (0, "0 B"),
-            (999, "999 B"),
-            (1_000, "1.0 KiB"),
-            (1_572_864, "1.5 MiB"),
-            (500 << 20, "500 MiB"),
-            (7 << 40, "7.0 TiB"),
-        ] {
-            assert_eq!(bytes(amount), expected);
-        }
         assert_eq!([0, 999, 1000, 1_234_567].map(number), ["0", "999", "1,000", "1,234,567"]);
-        let times = [0, 999, 1999, 90_000, 7_200_000, 200_000_000].map(duration);
-        assert_eq!(times, ["0 s", "999 ms", "1 s", "90 s", "2 h", "2 d"]);
         assert_eq!(sanitise("a\x1b[31m\nb"), "a?[31m?b");
         assert_eq!(sanitise(&"ä".repeat(90)), format!("{}…", "ä".repeat(80)));
     }

@@ -18,6 +18,7 @@ pub mod cluster_wide;
 mod error;
 mod events;
 mod file;
+pub mod human;
 pub mod kept;
 mod key_words;
 mod load;

@@ -193,10 +193,9 @@ pub(crate) fn apply_persistence_defaults(loaded: &mut Loaded, read_file: ReadFil
 /// Whether this is the line that Redis's CONFIG REWRITE adds for an unrestricted default user, and it
 /// says no more than `requirepass` does.
 fn repeats_password(Directive { name, words, .. }: &Directive, password: &str) -> bool {
-    let hash = Sha256::digest(password).into_iter().map(|byte| format!("{byte:02x}"));
     let way_in = match password {
         "" => "nopass".to_owned(),
-        _ => format!("#{}", hash.collect::<String>()),
+        _ => format!("#{}", hex::encode(Sha256::digest(password))),
     };
     let rules = words.iter().filter(|it| !["sanitize-payload", "alldbs"].contains(&it.as_str()));
     name == "user" && rules.eq(["default", "on", &way_in, "~*", "&*", "+@all"])

@@ -295,8 +295,8 @@ async fn create_cluster(local: &Arc<LocalNode>, others: usize) -> Result<RaftCon
     context.write(local, Change::Busy(Default::default()).into()).await.map_err(failed)?;
     let users = Change::Users(local.config.users.get().to_cluster());
     context.write(local, users.into()).await.map_err(failed)?;
-    for change in local.config.scripts.get().lessons() {
-        context.write(local, Change::Teach(change).into()).await.map_err(failed)?;
+    for change in local.config.scripts.get().edits() {
+        context.write(local, Change::EditPrograms(change).into()).await.map_err(failed)?;
     }
     for (name, definition) in local.config.indexes.get().iter() {
         let create = IndexEdit::Create(name.to_vec(), definition.clone());

@@ -9,7 +9,7 @@ use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Cluster, Primaries};
 use velodrome_ring::colocation::Relocated;
 use velodrome_ring::indexes::IndexEdit;
-use velodrome_ring::programs::Lesson;
+use velodrome_ring::programs::ProgramEdit;
 use velodrome_ring::replication::{Member, Proposal};
 use velodrome_ring::settings::Values;
 
@@ -126,7 +126,7 @@ pub enum Operation {
     /// Changes the ACL users, or loads or saves the ACL file.
     Users(Edit),
     /// Changes functions or scripts, and returns the given reply on success.
-    ChangeScripts(Lesson, SimpleReply),
+    ChangeScripts(ProgramEdit, SimpleReply),
     /// Changes the definitions of search indexes.
     ChangeIndexes(IndexEdit),
 }

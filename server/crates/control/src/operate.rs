@@ -9,7 +9,7 @@ use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeState, Primaries};
 use velodrome_ring::indexes::IndexEdit;
-use velodrome_ring::programs::Lesson;
+use velodrome_ring::programs::ProgramEdit;
 use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext, lock};
@@ -222,27 +222,27 @@ async fn set_primaries(
 async fn change_scripts(
     local: &Arc<LocalNode>,
     context: &RaftContext,
-    change: Lesson,
+    change: ProgramEdit,
 ) -> Result<(), String> {
     let _guard = match change {
-        Lesson::Keep { .. } => Some(local.script_load_lock.read().await),
-        Lesson::Forget => {
+        ProgramEdit::LoadScript { .. } => Some(local.script_load_lock.read().await),
+        ProgramEdit::FlushScripts => {
             drop(local.script_load_lock.write().await);
             None
         }
         _ => None,
     };
     let cluster = context.machine.cluster();
-    if !cluster.programs.know(&change) {
-        cluster.programs.clone().learn(change.clone())?;
-        local.commit(vec![Change::Teach(change.clone())]).await?;
-        let applied = context.machine.wait_until(|cluster| cluster.programs.know(&change));
+    if !cluster.programs.has_applied(&change) {
+        cluster.programs.clone().apply(change.clone())?;
+        local.commit(vec![Change::EditPrograms(change.clone())]).await?;
+        let applied = context.machine.wait_until(|cluster| cluster.programs.has_applied(&change));
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
     }
     local.config.scripts.sync_from(&context.machine.cluster().programs);
     catch_up::wait_for_others(local, context).await;
     // The scripts of EVAL are not in the cluster state. By now, those that were in flight have arrived.
-    if change == Lesson::Forget {
+    if change == ProgramEdit::FlushScripts {
         let others = cluster.peers(local.node()).filter(|state| !state.is_down);
         local.broadcast(others, || Request::FlushScripts, APPLY_TIMEOUT).join_all().await;
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use velodrome_ring::indexes::{IndexDefinitions, IndexEdit};
-use velodrome_ring::programs::{Lesson, Programs};
+use velodrome_ring::programs::{ProgramEdit, Programs};
 
 use super::journal;
 use super::local::lock;
@@ -40,12 +40,12 @@ pub trait Contents: Clone + Default + PartialEq + Serialize + DeserializeOwned {
 }
 
 impl Contents for Programs {
-    type Edit = Lesson;
+    type Edit = ProgramEdit;
     const FILE: &str = "functions.snapshot";
     const CURE: &str = "load the functions again";
 
-    fn apply(&mut self, edit: Lesson) -> Result<(), String> {
-        self.learn(edit)
+    fn apply(&mut self, edit: ProgramEdit) -> Result<(), String> {
+        self.apply(edit)
     }
 }
 
@@ -156,10 +156,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = ScriptStore::load(Some(directory.path())).unwrap();
         let libraries = BTreeMap::from([("lib".to_owned(), b"text".to_vec())]);
-        let change = Lesson::Load { libraries, before: Before::Stay };
+        let change = ProgramEdit::Load { libraries, before: Before::Stay };
         store.apply(change.clone()).unwrap();
         store.apply(change).unwrap_err();
-        store.apply(Lesson::Keep { sha1: "5a".into(), text: b"return 1".to_vec() }).unwrap();
+        store
+            .apply(ProgramEdit::LoadScript { sha1: "5a".into(), text: b"return 1".to_vec() })
+            .unwrap();
         let again = ScriptStore::load(Some(directory.path())).unwrap();
         assert!(!again.get().libraries.is_empty() && again.get() == store.get());
         let path = directory.path().join(Programs::FILE);

@@ -288,7 +288,7 @@ fn accepts(users: &Users, password: &str) -> bool {
 }
 
 fn digest(text: &str) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(text))
 }
 
 /// Comments, spacing, line ends and the order of the lines do not count.

@@ -178,10 +178,8 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
         return "There were too few reads to predict the hit ratio at other sizes.".to_owned();
     };
     let enough = first_reaching(curve, best.hit_ratio - GAIN_MIN / 10.0).unwrap_or(best);
-    let mib = |point: &SizePoint| match point.size.div_ceil(1 << 20) {
-        mib @ ..1024 => format!("{mib} MiB"),
-        mib => format!("{} GiB", mib as f32 / 1024.0),
-    };
+    let mib =
+        |point: &SizePoint| velodrome_config::human::bytes(point.size.next_multiple_of(1 << 20));
     if best.hit_ratio < hit_ratio + GAIN_MIN {
         return match enough.size * 2 <= limit_bytes {
             true => format!(

@@ -1,7 +1,5 @@
 //! The native functions of the `redis` table.
 
-use std::fmt::Write as _;
-
 use sha1::{Digest as _, Sha1};
 use velodrome_protocol::resp::{Args, Proto, Span};
 
@@ -127,7 +125,7 @@ fn sha1hex(lua: &mut Stack<'_>) -> Result<i32> {
         lua.context().spend(chunk.len() / 64)?;
         hasher.update(chunk);
     }
-    lua.push_bytes(hexadecimal(&hasher.finalize()).as_bytes())?;
+    lua.push_bytes(hex::encode(hasher.finalize()).as_bytes())?;
     Ok(1)
 }
 
@@ -161,14 +159,7 @@ fn raise_error(lua: &mut Stack<'_>, text: &str) -> Result<i32> {
 /// The SHA-1 digest of a script in hexadecimal, as used by EVALSHA.
 #[must_use]
 pub fn sha1_of(text: &[u8]) -> String {
-    hexadecimal(&Sha1::digest(text))
-}
-
-fn hexadecimal(digest: &[u8]) -> String {
-    digest.iter().fold(String::with_capacity(40), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-        text
-    })
+    hex::encode(Sha1::digest(text))
 }
 
 /// Whether a dot follows every `redis` in a script, which therefore never assigns to that variable.

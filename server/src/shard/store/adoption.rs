@@ -81,7 +81,7 @@ impl Store {
     pub(super) fn set_log_role(&mut self, env: &mut Env, epoch: Option<u32>) {
         // What cannot be rolled back must reach the log while this store is still its primary.
         self.replication.hosted.iter().for_each(|group| self.abort_changes_to(env, group));
-        self.follow(env);
+        self.log_changes(env);
         self.replication.set_shared_role(epoch);
         self.replication.hosted.iter().for_each(|it| self.set_role(env, it, epoch.is_some()));
         // An entry would trim the backlog before the replicas have said what they lack.
@@ -139,7 +139,7 @@ impl Store {
             }
         }
         self.replication.merge();
-        self.follow(env);
+        self.log_changes(env);
     }
 
     /// Takes on the groups that a state with a shared log assigns to this store.

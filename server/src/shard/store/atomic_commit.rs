@@ -44,14 +44,14 @@ impl Store {
             .map(|(entry, effect)| (group_of(effect.slot), &entry.change))
             .collect();
         changes.sort_by_key(|(group, _)| *group);
-        self.follow(env);
+        self.log_changes(env);
         for group in journal.changed_groups().iter() {
             let rest = changes[changes.partition_point(|it| it.0 < group)..].iter();
             let changes = rest.take_while(|it| it.0 == group).map(|it| it.1);
             self.engine.effects_mut().write_record(Record::prepared(group, commit, changes));
             self.engine.effects_mut().ledger.set_status(group, commit.id, Status::Locked);
         }
-        self.follow(env);
+        self.log_changes(env);
         participant.prepared = Some(commit.id);
     }
 
@@ -69,13 +69,13 @@ impl Store {
     pub(crate) fn settle_record(&mut self, env: &mut Env, group: u16, id: CommitId, commits: bool) {
         let prepared = self.ledger().get(group, id).filter(|it| it.state() == State::Prepared);
         let Some(record) = prepared.cloned() else { return };
-        self.follow(env);
+        self.log_changes(env);
         if commits && !Bug::LostRedo.is_planted() {
             self.redo(env, group, &record);
         }
         let state = if commits { State::Committed } else { State::Forgotten };
         self.engine.effects_mut().advance_record(group, id, state);
-        self.follow(env);
+        self.log_changes(env);
         self.update_doubt(group);
     }
 
@@ -108,7 +108,7 @@ impl Store {
             let is_due = self.ledger().settled(group, env.ctx.now_ms).is_some();
             if is_due && self.is_primary(group) && self.is_leased(env, group) {
                 self.engine.effects_mut().forget_settled(group, env.ctx.now_ms);
-                self.follow(env);
+                self.log_changes(env);
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::shard::store::Store;
 impl Store {
     /// Passes the latest changes to their logs.
     #[inline]
-    pub(crate) fn follow(&mut self, env: &mut Env) {
+    pub(crate) fn log_changes(&mut self, env: &mut Env) {
         if !self.engine.effects().recorded.is_empty() {
             self.replication.append(env, &mut self.engine.effects_mut().recorded);
         }
@@ -29,7 +29,7 @@ impl Store {
     pub(crate) fn add_to_entry(&mut self, env: &mut Env) {
         self.replication
             .note_uncommitted(env, || self.engine.effects().transactions.has_any_changed());
-        self.follow(env);
+        self.log_changes(env);
         self.take_records(env).into_iter().for_each(|records| env.log.add_records(records));
     }
 

@@ -128,7 +128,7 @@ impl Store {
         if entry.is_some() {
             self.add_to_entry(env);
         } else if self.records_changes {
-            self.follow(env);
+            self.log_changes(env);
             self.count_changes(env);
         }
         self.commit_changes(env, participant);
@@ -142,7 +142,7 @@ impl Store {
         let receipt =
             request.map(|request| self.replicate_request(env, &request.caller, |_, _| doubtful));
         if self.records_changes {
-            self.follow(env);
+            self.log_changes(env);
             self.count_changes(env);
         }
         receipt

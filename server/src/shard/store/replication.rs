@@ -21,7 +21,7 @@ impl Store {
     /// Sends the turn's changes to the replicas, and releases the replies that they have
     /// acknowledged. Returns whether requests that could not be served are worth another try.
     pub(crate) fn replicate(&mut self, env: &mut Env) -> bool {
-        self.follow(env);
+        self.log_changes(env);
         self.drain_window(env);
         self.replication.renew_reads(env);
         self.end_shortage(env);
@@ -38,7 +38,7 @@ impl Store {
 
     /// The part of [`Store::replicate`] that a borrower does.
     pub(crate) fn send_changes(&mut self, env: &mut Env) {
-        self.follow(env);
+        self.log_changes(env);
         self.share_due_accesses(env);
         if !self.replication.changed.is_empty() && !env.coalescing.delays(self.id) {
             self.end_turn_of_groups(env);

@@ -103,7 +103,7 @@ impl Store {
         doubtful: impl FnOnce(&Self, &Env) -> Groups,
     ) -> Receipt {
         let changed = asked_groups(&self.engine.effects().recorded);
-        self.follow(env);
+        self.log_changes(env);
         let confirms = match changed.is_empty() {
             true if self.is_replicated() => (Confirms::Reads, doubtful(self, env)),
             _ => (Confirms::Changes, changed),

@@ -7,10 +7,10 @@
 
 mod acknowledgements;
 mod backlog;
-mod barriers;
 mod colocation;
 mod data_dir;
 mod direct;
+mod fences;
 mod forwarding;
 mod full_replicas;
 mod keyspace;

@@ -30,7 +30,7 @@ struct Pipeliner {
     counts: [i64; HASH + 1],
     outstanding: VecDeque<Expected>,
     /// One in this many requests waits for all earlier ones.
-    barrier_interval: u32,
+    fence_interval: u32,
     until_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Pipeliner {
         (argv(&text), expected)
     }
 
-    fn barrier(&self, rng: &mut SmallRng) -> Vec<(Argv, Expected)> {
+    fn fence(&self, rng: &mut SmallRng) -> Vec<(Argv, Expected)> {
         let (request, expected) = self.plain_request(rng);
         let counters = [0; 2].map(|_| rng.random_range(0..HASH));
         let [one, other] = counters.map(|counter| self.key(counter));
@@ -89,11 +89,11 @@ impl Actor for Pipeliner {
         if now_ms >= self.until_ms || self.outstanding.len() >= OUTSTANDING_MAX {
             return (!self.outstanding.is_empty()).then(Vec::new);
         }
-        let (requests, expected): (Vec<_>, Vec<_>) =
-            match rng.random_ratio(1, self.barrier_interval) {
-                true => self.barrier(rng).into_iter().unzip(),
-                false => [self.plain_request(rng)].into_iter().unzip(),
-            };
+        let (requests, expected): (Vec<_>, Vec<_>) = match rng.random_ratio(1, self.fence_interval)
+        {
+            true => self.fence(rng).into_iter().unzip(),
+            false => [self.plain_request(rng)].into_iter().unzip(),
+        };
         self.outstanding.extend(expected);
         Some(requests)
     }
@@ -167,7 +167,7 @@ fn run_pipelines(seed: u64) {
             name: name as u64,
             counts: Default::default(),
             outstanding: VecDeque::new(),
-            barrier_interval: [5, 50, 1_000][name % 3],
+            fence_interval: [5, 50, 1_000][name % 3],
             until_ms,
         });
     }

@@ -111,7 +111,7 @@ impl Shard {
             self.store.commit(&mut self.env, participant, None, first.as_ref())
         } else {
             // A distributed transaction's reads are validated when it commits.
-            self.store.follow(&mut self.env);
+            self.store.log_changes(&mut self.env);
             first.map(|request| {
                 self.store.replicate_request(&mut self.env, &request.caller, |_, _| Groups::new())
             })

@@ -2,8 +2,9 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
+use velodrome_config::human::duration;
 
-use crate::table::{duration, number};
+use crate::table::number;
 
 /// Interval between progress reports on a terminal.
 const TERMINAL_REPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use velodrome_config::human::{bytes, duration};
 use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::names::printable;
 use velodrome_monitoring::sample::Latency;
@@ -11,7 +12,7 @@ use velodrome_protocol::resp::Value;
 
 use crate::connection::{Connection, NOPERM_PREFIX, RequestError, text_of};
 use crate::keys::hot_keys;
-use crate::table::{bytes, duration, number, percent, sanitise};
+use crate::table::{number, percent, sanitise};
 use crate::top::{micros, p99};
 
 /// Maximum number of hot keys and slow log entries to request.
@@ -228,8 +229,8 @@ mod tests {
     fn client_list_and_command_latencies_become_table_rows() {
         let line = "id=7 addr=10.0.0.1:5 name=web age=90 idle=3 db=2 cmd=client|list tot-mem=2048 \
                     lib-name=redis-py user=shop cmds-per-s=1200 net-in-per-s=24 net-out-per-s=1000";
-        let expected = ["2.0 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];
-        assert_eq!(texts(&client(line))[..3], ["1,200", "1.0 KiB", "shop"]);
+        let expected = ["2 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];
+        assert_eq!(texts(&client(line))[..3], ["1,200", "1 KiB", "shop"]);
         assert_eq!(texts(&client(line))[3..], expected);
         let mut lists = Lists::default();
         let stats = |calls| {

@@ -12,12 +12,13 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::Parser;
+use velodrome_config::human::{bytes, duration};
 use velodrome_monitoring::sample::{Latency, Sample};
 use velodrome_monitoring::sizes::SizingReport;
 
 use crate::Failure;
 use crate::connection::NodeOptions;
-use crate::table::{bytes, number};
+use crate::table::number;
 use crate::top::feed::Feed;
 
 /// Lines between repeated headings in line mode.
@@ -119,7 +120,6 @@ fn p99(latency: Option<Latency>) -> String {
 fn micros(us: u64) -> String {
     match us {
         0..10_000 => format!("{us} µs"),
-        10_000..10_000_000 => format!("{} ms", us / 1000),
-        _ => format!("{} s", us / 1_000_000),
+        _ => duration(us / 1000),
     }
 }

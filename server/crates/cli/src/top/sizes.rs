@@ -1,8 +1,9 @@
 //! `velodrome top --sizes`: the hit-ratio curve, and memory and hits by key prefix.
 
+use velodrome_config::human::bytes;
 use velodrome_monitoring::sizes::SizingReport;
 
-use crate::table::{bar, bytes, number, percent, sanitise, table};
+use crate::table::{bar, number, percent, sanitise, table};
 
 pub(super) fn report(sizes: &SizingReport) -> String {
     let mut sections = vec![format!("{}\n", sizes.advice)];

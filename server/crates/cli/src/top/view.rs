@@ -10,9 +10,10 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{
     Block, Cell as TableCell, Clear, Padding, Paragraph, RenderDirection, Row, Sparkline, Table,
 };
+use velodrome_config::human::bytes;
 use velodrome_monitoring::sample::Sample;
 
-use crate::table::{bytes, number};
+use crate::table::number;
 use crate::top::feed::Update;
 use crate::top::lists::{Cell, Column, List, Tab};
 use crate::top::{hits, p99};
@@ -424,7 +425,7 @@ mod tests {
         }
         let shown = screen(&mut view, 80, 24);
         assert!(
-            shown.contains("hits 75.0 %") && shown.contains("1.0 MiB of 4.0 MiB (25 %)"),
+            shown.contains("hits 75.0 %") && shown.contains("1 MiB of 4 MiB (25 %)"),
             "{shown}"
         );
         assert!(

@@ -3,10 +3,10 @@
 //! Such a command runs on a snapshot of its value while its key stays locked. It drops the snapshot
 //! before its outcome is applied, so that splices need no copy.
 //!
-//! A command is short if its type bounds its work, or if a trial run ends without a pause.
+//! A command is short if its type bounds its work to a short time.
 
 use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -21,7 +21,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 use super::run::{Update, apply, check_outcome, request_of, run, send};
 use super::{Description, Outcome, Pace, Request, run_command};
 use crate::access::Access;
-use crate::limits::{PACKED_SHORT_BYTES_MAX, PACKED_STEP_BYTES, PACKED_TRIAL_BYTES_MAX};
+use crate::limits::{PACKED_SHORT_BYTES_MAX, PACKED_SMALL_VALUE_BYTES, PACKED_STEP_BYTES};
 use crate::transfer::hash_key;
 use crate::{CommandEffects, ExecContext, Failure, ZeroCopyValue};
 
@@ -64,7 +64,7 @@ pub(crate) fn may_be_long(command: &Packed<'_>) -> bool {
 #[must_use]
 pub fn may_be_long_on_short_value(command: &Command<'_>) -> bool {
     matches!(command, Command::Packed { command, .. } | Command::PackedKeys { command, .. }
-        if is_long_with(command, PACKED_TRIAL_BYTES_MAX))
+        if is_long_with(command, PACKED_SMALL_VALUE_BYTES))
 }
 
 /// Whether a command is long with the value that its key has.
@@ -77,14 +77,6 @@ pub(crate) fn is_long(
 ) -> bool {
     let item = engine.peek(&hash_key(engine, db, key), now_ms);
     exceeds_bound(command, item)
-        && item.is_none_or(|item| {
-            !is_worth_trial(command, item.value)
-                || pauses(
-                    command.tag,
-                    request_of(engine, command, &ExecContext::default()),
-                    item.value,
-                )
-        })
 }
 
 /// Whether a command may be long on those of its keys that this engine has.
@@ -110,25 +102,6 @@ pub(crate) fn is_long_on_keys(
 fn exceeds_bound(command: &Packed<'_>, item: Option<Item<'_>>) -> bool {
     item.is_none_or(|it| it.tag == command.tag)
         && is_long_with(command, item.map_or(0, |it| it.value.len()))
-}
-
-/// Most commands end early on a short value, and so does a simple one near the start of a long value.
-fn is_worth_trial(command: &Packed<'_>, value: ValueRef<'_>) -> bool {
-    let is_simple = || {
-        value.len() <= PACKED_SHORT_BYTES_MAX
-            && !is_long_with(command, PACKED_TRIAL_BYTES_MAX)
-            && !matches!(value, ValueRef::Compressed(_))
-    };
-    command.args.lens().sum::<usize>() <= PACKED_TRIAL_BYTES_MAX
-        && (value.len() <= PACKED_TRIAL_BYTES_MAX || is_simple())
-}
-
-/// Runs the first step of a command, and discards the result.
-fn pauses(tag: u8, request: Request<'_>, value: ValueRef<'_>) -> bool {
-    let (value, mut reply) = (value.as_bytes(), Vec::new());
-    let out = &mut Encoder::new(&mut reply, Proto::Resp2);
-    let work = pin!(run_command(tag, Request { value: Some(&value), ..request }, out));
-    work.poll(&mut Context::from_waker(Waker::noop())).is_pending()
 }
 
 fn is_long_with(command: &Packed<'_>, value_len: usize) -> bool {

@@ -24,7 +24,7 @@ use velodrome_ring::cluster::{
     Change, Cluster, GROUP_COUNT, Group, Layout, NodeInfo, NodeState, Primaries,
 };
 use velodrome_ring::indexes::{INDEX_EXISTS, IndexEdit};
-use velodrome_ring::programs::{Before, Lesson};
+use velodrome_ring::programs::{Before, ProgramEdit};
 use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 use velodrome_ring::settings::{Settings, Values};
 use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
@@ -464,13 +464,13 @@ fn without_a_secret_only_a_password_admits_a_node() {
 #[test]
 fn all_nodes_have_the_same_functions() {
     let libraries = |text: &str| BTreeMap::from([("lib".to_owned(), text.into())]);
-    let initial = Lesson::Load { libraries: libraries("old"), before: Before::Stay };
+    let initial = ProgramEdit::Load { libraries: libraries("old"), before: Before::Stay };
     let founder =
         Node::start("a", 0, |setup| setup.scripts.apply(initial).expect("it is standalone"));
     let joins = |name| Node::start(name, 0, |setup| setup.join = vec![founder.address()]);
     let nodes = [&founder, &joins("b"), &joins("c")];
-    let change = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
-    let submit = |node: &Node, change: &Lesson| {
+    let change = ProgramEdit::Load { libraries: libraries("new"), before: Before::Replaced };
+    let submit = |node: &Node, change: &ProgramEdit| {
         node.operate(Operation::ChangeScripts(change.clone(), SimpleReply::Text("lib".to_owned())))
     };
     // It refuses until it has joined.
@@ -481,7 +481,7 @@ fn all_nodes_have_the_same_functions() {
     }
     // Cluster clients send the change to every node.
     for node in nodes {
-        node.wait_cluster("functions", |cluster| cluster.programs.know(&change));
+        node.wait_cluster("functions", |cluster| cluster.programs.has_applied(&change));
         assert_eq!(submit(node, &change), Ok(SimpleReply::Text("lib".to_owned())));
     }
     let late = joins("d");
@@ -490,7 +490,7 @@ fn all_nodes_have_the_same_functions() {
             (node.scripts.get().libraries == libraries("new")).then_some(())
         });
     }
-    let other = Lesson::Load { libraries: libraries("other"), before: Before::Stay };
+    let other = ProgramEdit::Load { libraries: libraries("other"), before: Before::Stay };
     assert_eq!(submit(&late, &other), Err("Library 'lib' already exists".to_owned()));
 }
 

@@ -243,9 +243,9 @@ pub(super) fn disk_space(second: &Second<'_>, trends: &Trends) -> Option<String>
     let DiskSpace { size_bytes, free_bytes } = persistence.disk?;
     // The next snapshot is written before the latest is removed.
     let needed_bytes = (size_bytes / 20).min(LOW_SPACE_BYTES_MAX).max(persistence.snapshot_bytes);
-    let [free, needed] = [free_bytes, needed_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
+    let [free, needed] = [free_bytes, needed_bytes].map(velodrome_config::human::bytes);
     (free_bytes < needed_bytes).then(|| {
-        format!("The disk of the data directory has {free:.1} MiB left, and should have {needed:.1} MiB.")
+        format!("The disk of the data directory has {free} left, and should have {needed}.")
     })
 }
 

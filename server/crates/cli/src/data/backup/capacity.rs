@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use velodrome_commands::file::{RdbRecord, string_value};
 use velodrome_config::Config;
+use velodrome_config::human::bytes;
 use velodrome_control::status::Status;
 use velodrome_monitoring::cluster_stats::{ClusterStats, StatsCounters};
 use velodrome_process::clock::wall_ms;
@@ -11,7 +12,7 @@ use velodrome_process::clock::wall_ms;
 use super::cluster::report;
 use crate::connection::{Connection, RequestError};
 use crate::data::failover::retrying;
-use crate::table::{bytes, number};
+use crate::table::number;
 
 /// The least that a key takes in memory beyond its bytes in the file.
 const KEY_OVERHEAD_BYTES: usize = 16;

@@ -11,6 +11,7 @@ use clap::Args;
 use jiff::Timestamp;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use velodrome_commands::file::{Dialect, RdbWriter};
+use velodrome_config::human::duration;
 use velodrome_config::size::parse_ms;
 use velodrome_monitoring::names::printable;
 use velodrome_process::failure::DAMAGED;
@@ -29,7 +30,6 @@ use crate::data::destination::{Destination, TAKEN, standard_output};
 use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
 use crate::data::failover::retrying;
 use crate::data::indexes::Index;
-use crate::table::duration;
 use crate::{EXIT_USAGE, Failure, unusable, usage_error};
 
 /// The last one is completed as a fuzzy backup if need be.

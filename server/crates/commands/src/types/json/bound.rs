@@ -1,5 +1,5 @@
-//! An upper bound of a command's work, from its text alone. It saves the usual commands a trial run,
-//! and `tests/work.rs` checks it against the meter.
+//! An upper bound of a command's work, from its text alone. It decides whether the command is
+//! short, and `tests/work.rs` checks it against the meter.
 
 use velodrome_protocol::resp::Args;
 

@@ -1,6 +1,6 @@
 //! Transactions that go whole to the node that has all their keys.
 //!
-//! They are barriers: their connection has nothing else outstanding (`session/write_order.rs`), so
+//! They are fences: their connection has nothing else outstanding (`session/write_order.rs`), so
 //! they need not take the path of their keys. They go to the shard at the other end of the link, which
 //! treats them like its own clients' requests (`serve.rs`). They are never relayed: if their keys have
 //! moved, that node coordinates them across nodes.
@@ -12,7 +12,7 @@ use velodrome_protocol::command::{Command, Route, ScriptRef, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
-use crate::limits::BARRIER_BYTES_MAX;
+use crate::limits::FENCE_BYTES_MAX;
 use crate::mail::batch::{NO_SLOT, Scope, makes_calls};
 use crate::mail::packed_exec;
 use crate::mail::routes::NO_ADDRESS;
@@ -23,7 +23,7 @@ use crate::transaction::job::{runs_on_any_node, slots_of, uses_other_slots};
 
 impl Shard {
     /// Whether a forwarded command is more than a step in one store and one replication group.
-    pub(crate) fn is_barrier(&self, db: u8, spec: &Spec, command: &Command<'_>) -> bool {
+    pub(crate) fn is_fence(&self, db: u8, spec: &Spec, command: &Command<'_>) -> bool {
         let slots = self.env.routes.slots(db);
         makes_calls(spec)
             || self.env.routes.is_clustered()
@@ -49,13 +49,13 @@ impl Shard {
         else {
             return false;
         };
-        let is_sent = self.is_barrier(session.db(), spec, command)
+        let is_sent = self.is_fence(session.db(), spec, command)
             && (self.env.routes.are_together() || !uses_other_slots(command, slots))
-            && (call.is_script() || args.total_len_max() <= BARRIER_BYTES_MAX)
+            && (call.is_script() || args.total_len_max() <= FENCE_BYTES_MAX)
             && self.has_script_of(command);
-        if is_sent && self.may_send_barrier(session, to) {
+        if is_sent && self.may_send_fence(session, to) {
             self.worker.send_script_of(&mut self.env, to, command);
-            self.send_barrier(session, (to, slot), (spec, args), spec.flags.contains(flags::WRITE));
+            self.send_fence(session, (to, slot), (spec, args), spec.flags.contains(flags::WRITE));
         }
         is_sent
     }
@@ -80,17 +80,17 @@ impl Shard {
         };
         let shards = self.env.routes.peer(to).map_or(0..0, |peer| peer.addresses.clone());
         let is_sent = !queued.needs_own_node
-            && queued.memory_bytes() <= BARRIER_BYTES_MAX
+            && queued.memory_bytes() <= FENCE_BYTES_MAX
             && session.watching().iter().all(|(shard, _)| shards.contains(shard))
             && scripts().all(|it| self.has_script_of(&it));
-        if is_sent && self.may_send_barrier(session, to) {
+        if is_sent && self.may_send_fence(session, to) {
             scripts().for_each(|it| self.worker.send_script_of(&mut self.env, to, &it));
             let may_repeat = !(queued.may_write() || queued.flags.contains(flags::MAY_REPLICATE))
                 && session.watching().is_empty();
             let watched =
                 session.watching_mut().drain(..).map(|(shard, slot)| (shard - shards.start, slot));
             let packed = packed_exec::pack(queued.exec_name, slot, watched, queued.calls());
-            self.send_barrier(session, (to, slot), (spec, packed.all()), !may_repeat);
+            self.send_fence(session, (to, slot), (spec, packed.all()), !may_repeat);
         }
         is_sent
     }
@@ -133,7 +133,7 @@ impl Shard {
             || self.worker.host().script_of(command).is_ok()
     }
 
-    fn may_send_barrier(&mut self, session: &mut Session, to: u16) -> bool {
+    fn may_send_fence(&mut self, session: &mut Session, to: u16) -> bool {
         if !session.replies().is_empty() {
             session.wait_for_replies();
             return false;
@@ -141,7 +141,7 @@ impl Shard {
         self.may_send(session, to)
     }
 
-    fn send_barrier(
+    fn send_fence(
         &mut self,
         session: &mut Session,
         (to, slot): (u16, u16),

@@ -171,7 +171,7 @@ fn they_run_once_and_without_errors_through_handovers() {
         "MULTI\nINCR a@\nINCR b@\nEXEC",
         "INCR a@\nDBSIZE\nINCR b@\nKEYS none",
     ];
-    all_seeds("barriers through handovers", 2, |seed| {
+    all_seeds("fences through handovers", 2, |seed| {
         let (mut sim, _) = cluster(seed, 3);
         sim.delay_ms_max = 3 + seed % 4 * 10;
         let clients: [_; 12] = std::array::from_fn(|at| sim.connect_to(at % 3));
