@@ -325,12 +325,6 @@ impl Shard {
         false
     }
 
-    /// Whether a subscription must wait until all other nodes send their messages here again.
-    pub(super) fn awaits_publishers(&self, command: &Command<'_>) -> bool {
-        matches!(command, Command::Subscribe { .. })
-            && !self.env.node_state.silence.end(self.env.ctx.now_ms)
-    }
-
     /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
     pub(crate) fn restrict(&mut self) {
         self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));

@@ -20,6 +20,12 @@ use crate::shard::Shard;
 use crate::shard::node_state::ShutdownRequest;
 
 impl Shard {
+    /// Whether a subscription must wait until all other nodes send their messages here again.
+    pub(super) fn awaits_publishers(&self, command: &Command<'_>) -> bool {
+        matches!(command, Command::Subscribe { .. })
+            && !self.env.node_state.silence.end(self.env.ctx.now_ms)
+    }
+
     /// Runs a command that a client has sent on its own.
     pub(super) fn run_connection_command(
         &mut self,

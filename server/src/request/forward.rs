@@ -171,14 +171,16 @@ impl Shard {
     #[inline]
     pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: u16) -> Option<String> {
         let (routes, options) = (&self.env.routes, session.options());
+        // Its client computes another slot for the key, and would be sent back.
+        let is_colocated =
+            routes.slots(session.db()).is_colocated() && slot == database_slot(session.db());
+        let is_replica_read =
+            options.reads_replicas && routes.are_together() && spec.flags.contains(flags::READONLY);
         let is_elsewhere = options.scope != Scope::Cluster
-// Its client computes another slot for the key, and would be sent back.
-&& !(routes.slots(session.db()).is_colocated() && slot == database_slot(session.db()))
-&& routes.shard_of(slot) != NO_ADDRESS
+            && !is_colocated
+            && routes.shard_of(slot) != NO_ADDRESS
             && !routes.is_local(routes.shard_of(slot))
-            && !(options.reads_replicas
-                && routes.are_together()
-                && spec.flags.contains(flags::READONLY));
+            && !is_replica_read;
         is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
     }
 

@@ -58,7 +58,8 @@ impl Shard {
             false => Size::Atomic,
         };
         let entered = match key {
-            _ if self.env.routes.shard_of(request.slot) != home
+            _ if is_fence
+                || self.env.routes.shard_of(request.slot) != home
                 || self.must_retry(from, request, spec, args) =>
             {
                 Err(Obstacle::Other)
@@ -68,8 +69,7 @@ impl Shard {
                 self.enter(caller, needs.within(reach).sized(size))
             }
             None if let Route::Keys(keys) = command.route()
-                && spec.routes_by_key
-                && !is_fence =>
+                && spec.routes_by_key =>
             {
                 self.enter_step(caller, &Call::of_client(spec, command, args), keys, reach)
             }

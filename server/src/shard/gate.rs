@@ -25,6 +25,8 @@ pub(crate) struct Needs<A, S> {
     /// What its transaction depends on already.
     dependency: Dependency,
     size: S,
+    /// It may be rolled back, and so stamps its slots itself, when it commits.
+    is_tentative: bool,
 }
 
 /// One thing that a request uses.
@@ -89,7 +91,7 @@ impl Shard {
         caller: &Caller,
         needs: Needs<impl Iterator<Item = Access> + Clone, impl FnOnce(&mut Self, Permit) -> Size>,
     ) -> Result<Permit, Obstacle> {
-        let Needs { accesses, reach, dependency, size } = needs;
+        let Needs { accesses, reach, dependency, size, is_tentative } = needs;
         let mut permit = Permit::depending_on(dependency);
         // The slot of a request with one key was prefetched with its batch.
         let is_prefetched = accesses.size_hint().1 == Some(1);
@@ -136,7 +138,9 @@ impl Shard {
             };
             let at = only.unwrap_or_else(|| StorePermit(self.env.routes.shard_of(slot)));
             let (env, store) = self.env_and_store(at);
-            store.participants().locks.record(slot, mode, position);
+            if !is_tentative {
+                store.participants().locks.record(slot, mode, position);
+            }
             if store.is_replicated() {
                 permit.dependency = permit.dependency.and(env, store, caller, (slot, mode))?;
             }
@@ -242,7 +246,13 @@ impl<A: Iterator<Item = Access> + Clone> Needs<A, fn(&mut Shard, Permit) -> Size
     #[inline(always)]
     pub(crate) fn of(accesses: impl IntoIterator<IntoIter = A>) -> Self {
         let (accesses, dependency) = (accesses.into_iter(), Dependency::default());
-        Self { accesses, reach: Reach::Any, dependency, size: |_, _| Size::Atomic }
+        Self {
+            accesses,
+            reach: Reach::Any,
+            dependency,
+            size: |_, _| Size::Atomic,
+            is_tentative: false,
+        }
     }
 
     #[inline(always)]
@@ -250,15 +260,17 @@ impl<A: Iterator<Item = Access> + Clone> Needs<A, fn(&mut Shard, Permit) -> Size
         Self { reach, ..self }
     }
 
+    /// For a transaction with an undo log, which has this dependency so far.
     #[inline(always)]
-    pub(crate) fn after(self, dependency: Dependency) -> Self {
-        Self { dependency, ..self }
+    pub(crate) fn tentative(self, dependency: Dependency) -> Self {
+        Self { dependency, is_tentative: true, ..self }
     }
 
     /// `size` may look at the request's keys, because it is called once their stores are acquired.
     #[inline(always)]
     pub(crate) fn sized<S: FnOnce(&mut Shard, Permit) -> Size>(self, size: S) -> Needs<A, S> {
-        Needs { accesses: self.accesses, reach: self.reach, dependency: self.dependency, size }
+        let Self { accesses, reach, dependency, is_tentative, .. } = self;
+        Needs { accesses, reach, dependency, size, is_tentative }
     }
 }
 

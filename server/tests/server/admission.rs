@@ -4,9 +4,8 @@ use std::thread;
 
 use redis::Commands;
 use rustix::process::Signal;
-use velodrome_launcher::{
-    Node, RawClient, Topology, bulk, eventually, free_port, request, send_command,
-};
+use velodrome_launcher::raw::{RawClient, bulk, request};
+use velodrome_launcher::{Node, Topology, eventually, free_port, send_command};
 
 const MEBIBYTE: usize = 1 << 20;
 const CLIENT_MEMORY: &str = "--client-memory-max=32mb";

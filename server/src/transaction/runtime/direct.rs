@@ -43,7 +43,7 @@ use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::env::Env;
-use crate::shard::gate::{Access, Needs, Permit, Reach, Size, StorePermit};
+use crate::shard::gate::{Access, Dependency, Needs, Permit, Reach, Size, StorePermit};
 use crate::shard::kept::full_databases;
 use crate::shard::loans::Obstacle;
 use crate::shard::store::Store;
@@ -224,10 +224,13 @@ impl Shard {
         };
         let needs = Needs::of(slots.iter().map(|slot| Access::Slot(*slot, mode)));
         let caller = Caller { db: written_database(command, db), ..origin.caller };
-        let mut permit = self.enter(&caller, needs.within(origin.reach).sized(size))?;
+        let mut permit = self.enter(
+            &caller,
+            needs.within(origin.reach).tentative(Dependency::default()).sized(size),
+        )?;
         if matches!(command, Command::Watch { .. }) {
             // `EXEC` finds out whether watched keys are current.
-            permit.dependency = Default::default();
+            permit.dependency = Dependency::default();
         }
         Ok(permit)
     }
@@ -363,7 +366,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         accesses: impl Iterator<Item = Access> + Clone,
         size: Size,
     ) -> Result<Permit, Waits> {
-        let needs = Needs::of(accesses).within(self.origin.reach).after(self.permit.dependency);
+        let needs = Needs::of(accesses).within(self.origin.reach).tentative(self.permit.dependency);
         let entered = self.shard.enter(&self.origin.caller, needs.sized(|_, _| size));
         self.obstacle = match entered {
             // A loan advances the clock if the store has seen a later time. The next try has that too.

@@ -45,6 +45,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("SharedBytes", "Shared"),
     ("BlockRequest", "Wanted"),
     ("generation", "life"),
+    ("EditPrograms", "Teach"),
+    ("LoadScript", "Keep"),
+    ("FlushScripts", "Forget"),
 ];
 
 /// Checks the lines that start with `name`, and returns their number. `describe` formats a decoded
