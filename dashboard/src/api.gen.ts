@@ -1162,8 +1162,8 @@ export interface components {
         };
         /** @description A firing alert. */
         Alert: {
-            /** @description What to do. Empty in the alerts of releases before 0.2.0. */
-            cure?: string;
+            /** @description What to do. */
+            cure: string;
             /** @description Something is broken. Otherwise a metric is beyond its threshold. */
             isFault?: boolean;
             /** @description The kind of alert. At most one alert of each kind is active. */
@@ -1290,7 +1290,7 @@ export interface components {
                 [key: string]: string;
             };
             differences: components["schemas"]["SettingDifference"][];
-            /** @description The nodes that were not compared: they are down, or run an older release. */
+            /** @description The nodes that were not compared: they are down, or did not respond. */
             missing: string[];
         };
         ClusterStatus: {
@@ -1564,14 +1564,14 @@ export interface components {
             connections: number;
             /**
              * Format: int64
-             * @description CPU time of the shards, in microseconds. Releases up to 0.2.0 do not report it.
+             * @description CPU time of the shards, in microseconds.
              */
-            cpuUs?: number | null;
+            cpuUs: number;
             /**
              * Format: int64
-             * @description Commands and transactions that used more than one slot. Releases up to 0.2.0 do not report it.
+             * @description Commands and transactions that used more than one slot.
              */
-            crossSlotCommands?: number | null;
+            crossSlotCommands: number;
             /**
              * Format: int64
              * @description Calls of commands such as DEL, counted once regardless of the number of keys.
@@ -1989,7 +1989,7 @@ export interface components {
             persistence?: components["schemas"]["Persistence"] | null;
             /** @description `null` if the node's HTTP port is disabled. */
             url?: string | null;
-            /** @description Its release and commit; `null` if it is down or runs a release before 0.2.0. */
+            /** @description Its release and commit; `null` if it is down. */
             version?: string | null;
         };
         NodeRemoved: {

@@ -4,7 +4,7 @@ import random
 
 from clients.checks.newer_commands import only_velodrome, raw
 from clients.checks.recordings import dumps
-from harness import check, equal, eventually
+from harness import check, equal
 from node import Cluster, Node
 from raw_client import RawClient
 
