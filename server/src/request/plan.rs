@@ -170,9 +170,12 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        let slots: SmallVec<[u16; KEYS_PER_OP_MAX]> =
-            keys.iter().map(|(key, _)| slots.of(key)).collect();
-        self.store.replication().prefetch(&self.env, slots.iter().map(|it| (*it, false)), |_| None);
+        // Filled in place, because `collect` would copy all of it.
+        let mut all = SmallVec::<[u16; KEYS_PER_OP_MAX]>::new();
+        for (key, _) in keys.iter() {
+            all.push(slots.of(key));
+        }
+        self.store.replication().prefetch(&self.env, all.iter().map(|it| (*it, false)), |_| None);
         let size = |shard: &mut Self, permit: Permit| {
             let is_long = shard.is_long(permit, command, db)
                 || permit.only() != Some(shard.own_store())
@@ -184,7 +187,7 @@ impl Shard {
             }
         };
         let reach = if written_bytes < Some(HEAVY_VALUE_BYTES) { reach } else { Reach::Own };
-        let needs = Needs::of(slots.iter().map(|slot| Access::Slot(*slot, mode)));
+        let needs = Needs::of(all.iter().map(|slot| Access::Slot(*slot, mode)));
         self.enter(caller, needs.within(reach).sized(size))
     }
 

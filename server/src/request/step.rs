@@ -213,7 +213,7 @@ impl Shard {
     }
 
     /// Whether a command is too long to run at once, with its keys as they are.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_long(&mut self, permit: Permit, command: &Command<'_>, db: u8) -> bool {
         commands::may_be_long(command) && permit.stores().any(|at| self.is_long_in(at, command, db))
     }

@@ -424,13 +424,17 @@ impl Session {
         self.topics.is_some() && self.options.proto == Proto::Resp2
     }
 
+    #[cold]
+    fn is_reading(&self) -> bool {
+        self.last_command().is_some_and(|spec| spec.flags.contains(flags::READONLY))
+    }
+
     /// The client state that accompanies its requests to other shards.
     pub(crate) fn caller(&self) -> Caller {
         let Options { proto, db, no_touch, consistency, scope, reports_cost, .. } = self.options;
         // After READONLY, a replica may answer reads.
-        let is_relaxed = self.options.reads_replicas
-            && self.last_command().is_some_and(|spec| spec.flags.contains(flags::READONLY));
-        let consistency = consistency.or(is_relaxed.then_some(Consistency::One));
+        let is_relaxed = self.options.reads_replicas && consistency.is_none() && self.is_reading();
+        let consistency = if is_relaxed { Some(Consistency::One) } else { consistency };
         let (client, tracking) = (self.id, self.tracking());
         let tracks = tracking.is_some_and(Tracking::tracks_reads);
         let no_loop = tracking.is_some_and(|tracking| tracking.no_loop);

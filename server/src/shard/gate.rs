@@ -232,7 +232,7 @@ impl Shard {
     }
 
     /// Near the memory limit, only a coordinator can admit or refuse a write as a whole.
-    #[inline]
+    #[inline(always)]
     fn is_tight(&mut self, permit: Permit, db: u8, bytes: u64) -> bool {
         let own = self.own_store();
         self.store.is_tight(Some(db), bytes)

@@ -15,7 +15,7 @@ pub(crate) const REMOVALS_PER_STEP_MAX: u64 = 64;
 
 /// A command of a packed type is long if it must scan more than this.
 pub(crate) const PACKED_SHORT_BYTES_MAX: usize = 256 << 10;
-/// The size that is assumed for a value that does not exist yet, because its own transaction writes it.
+/// A command is simple if it is short on a value of this size. One that its own transaction writes counts as such.
 pub(crate) const PACKED_SMALL_VALUE_BYTES: usize = 8 << 10;
 /// Bytes that a long command scans between two pauses.
 pub(crate) const PACKED_STEP_BYTES: usize = 64 << 10;

@@ -190,8 +190,7 @@ fn planted_reorderings_are_found() {
     // The search begins with a seed that has found the bug.
     for (bug, first) in [(Bug::OvertakenRetry, 8), (Bug::OvertakingScript, 73)] {
         PLANTED.set(Some(bug));
-        let found =
-            (first..first + 50).find(|seed| catch_unwind(|| run_pipelines(*seed)).is_err());
+        let found = (first..first + 50).find(|seed| catch_unwind(|| run_pipelines(*seed)).is_err());
         PLANTED.set(None);
         println!("{bug:?} is found by seed {found:?}");
         assert!(found.is_some(), "no seed has found {bug:?}");

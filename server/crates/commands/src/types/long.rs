@@ -3,10 +3,10 @@
 //! Such a command runs on a snapshot of its value while its key stays locked. It drops the snapshot
 //! before its outcome is applied, so that splices need no copy.
 //!
-//! A command is short if its type bounds its work to a short time.
+//! A command is short if its type bounds its work, or if it is simple and a trial run ends without a pause.
 
 use std::fmt;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -77,6 +77,14 @@ pub(crate) fn is_long(
 ) -> bool {
     let item = engine.peek(&hash_key(engine, db, key), now_ms);
     exceeds_bound(command, item)
+        && item.is_none_or(|it| {
+            !may_end_early(command, it.value)
+                || pauses(
+                    command.tag,
+                    request_of(engine, command, &ExecContext::default()),
+                    it.value,
+                )
+        })
 }
 
 /// Whether a command may be long on those of its keys that this engine has.
@@ -102,6 +110,22 @@ pub(crate) fn is_long_on_keys(
 fn exceeds_bound(command: &Packed<'_>, item: Option<Item<'_>>) -> bool {
     item.is_none_or(|it| it.tag == command.tag)
         && is_long_with(command, item.map_or(0, |it| it.value.len()))
+}
+
+/// Whether only the length of the value makes a command long. It may find its match near the start.
+fn may_end_early(command: &Packed<'_>, value: ValueRef<'_>) -> bool {
+    value.len() <= PACKED_SHORT_BYTES_MAX
+        && command.args.lens().sum::<usize>() <= PACKED_SMALL_VALUE_BYTES
+        && !is_long_with(command, PACKED_SMALL_VALUE_BYTES)
+        && !matches!(value, ValueRef::Compressed(_))
+}
+
+/// Runs the first step of a command, and discards the result.
+fn pauses(tag: u8, request: Request<'_>, value: ValueRef<'_>) -> bool {
+    let (value, mut reply) = (value.as_bytes(), Vec::new());
+    let out = &mut Encoder::new(&mut reply, Proto::Resp2);
+    let work = pin!(run_command(tag, Request { value: Some(&value), ..request }, out));
+    work.poll(&mut Context::from_waker(Waker::noop())).is_pending()
 }
 
 fn is_long_with(command: &Packed<'_>, value_len: usize) -> bool {
