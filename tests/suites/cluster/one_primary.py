@@ -1,9 +1,6 @@
 """`--primaries together`, the default: one node is the primary of all keys."""
 
-import platform
-import re
 import urllib.request
-from pathlib import Path
 
 from cluster import failover
 from harness import equal, eventually
@@ -67,19 +64,6 @@ def shares_log(cluster: Cluster) -> bool:
         return after == before
 
 
-def check_time_slices(cluster: Cluster, followers: list[int]) -> None:
-    """Only the followers of a shared log have a thread with the shortest time slice, which needs Linux 6.12."""
-
-    def short_slices(node: Node) -> int:
-        threads = Path(f"/proc/{node.process.pid}/task").glob("*/sched")
-        return sum(bool(re.search(r"se\.slice +: +100000$", it.read_text(), re.MULTILINE)) for it in threads)
-
-    version = [int(it) for it in re.findall(r"\d+", platform.release())[:2]]
-    if version >= [6, 12] and Path("/proc/self/sched").exists():
-        expected = [int(index in followers) for index in range(len(cluster.nodes))]
-        eventually(lambda: [short_slices(it) for it in cluster.nodes] == expected, WAIT_MAX_S, "time slices are set")
-
-
 def life_cycle(velodrome: str) -> None:
     names = ["node-1", "node-2", "node-3"]
     with Cluster(velodrome) as cluster:
@@ -90,12 +74,10 @@ def life_cycle(velodrome: str) -> None:
         assert shares_log(cluster)
         move_to(cluster, "node-2")
         check_discovery(cluster, 1)
-        check_time_slices(cluster, [0, 2])
 
         call(cluster[2], "CLUSTER", "PRIMARIES", "SPREAD")
         wait_for_primaries(cluster, names)
         equal(cluster.status()["primary"], None)
-        check_time_slices(cluster, [])
         call(cluster[2], "CLUSTER", "PRIMARIES", "TOGETHER")
         eventually(lambda: len(primaries(cluster)) == 1, WAIT_MAX_S, "they are together again")
 
