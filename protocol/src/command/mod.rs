@@ -139,7 +139,7 @@ pub enum Command<'a> {
     GetBit { key: &'a [u8], offset: u64 },
     /// `SETBIT key offset bit`
     SetBit { key: &'a [u8], offset: u64, on: bool },
-    /// `BITCOUNT key [start end [BYTE|BIT]]`
+    /// `BITCOUNT key [start [end [BYTE|BIT]]]`
     BitCount { key: &'a [u8], range: Option<BitRange> },
     /// `BITPOS key bit [start [end [BYTE|BIT]]]`
     BitPos { key: &'a [u8], on: bool, range: Option<BitRange> },

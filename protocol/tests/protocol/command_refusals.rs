@@ -193,7 +193,6 @@ const REJECTED: &[(&str, &str)] = &[
     ("SETBIT a 1 x", "ERR bit is not an integer or out of range"),
     ("SETBIT a 4294967296 2", "ERR bit offset is not an integer or out of range"),
     ("BITCOUNT", "ERR wrong number of arguments for 'bitcount' command"),
-    ("BITCOUNT k 1", "ERR syntax error"),
     ("BITCOUNT k x 1", "ERR value is not an integer or out of range"),
     ("BITCOUNT k 1 x", "ERR value is not an integer or out of range"),
     ("BITCOUNT k 1 2 FOO", "ERR syntax error"),

@@ -227,8 +227,14 @@ pub(super) const SPECS: &[Spec] = &[
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
             KEY,
-            Arg::block("index", &[Arg::integer("start"), Arg::integer("end"), UNIT.since("7.0.0")])
-                .optional(),
+            Arg::block(
+                "range",
+                &[
+                    Arg::integer("start"),
+                    Arg::block("end-unit", &[Arg::integer("end"), UNIT.since("7.0.0")]).optional(),
+                ],
+            )
+            .optional(),
         ]),
     Spec::new("bitpos", -3, READONLY, bitpos)
         .doc("2.8.7", "Returns the position of the first set or clear bit in a string")
@@ -340,7 +346,7 @@ fn setbit(args: Args<'_>) -> Decoded<'_> {
 fn bitcount(args: Args<'_>) -> Decoded<'_> {
     let range = match args.len() {
         2 => None,
-        4 | 5 => Some(range(args.slice(2))?),
+        3..=5 => Some(range(args.slice(2))?),
         _ => return Err(CommandError::Syntax),
     };
     Ok(Command::BitCount { key: args.get(1), range })

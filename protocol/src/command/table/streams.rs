@@ -564,7 +564,9 @@ fn id_or_last(token: &[u8]) -> Result<IdOrLast, CommandError> {
 /// Decodes XADD.
 fn add(args: Args<'_>) -> Decoded<'_> {
     let (mut if_exists, mut message, mut options) = (false, None, TrimOptions::default());
-    let mut tokens = Tokens::new(args, 2);
+    // `velodrome data` marks a message that a Redis primary has found to be new, and has given its ID.
+    let is_replayed = is(args.get(2), "REPLAYED");
+    let mut tokens = Tokens::new(args, 2 + usize::from(is_replayed));
     let id = loop {
         let Some(token) = tokens.next() else {
             return Err(CommandError::WrongArity { command: "xadd" });
@@ -588,6 +590,11 @@ fn add(args: Args<'_>) -> Decoded<'_> {
             None => NewId::Explicit(StreamId::parse(id, 0)?),
         },
     };
+    if message.is_some() && id != NewId::Auto && !is_replayed {
+        return Err(CommandError::Static(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
     if id == NewId::Explicit(StreamId::default()) {
         return Err(CommandError::Static("ERR The ID specified in XADD must be greater than 0-0"));
     }

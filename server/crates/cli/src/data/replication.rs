@@ -16,9 +16,11 @@ pub(super) fn is_repeated_message(args: Args<'_>) -> bool {
         )
 }
 
-/// An XADD or XTRIM without its LIMIT; `None` if it has none. A primary turns `~` into the exact threshold that it has
-/// reached, but leaves the LIMIT in. Its replicas ignore that, and from a client it is a syntax error.
-pub(super) fn without_trim_limit(args: Args<'_>) -> Option<ArgumentBuffer> {
+/// A primary's XADD or XTRIM as a client may send it; `None` if it may as it is.
+///
+/// A primary turns `~` into the exact threshold that it has reached, but leaves the LIMIT in. It also gives an
+/// idempotent message its ID. Its replicas accept both, and from a client they are syntax errors.
+pub(super) fn as_client_request(args: Args<'_>) -> Option<ArgumentBuffer> {
     let is = |at: usize, words: &[&str]| {
         at < args.len()
             && words.iter().any(|word| args.get(at).eq_ignore_ascii_case(word.as_bytes()))
@@ -26,8 +28,9 @@ pub(super) fn without_trim_limit(args: Args<'_>) -> Option<ArgumentBuffer> {
     if !is(0, &["XADD", "XTRIM"]) {
         return None;
     }
-    let (mut at, mut dropped) = (2, Vec::new());
+    let (mut at, mut dropped, mut is_idempotent) = (2, Vec::new(), false);
     loop {
+        is_idempotent |= is(at, &["IDMP", "IDMPAUTO"]);
         at += match () {
             () if is(at, &["LIMIT"]) => {
                 dropped.extend([at, at + 1]);
@@ -39,11 +42,14 @@ pub(super) fn without_trim_limit(args: Args<'_>) -> Option<ArgumentBuffer> {
             () => break,
         };
     }
-    (!dropped.is_empty()).then(|| {
-        let kept: Vec<&[u8]> = (0..args.len())
+    (is_idempotent || !dropped.is_empty()).then(|| {
+        let mut kept: Vec<&[u8]> = (0..args.len())
             .filter(|at| dropped.binary_search(at).is_err())
             .map(|at| args.get(at))
             .collect();
+        if is_idempotent {
+            kept.insert(2, b"REPLAYED");
+        }
         let mut request = ArgumentBuffer::default();
         request.push(kept.into_iter());
         request
@@ -62,13 +68,16 @@ mod tests {
                 "xadd s NOMKSTREAM LIMIT 9 MAXLEN = 5 1-1 LIMIT 2",
                 Some("xadd s NOMKSTREAM MAXLEN = 5 1-1 LIMIT 2"),
             ),
-            ("XADD LIMIT IDMP LIMIT LIMIT 1-1 LIMIT 2", None),
+            (
+                "XADD LIMIT IDMP LIMIT LIMIT 1-1 LIMIT 2",
+                Some("XADD LIMIT REPLAYED IDMP LIMIT LIMIT 1-1 LIMIT 2"),
+            ),
             ("SORT s LIMIT 0 1", None),
             ("XADD", None),
         ] {
             let mut request = ArgumentBuffer::default();
             request.push(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
-            let found = without_trim_limit(request.all())
+            let found = as_client_request(request.all())
                 .map(|it| it.all().iter().collect::<Vec<_>>().join(&b' '));
             assert_eq!(found.as_deref(), expected.map(str::as_bytes), "{line}");
         }

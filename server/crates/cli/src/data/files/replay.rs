@@ -20,7 +20,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Va
 use crate::Failure;
 use crate::connection::lossy_string;
 use crate::data::keyspace::library_name;
-use crate::data::replication::{is_repeated_message, without_trim_limit};
+use crate::data::replication::{as_client_request, is_repeated_message};
 use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
 use crate::data::target::restore_requests;
 
@@ -107,7 +107,7 @@ impl Replay {
             target.skip(format!("Velodrome does not support the command {name}"));
             return Ok(());
         }
-        let exact = without_trim_limit(args);
+        let exact = as_client_request(args);
         let args = exact.as_ref().map_or(args, ArgumentBuffer::all);
         match Command::decode(args).map_err(|error| error.to_string())? {
             Command::Select { db } => self.database = database(db)?,

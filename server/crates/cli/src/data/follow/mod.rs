@@ -41,7 +41,7 @@ use super::keyspace::{scan, shown_key};
 use super::progress::Progress;
 use super::rdb::Rdb;
 use super::redis::copy_indexes;
-use super::replication::{is_repeated_message, without_trim_limit};
+use super::replication::{as_client_request, is_repeated_message};
 use super::sink::{self, Sink, UNSUPPORTED_TYPE};
 use super::target::Target;
 use crate::connection::{NodeOptions, RequestError};
@@ -331,7 +331,7 @@ impl Follower<'_> {
         let fits =
             write.keys().count() <= BATCH_KEYS_MAX && command.iter().all(|it| it.len() <= len_max);
         if is_known && fits {
-            let exact = without_trim_limit(request.all());
+            let exact = as_client_request(request.all());
             write.push(&exact.as_ref().unwrap_or(&request).all().iter().collect::<Vec<_>>());
         }
         self.writer.queue(write)

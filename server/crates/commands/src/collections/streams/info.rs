@@ -5,7 +5,8 @@ use velodrome_protocol::resp::Encoder;
 
 use super::groups::{Consumer, ConsumerGroup, PendingEntry, no_group};
 use super::{
-    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, write_entry, write_id,
+    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, producers, write_entry,
+    write_id,
 };
 use crate::collections::integer_or_null;
 use crate::queue::{Backlog, GroupBacklog};
@@ -19,7 +20,7 @@ const ENTRIES_PER_NODE: u64 = 100;
 pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'_>) {
     let (len, meta) = (stream.len(), stream.meta);
     let nodes = len.div_ceil(ENTRIES_PER_NODE);
-    out.map(if full.is_some() { 9 } else { 10 });
+    out.map(9 + usize::from(full.is_none()) + producers::info_len(stream));
     out.field("length").integer(len as i64);
     out.field("radix-tree-keys").integer(nodes as i64);
     out.field("radix-tree-nodes").integer(nodes as i64 + 1);
@@ -27,6 +28,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
     write_id(meta.max_deleted, out.field("max-deleted-entry-id"));
     out.field("entries-added").integer(meta.added as i64);
     write_id(stream.end_id(false), out.field("recorded-first-entry-id"));
+    producers::write_info(stream, out);
     let Some(count_max) = full else {
         out.field("groups").integer(stream.count(&[GROUP]) as i64);
         let ranks = stream.ranks(&[ENTRY]);

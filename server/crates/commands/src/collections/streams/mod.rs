@@ -12,7 +12,7 @@
 //! 6 │ producer │ message        an idempotent message: the id of its entry
 //! 7 │ id │ …                    the same message, indexed by age
 //! 8 │ producer │ id │ …         the same message, indexed by producer and age
-//! 9                             how long, and how many, messages are remembered
+//! 9                             how long, and how many, messages are remembered │ added │ duplicates
 //! ```
 //!
 //! So counting the entries in any range is a difference of two ranks. IDs are big-endian, and
@@ -341,6 +341,7 @@ pub(crate) fn run(
         }
         _ => &[],
     };
+    let mut is_duplicate = false;
     let edits = match command {
         StreamCommand::Add { if_exists: true, .. } if !stream.exists() => {
             out.null();
@@ -348,17 +349,19 @@ pub(crate) fn run(
         }
         StreamCommand::Add { message, trim, id, fields, .. } => {
             let message = message.map(|message| Message::of(message, *fields));
-            // With an explicit ID it comes from a primary, which has already found that it is new.
+            // With an explicit ID it is replayed: a primary has already found that it is new.
             let repeatable = message.as_ref().filter(|_| *id == NewId::Auto);
             if let Some(id) = repeatable.and_then(|it| it.entry(&stream, ctx.wall_ms())) {
                 write_id(id, out);
-                return Ok(());
+                (events, is_duplicate) = (&[""], true);
+                producers::count_duplicate(&stream)
+            } else {
+                let (edits, cut) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)?;
+                if cut > 0 {
+                    events = &["xadd", "xtrim"];
+                }
+                edits
             }
-            let (edits, cut) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)?;
-            if cut > 0 {
-                events = &["xadd", "xtrim"];
-            }
-            edits
         }
         StreamCommand::Delete { ids } => delete(&stream, *ids, out),
         StreamCommand::DeleteEach { group, references, ids } => {
@@ -431,7 +434,7 @@ pub(crate) fn run(
             | StreamCommand::DeleteEach { .. }
             | StreamCommand::Trim(_)
     );
-    let skips_watchers = stream.exists() && !changes_entries;
+    let skips_watchers = stream.exists() && (!changes_entries || is_duplicate);
     drop(found);
     engine.effects_mut().set_skip_watchers(skips_watchers);
     let changed = apply_edits_with_events(engine, key, &edits, events, ctx);

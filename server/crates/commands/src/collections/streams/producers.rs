@@ -5,7 +5,7 @@
 
 use velodrome_collections::{Edits, Kind, Row, encode_strings};
 use velodrome_protocol::command::{MessageId, StreamId};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, Encoder};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
@@ -42,7 +42,7 @@ impl<'a> Message<'a> {
 
     /// The entry that this message has added, if the stream remembers it.
     pub(super) fn entry(&self, stream: &Stream<'_>, now_ms: u64) -> Option<StreamId> {
-        self.stored_entry(stream).filter(|entry| !Limits::of(stream).has_expired(*entry, now_ms))
+        self.stored_entry(stream).filter(|entry| !Summary::of(stream).has_expired(*entry, now_ms))
     }
 
     fn stored_entry(&self, stream: &Stream<'_>) -> Option<StreamId> {
@@ -57,12 +57,12 @@ impl<'a> Message<'a> {
         now_ms: u64,
         edits: &mut Edits,
     ) {
-        let limits = Limits::of(stream);
-        let is_expired = |row: &Row<'_>| limits.has_expired(id_at(&row.name[1..], 0), now_ms);
+        let summary = Summary::of(stream);
+        let is_expired = |row: &Row<'_>| summary.has_expired(id_at(&row.name[1..], 0), now_ms);
         let expired =
             stream.rows(&[MESSAGE_BY_AGE]).take(EXPIRED_PER_WRITE_MAX).take_while(is_expired);
         let own = name(MESSAGE_BY_PRODUCER, &[self.producer]);
-        let surplus = (stream.count(&own) + 1).saturating_sub(limits.messages_max);
+        let surplus = (stream.count(&own) + 1).saturating_sub(summary.messages_max);
         for row in expired.chain(stream.rows(&own).take(surplus as usize)) {
             let (producer, id) = row.value[8..].split_at(number(row.value, 0) as usize);
             Message::new(producer, id).forget(stream, edits);
@@ -74,6 +74,7 @@ impl<'a> Message<'a> {
         edits.put(&Row::pair(&by_message, &numbers(&[entry.ms, entry.seq])));
         edits.put(&Row::pair(&by_age, &both));
         edits.put(&Row::pair(&by_producer, &both));
+        Summary { added: summary.added + 1, ..summary }.put(edits);
     }
 
     fn forget(&self, stream: &Stream<'_>, edits: &mut Edits) {
@@ -93,21 +94,29 @@ impl<'a> Message<'a> {
     }
 }
 
+/// A stream's limits on messages, and its counts of them.
 #[derive(Clone, Copy, PartialEq)]
-struct Limits {
+struct Summary {
     duration_s: u64,
     /// For each producer.
     messages_max: u64,
+    added: u64,
+    duplicates: u64,
 }
 
-impl Limits {
+impl Summary {
     fn of(stream: &Stream<'_>) -> Self {
-        match stream.view.get(&[PRODUCER_LIMITS]) {
-            Some(row) => {
-                Self { duration_s: number(row.value, 0), messages_max: number(row.value, 1) }
-            }
-            None => Self { duration_s: DURATION_DEFAULT_S, messages_max: MESSAGES_MAX_DEFAULT },
-        }
+        let [duration_s, messages_max, added, duplicates] =
+            match stream.view.get(&[PRODUCER_LIMITS]) {
+                Some(row) => std::array::from_fn(|at| number(row.value, at)),
+                None => [DURATION_DEFAULT_S, MESSAGES_MAX_DEFAULT, 0, 0],
+            };
+        Self { duration_s, messages_max, added, duplicates }
+    }
+
+    fn put(self, edits: &mut Edits) {
+        let value = numbers(&[self.duration_s, self.messages_max, self.added, self.duplicates]);
+        edits.put(&Row::pair(&[PRODUCER_LIMITS], &value));
     }
 
     fn has_expired(self, entry: StreamId, now_ms: u64) -> bool {
@@ -121,17 +130,52 @@ pub(super) fn configure(
     duration_s: Option<u64>,
     messages_max: Option<u64>,
 ) -> Edits {
-    let (old, mut edits) = (Limits::of(stream), Edits::new(Kind::Stream));
-    let new = Limits {
+    let (old, mut edits) = (Summary::of(stream), Edits::new(Kind::Stream));
+    let new = Summary {
         duration_s: duration_s.unwrap_or(old.duration_s),
         messages_max: messages_max.unwrap_or(old.messages_max),
+        ..old
     };
     if new != old {
         let remembered = stream.ranks(&[MESSAGE]).start..stream.ranks(&[MESSAGE_BY_PRODUCER]).end;
         if !remembered.is_empty() {
             edits.cut(remembered.start, remembered.end - remembered.start);
         }
-        edits.put(&Row::pair(&[PRODUCER_LIMITS], &numbers(&[new.duration_s, new.messages_max])));
+        new.put(&mut edits);
     }
     edits
+}
+
+/// The edits of an XADD that repeats a message.
+pub(super) fn count_duplicate(stream: &Stream<'_>) -> Edits {
+    let (summary, mut edits) = (Summary::of(stream), Edits::new(Kind::Stream));
+    Summary { duplicates: summary.duplicates + 1, ..summary }.put(&mut edits);
+    edits
+}
+
+/// How many fields [`write_info`] adds to XINFO STREAM. A stream that has never had to do with
+/// producers gets none, because older clients fail on unknown fields.
+pub(super) fn info_len(stream: &Stream<'_>) -> usize {
+    if stream.view.get(&[PRODUCER_LIMITS]).is_some() { 6 } else { 0 }
+}
+
+pub(super) fn write_info(stream: &Stream<'_>, out: &mut Encoder<'_>) {
+    let (summary, ranks) = (Summary::of(stream), stream.ranks(&[MESSAGE_BY_PRODUCER]));
+    let (mut producers, mut rank) = (0, ranks.start);
+    while let Some(row) = stream.view.rows_from(rank).next().filter(|_| rank < ranks.end) {
+        let producer = &row.value[8..][..number(row.value, 0) as usize];
+        (producers, rank) =
+            (producers + 1, stream.ranks(&name(MESSAGE_BY_PRODUCER, &[producer])).end);
+    }
+    let fields = [
+        ("idmp-duration", summary.duration_s),
+        ("idmp-maxsize", summary.messages_max),
+        ("pids-tracked", producers),
+        ("iids-tracked", stream.count(&[MESSAGE])),
+        ("iids-added", summary.added),
+        ("iids-duplicates", summary.duplicates),
+    ];
+    for (name, value) in &fields[..info_len(stream)] {
+        out.field(name).integer(*value as i64);
+    }
 }
