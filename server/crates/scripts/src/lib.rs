@@ -24,6 +24,7 @@ mod library;
 mod lua;
 mod msgpack;
 mod pattern;
+mod random;
 mod redis;
 mod strings;
 mod tables;

@@ -11,6 +11,7 @@ use crate::library::{self, Library};
 use crate::lua::{
     self, Event, Fiber, GLOBALS, Progress, RegistryKey, Runtime, SOURCE_LEN_MAX, Stack,
 };
+use crate::random::{self, Generator};
 use crate::redis::{self, Call, sha1_of};
 use crate::values::{self, MEMORY_LIMIT};
 use crate::{base, bits, json, layout, msgpack, strings, tables};
@@ -31,6 +32,8 @@ pub struct LuaVm {
     by_sha1: HashMap<Rc<str>, Script>,
     /// Library functions have negative indices, and scripts positive ones.
     last_function_index: i32,
+    /// Counts the runs, from the seed on.
+    next_run: u64,
 }
 
 /// A handle to a compiled script or function.
@@ -85,6 +88,7 @@ impl LuaVm {
             sources_len: 0,
             by_sha1: HashMap::new(),
             last_function_index: 0,
+            next_run: 0,
         })
     }
 
@@ -92,6 +96,17 @@ impl LuaVm {
     /// long each takes.
     pub fn set_clock(&mut self, clock: fn() -> Duration) {
         self.runtime.set_clock(clock);
+    }
+
+    /// Seeds `math.random` for the scripts that do not do so themselves. Every VM needs another seed.
+    pub fn set_seed(&mut self, seed: u64) {
+        self.next_run = seed;
+    }
+
+    /// The memory of Lua's objects, including garbage.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.runtime.used_bytes()
     }
 
     /// Compiles and caches a script, unless it is already cached.
@@ -202,6 +217,8 @@ impl LuaVm {
         args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<ScriptRun, String> {
         let mut fiber = Fiber::new(&self.runtime, |lua| lua.call(3, 1)).map_err(out_of_memory)?;
+        self.next_run = self.next_run.wrapping_add(1);
+        fiber.context().random.set(Generator::of_run(self.next_run));
         let lua = &mut fiber.stack();
         lua.push_stored(RegistryKey::Functions);
         lua.push_item(1, script.function_index);
@@ -276,6 +293,7 @@ fn build_sandbox(lua: &mut Stack<'_>, version: &str) -> lua::Result<()> {
         lua.store(registry_key);
     }
     base::install(lua);
+    random::install(lua);
     strings::install(lua);
     tables::install(lua);
     // Until the prelude has run, code is compiled with the real globals.

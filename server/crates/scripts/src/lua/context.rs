@@ -14,6 +14,7 @@ use velodrome_protocol::resp::Proto;
 
 use super::{Error, Result};
 use crate::json;
+use crate::random::Generator;
 use crate::redis::Call;
 
 /// Steps in a time slice, which take about a tenth of a millisecond.
@@ -47,6 +48,8 @@ pub(crate) struct Context {
     pub(crate) call: Cell<Call>,
     /// The `cjson` settings, kept here so that they cannot affect other clients' scripts.
     pub(crate) json: Cell<json::Settings>,
+    /// The generator of `math.random`.
+    pub(crate) random: Cell<Generator>,
     /// The source and line of the error that is propagating.
     pub(crate) error_location: Cell<Option<String>>,
     /// The Lua thread on which the script starts.
@@ -73,6 +76,7 @@ impl Context {
             proto: Cell::new(Proto::Resp2),
             call: Cell::default(),
             json: Cell::default(),
+            random: Cell::default(),
             error_location: Cell::new(None),
             thread,
             yielder: Cell::new(ptr::null()),

@@ -103,6 +103,10 @@ impl Runtime {
         runtime
     }
 
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.heap.used_bytes()
+    }
+
     pub(crate) fn set_clock(&self, clock: fn() -> Duration) {
         self.clock.set(Some(clock));
     }
