@@ -48,6 +48,11 @@ impl FieldHints {
         self.hints.len() * HINT_BYTES
     }
 
+    /// The hash of each hint, in the order in which they are due.
+    pub(super) fn hashes(&self) -> impl DoubleEndedIterator<Item = KeyHash> + ExactSizeIterator {
+        self.hints.iter().map(|(_, hash)| *hash)
+    }
+
     /// When the next hint is due.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.hints.first().map(|(due_ms, _)| *due_ms)
@@ -192,7 +197,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The earliest field expiry time among the Redis hashes whose key has this `KeyHash`.
-    fn next_hint_ms(&self, hash: KeyHash) -> Option<u64> {
+    pub(super) fn next_hint_ms(&self, hash: KeyHash) -> Option<u64> {
         self.addresses_of(hash).into_iter().filter_map(|at| self.next_field_ms(at)).min()
     }
 

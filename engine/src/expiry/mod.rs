@@ -6,10 +6,12 @@
 //! its expiry time. Expired items of replica slots are rescheduled until their primary removes
 //! them.
 
+mod estimates;
 mod fields;
 mod replay;
 mod wheel;
 
+pub use estimates::TtlEstimates;
 pub use fields::FIELDS_EXPIRED;
 pub(crate) use fields::FieldHints;
 pub(crate) use replay::ReplayUsage;
