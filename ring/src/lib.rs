@@ -41,6 +41,8 @@ pub mod logs;
 // Cluster-wide function libraries and scripts.
 #[doc(hidden)]
 pub mod programs;
+// Their source, by name.
+mod texts;
 // Cluster-wide definitions of search indexes.
 #[doc(hidden)]
 pub mod indexes;

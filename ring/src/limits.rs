@@ -18,8 +18,8 @@ pub const CORES_MAX: usize = 256;
 /// Maximum total size of all users' names and rules.
 pub const USERS_BYTES_MAX: usize = 1 << 20;
 
-/// The script registry's size limit: maximum total size of the names and sources of all function
-/// libraries and loaded scripts.
+/// The total size of the names and sources of all function libraries, and again of the loaded scripts
+/// that outlive a restart.
 pub const PROGRAMS_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of search indexes.

@@ -1,13 +1,9 @@
 //! The registry of Lua function libraries and scripts. Their source is opaque to this crate.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PROGRAMS_BYTES_MAX;
-
-/// Lua sources, by library name or by script SHA-1.
-pub type Texts = BTreeMap<String, Vec<u8>>;
+pub use crate::texts::Texts;
 
 /// The script registry: all function libraries (FUNCTION LOAD) and cached scripts (SCRIPT LOAD) of
 /// a standalone node or a cluster.
@@ -67,36 +63,29 @@ impl Programs {
     pub fn apply(&mut self, change: ProgramEdit) -> Result<(), String> {
         match change {
             ProgramEdit::Load { libraries, before } => {
-                let existing =
-                    || libraries.keys().filter_map(|name| self.libraries.get_key_value(name));
+                let exists = |(name, _): &(&String, _)| self.libraries.get(name).is_some();
                 if before == Before::Stay
-                    && let Some((name, _)) = existing().next()
+                    && let Some((name, _)) = libraries.iter().find(exists)
                 {
                     return Err(format!("Library '{name}' already exists"));
                 }
-                let removed = if before == Before::Go {
-                    bytes_of(&self.libraries)
-                } else {
-                    bytes_of(existing())
-                };
-                self.check_growth(bytes_of(&libraries), removed)?;
-                if before == Before::Go {
-                    self.libraries.clear();
-                }
-                self.libraries.extend(libraries);
+                let mut next =
+                    if before == Before::Go { Texts::default() } else { self.libraries.clone() };
+                libraries.iter().for_each(|(name, text)| next.insert(name.clone(), text));
+                self.libraries = within_limit(next, "Function libraries")?;
             }
             ProgramEdit::Delete { library } => {
-                self.libraries.remove(&library).ok_or("Library not found")?;
+                if !self.libraries.remove(&library) {
+                    return Err("Library not found".to_owned());
+                }
             }
-            ProgramEdit::DeleteAll => self.libraries.clear(),
+            ProgramEdit::DeleteAll => self.libraries = Texts::default(),
             ProgramEdit::LoadScript { sha1, text } => {
-                self.check_growth(
-                    sha1.len() + text.len(),
-                    bytes_of(self.scripts.get_key_value(&sha1)),
-                )?;
-                self.scripts.insert(sha1, text);
+                let mut next = self.scripts.clone();
+                next.insert(sha1, &text);
+                self.scripts = within_limit(next, "Persistent scripts")?;
             }
-            ProgramEdit::FlushScripts => self.scripts.clear(),
+            ProgramEdit::FlushScripts => self.scripts = Texts::default(),
         }
         Ok(())
     }
@@ -110,9 +99,9 @@ impl Programs {
             ProgramEdit::Load { libraries, .. } => {
                 libraries.iter().all(|(name, text)| self.libraries.get(name) == Some(text))
             }
-            ProgramEdit::Delete { library } => !self.libraries.contains_key(library),
+            ProgramEdit::Delete { library } => self.libraries.get(library).is_none(),
             ProgramEdit::DeleteAll => self.libraries.is_empty(),
-            ProgramEdit::LoadScript { sha1, .. } => self.scripts.contains_key(sha1),
+            ProgramEdit::LoadScript { sha1, .. } => self.scripts.get(sha1).is_some(),
             ProgramEdit::FlushScripts => self.scripts.is_empty(),
         }
     }
@@ -122,27 +111,20 @@ impl Programs {
         let (libraries, before) = (&self.libraries, Before::Go);
         let load = (!libraries.is_empty())
             .then(|| ProgramEdit::Load { libraries: libraries.clone(), before });
-        let keep = |(sha1, text): (&String, &Vec<u8>)| ProgramEdit::LoadScript {
+        let keep = |(sha1, text): (&String, &[u8])| ProgramEdit::LoadScript {
             sha1: sha1.clone(),
-            text: text.clone(),
+            text: text.to_vec(),
         };
         load.into_iter().chain(self.scripts.iter().map(keep))
     }
-
-    fn check_growth(&self, added_bytes: usize, removed_bytes: usize) -> Result<(), String> {
-        let bytes = bytes_of(&self.libraries) + bytes_of(&self.scripts);
-        if bytes + added_bytes - removed_bytes > PROGRAMS_BYTES_MAX.max(bytes) {
-            let max = PROGRAMS_BYTES_MAX >> 20;
-            return Err(format!(
-                "Functions and loaded scripts are limited to {max} MiB in total: delete some"
-            ));
-        }
-        Ok(())
-    }
 }
 
-fn bytes_of<'a>(texts: impl IntoIterator<Item = (&'a String, &'a Vec<u8>)>) -> usize {
-    texts.into_iter().map(|(name, text)| name.len() + text.len()).sum()
+fn within_limit(texts: Texts, kind: &str) -> Result<Texts, String> {
+    let max = PROGRAMS_BYTES_MAX >> 20;
+    match texts.len_bytes() <= PROGRAMS_BYTES_MAX {
+        true => Ok(texts),
+        false => Err(format!("{kind} are limited to {max} MiB in total: delete some")),
+    }
 }
 
 #[cfg(test)]
@@ -166,8 +148,16 @@ mod tests {
             (ProgramEdit::LoadScript { sha1: "5".into(), text: "return 1".into() }, Ok(())),
             (
                 load(&["d"], &"-".repeat(PROGRAMS_BYTES_MAX), Before::Stay),
-                Err("Functions and loaded scripts are limited to 4 MiB in total: delete some"),
+                Err("Function libraries are limited to 4 MiB in total: delete some"),
             ),
+            (
+                ProgramEdit::LoadScript {
+                    sha1: "6".into(),
+                    text: vec![0; PROGRAMS_BYTES_MAX - 10],
+                },
+                Ok(()),
+            ),
+            (load(&["b"], "2", Before::Replaced), Ok(())),
         ] {
             let before = programs.clone();
             assert_eq!(programs.apply(change.clone()), outcome.map_err(str::to_owned));
@@ -181,7 +171,7 @@ mod tests {
         programs.edits().for_each(|change| others.apply(change).unwrap());
         assert_eq!(others, programs);
         let texts: Vec<_> =
-            programs.libraries.iter().map(|(name, text)| (&name[..], &text[..])).collect();
+            programs.libraries.iter().map(|(name, text)| (&name[..], text)).collect();
         assert_eq!(texts, [("a", &b"1"[..]), ("b", b"2")]);
         for change in
             [load(&["z"], "9", Before::Go), ProgramEdit::DeleteAll, ProgramEdit::FlushScripts]

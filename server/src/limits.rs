@@ -106,10 +106,7 @@ pub(crate) const SCRIPT_MS_MAX: u64 = 60_000;
 /// Scripts from EVAL that the node caches for EVALSHA.
 pub(crate) const EVALUATED_SCRIPTS_MAX: usize = 500;
 
-/// Scripts that the node caches in total.
-pub(crate) const LOADED_SCRIPTS_MAX: usize = 10_000;
-
-/// The total size of the cached scripts.
+/// The memory of the scripts from SCRIPT LOAD, and again of those from EVAL.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 
 /// After this many restarts, a transaction locks its whole node and can no longer be too late.
@@ -400,6 +397,9 @@ pub(crate) const SENTINEL_SUBSCRIPTION_BYTES_MAX: usize = 16 << 20;
 /// How often a shard with connections checks for idle and slow ones.
 pub(crate) const TICK_MS: u64 = 100;
 
+/// How often a shard samples its TTLs for INFO, unless it is asked.
+pub(crate) const TTL_ESTIMATE_INTERVAL_MS: u64 = 1000;
+
 /// A connection may have this much unread output for [`OUTPUT_SLOW_MS_MAX`] without reading any of
 /// it.
 pub(crate) const OUTPUT_SLOW_BYTES: usize = 8 << 20;
@@ -481,6 +481,9 @@ pub(crate) const MONITOR_ARG_BYTES_MAX: usize = 64 << 10;
 /// monitors, and unread by a monitor.
 pub(crate) const MONITOR_BYTES_MAX: usize = 1 << 20;
 
+/// A node sends its commands to a monitor on another node until that has not asked for this long.
+pub(crate) const MONITOR_LEASE_MS: u64 = 5 * TICK_MS;
+
 /// How many of a connection's `RESTORE` commands are audited. An import would flood the server log.
 pub(crate) const AUDITED_RESTORES_MAX: usize = 100;
 
@@ -488,8 +491,31 @@ pub(crate) const AUDITED_RESTORES_MAX: usize = 100;
 pub(crate) const DENIALS_PER_TRANSACTION_MAX: usize = 1024;
 
 /// While a shard has this many undelivered bytes in transit to other local shards, PUBLISH by its
-/// clients waits, and messages from other nodes are not relayed.
+/// clients waits, and messages from other nodes are not acknowledged.
 pub(crate) const PUBLISHED_BYTES_MAX: usize = 16 << 20;
+/// Messages that cannot wait, such as keyspace notifications, are lost beyond this many bytes: in
+/// transit to local shards, on their way to a linked node, or in one transaction.
+pub(crate) const MESSAGES_QUEUED_BYTES_MAX: usize = 4 * PUBLISHED_BYTES_MAX;
+/// While another node has not acknowledged this much of a shard's messages, its publishers wait.
+pub(crate) const MESSAGES_UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
+/// Messages are acknowledged at the next tick, or once there are this many bytes of them.
+pub(crate) const MESSAGES_ACKNOWLEDGED_BYTES: usize = MESSAGES_UNACKNOWLEDGED_BYTES_MAX / 16;
+/// A message with a text of at least this length is not copied for each subscriber.
+pub(crate) const SHARED_MESSAGE_BYTES_MIN: usize = 8 << 10;
+/// The most that such a message counts in a queue.
+pub(crate) const MESSAGE_WEIGHT_BYTES_MAX: usize = 1 << 20;
+/// Subscribers stay connected for this long after the link to another node has broken.
+pub(crate) const MESSAGES_BRIDGED_MS: u64 = 5_000;
+/// How long a shard keeps its messages for a node without a link.
+pub(crate) const MESSAGES_KEPT_MS: u64 = 10_000;
+const _: () = assert!(MESSAGES_KEPT_MS > MESSAGES_BRIDGED_MS + LINK_SILENCE_MS_MAX);
+
+/// How long SUBSCRIBE, MONITOR and CLIENT TRACKING wait for other nodes to learn of them.
+pub(crate) const BARRIER_MS_MAX: u64 = 250;
+/// How long blocked clients wait behind an earlier one that was woken on another node.
+pub(crate) const WOKEN_WAIT_MS_MAX: u64 = 250;
+/// How long CLIENT LIST and its relatives wait for another node.
+pub(crate) const CLIENTS_WAIT_MS_MAX: u64 = 1_000;
 
 /// Invalidations that may be queued for one shard; beyond that, its clients flush their whole
 /// caches.

@@ -76,7 +76,11 @@ fn start() -> Result<(), Failure> {
 /// Reads the users and certificates, as a start would.
 fn check_files(config: &Config) -> Result<(), String> {
     Certificates::default().configure(config)?;
-    let users = LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?;
+    let users = LatestUsers::load(
+        config.requirepass.as_deref(),
+        config.acl_file.clone(),
+        config.grants_channels(),
+    )?;
     let has_password = users.get().anonymous_user().is_none();
     rules::exposed_without_password(&config.bind, has_password, config.insecure).map_or(Ok(()), Err)
 }

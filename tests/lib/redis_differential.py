@@ -5,6 +5,7 @@ reset connections, so it is reproducible.
 """
 
 import pathlib
+import re
 import shlex
 from decimal import Decimal, InvalidOperation
 
@@ -36,6 +37,11 @@ CALL_SCRIPT = "return redis.pcall(unpack(ARGV))"
 # SORT of Redis 7.0 fails while errno is ERANGE, as after parsing any out-of-range number. This only clears errno.
 CLEAR_ERRNO = ("ZADD", "none", "XX", 1, "none")
 SHRINK_ATTEMPTS_MAX = 400
+
+
+def in_words_of_redis(reply):
+    """A command that MULTI refuses has Valkey's error, and Redis's in parentheses."""
+    return re.sub(rb"^-ERR Command '(?:multi|watch)' not allowed inside a transaction \((.*)\)", rb"-\1", reply)
 
 
 def name_of(words):
@@ -208,7 +214,7 @@ class Comparison:
         elif sent in ("multi", "discard", "reset") and expected.startswith(b"+"):
             queued.clear()
         array = b"*%d\r\n" % len(queued)
-        if found == expected:
+        if in_words_of_redis(found) == expected:
             verdicts = []
         elif sent == "exec" and found.startswith(array) and expected.startswith(array):
             within = zip(queued, parsed(found), parsed(expected))

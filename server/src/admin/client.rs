@@ -44,7 +44,7 @@ pub(crate) fn run_on_connection(
         ClientCommand::Caching { yes } => {
             tracking::choose_caching(session.tracking_mut().as_deref_mut(), *yes, out)
         }
-        ClientCommand::TrackingInfo => tracking::info(session.tracking(), out),
+        ClientCommand::TrackingInfo => tracking::info(session.tracking(), redirect(session), out),
         ClientCommand::GetRedir => out.integer(redirect(session)),
         _ => match configure(session, command) {
             Ok(()) => out.ok(),

@@ -35,6 +35,14 @@ pub(crate) fn observe_command(session: &mut Session, spec: &Spec) {
     }
 }
 
+/// Notes what an INFO reveals that is refused, for example because its user may not run it.
+#[cold]
+pub(crate) fn observe_refusal(session: &mut Session, spec: Option<&Spec>, args: Args<'_>) {
+    if spec.is_some_and(|spec| spec.full_name == "info") {
+        observe_info(session, args.slice(1));
+    }
+}
+
 /// Notes what the sections of INFO reveal about the client.
 pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
     let is_probe = |section: &[u8]| {
@@ -132,6 +140,10 @@ mod tests {
             ("INFO", [OFF, ON, ON]),
             ("CLIENT SETINFO LIB-NAME any;INFO", [OFF, OFF, ON]),
             ("INFO Server;CLUSTER NODES", [NONE, NONE, "myself"]),
+            (
+                "ACL SETUSER app on nopass +@all -info;AUTH app any;INFO server;CLUSTER NODES",
+                [NONE, NONE, "myself"],
+            ),
             ("INFO cluster;CLUSTER SLOTS", [NONE, NONE, SLOTS]),
             ("HELLO 3;CLIENT TRACKING ON OPTIN;CLUSTER SLOTS", [NONE, SLOTS, SLOTS]),
             ("CLIENT SETINFO LIB-NAME valkey(mine);CLUSTER SHARDS", [NONE, SLOTS, SLOTS]),

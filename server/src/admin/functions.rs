@@ -23,7 +23,7 @@ pub(super) fn function(shard: &Shard, command: &FunctionCommand<'_>, out: &mut E
         },
         FunctionCommand::Dump => {
             let store = shard.env.node_state.script_store.get();
-            out.bulk(&dump_functions(store.libraries.values().map(|text| &text[..])));
+            out.bulk(&dump_functions(store.libraries.iter().map(|(_, text)| text)));
         }
         _ => unreachable!("`change_of` takes {command:?}"),
     }
@@ -54,7 +54,7 @@ pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, tex
     // FLUSH.
     let is_first_shard = shard.env.routes.local_shards().first() == Some(&shard.env.id)
         && is_local_client(caller.client);
-    if is_first_shard && !shard.env.node_state.script_store.get().scripts.contains_key(sha1) {
+    if is_first_shard && shard.env.node_state.script_store.get().scripts.get(sha1).is_none() {
         let change = ProgramEdit::LoadScript { sha1: sha1.to_owned(), text: text.to_vec() };
         let operation = Operation::ChangeScripts(change, SimpleReply::Ok);
         shard.worker.operations_mut().push((None, operation));
@@ -85,7 +85,7 @@ fn function_change_of(
             let existing = &node_state.script_store.get().libraries;
             let checks_locally = before == Before::Stay && !config.is_clustered();
             if let Some(name) =
-                names.iter().find(|name| checks_locally && existing.contains_key(*name))
+                names.iter().find(|name| checks_locally && existing.get(name).is_some())
             {
                 // Redis puts the name in quotes only for LOAD.
                 return Err(format!("ERR Library {name} already exists"));
@@ -123,7 +123,7 @@ fn load(
     let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
     let functions = host.functions()?;
     // A duplicate library name is reported by the script store or the cluster instead.
-    let is_new = |name| !functions.loaded().libraries.contains_key(name);
+    let is_new = |name: &String| functions.loaded().libraries.get(name).is_none();
     if (before != Before::Stay || names.iter().all(is_new))
         && let Some(name) = functions.conflict(&added, before == Before::Go)
     {
@@ -156,7 +156,9 @@ fn list(functions: &Functions, pattern: Option<&[u8]>, with_code: bool, out: &mu
             function.flags.iter().for_each(|flag| out.simple(flag));
         }
         if with_code {
-            out.field("library_code").bulk(&functions.loaded().libraries[&library.name]);
+            out.field("library_code").bulk(
+                functions.loaded().libraries.get(&library.name).expect("it was loaded from there"),
+            );
         }
     }
 }

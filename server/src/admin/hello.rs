@@ -88,7 +88,8 @@ pub(crate) fn hello(
     session.options_mut().proto = hello.version.unwrap_or(session.proto());
     out.set_proto(session.proto());
     let is_sentinel = session.profile().is_on_sentinel_port;
-    out.map(if is_sentinel { 6 } else { 7 });
+    let zone = shard.env.config.zone.as_deref();
+    out.map(6 + usize::from(!is_sentinel) + usize::from(zone.is_some()));
     // redis-py enables some features only for servers of this name. INFO identifies Velodrome.
     out.field("server").bulk_str("redis");
     out.field("version").bulk_str(REDIS_VERSION);
@@ -100,6 +101,9 @@ pub(crate) fn hello(
         out.field("role").bulk_str(if is_replica { "replica" } else { "master" });
     }
     write_modules(out.field("modules"));
+    if let Some(zone) = zone {
+        out.field("availability_zone").bulk_str(zone);
+    }
 }
 
 /// The names and versions of the Redis modules that clients look for, whose commands are built in.

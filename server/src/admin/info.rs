@@ -93,6 +93,7 @@ pub(crate) fn info<'a>(
         shard,
         db,
         is_cluster_enabled,
+        is_for_exporter,
         sentinel,
         process: LazyCell::new(Process::read),
         shards: &shards,

@@ -98,7 +98,8 @@ pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>
     // This call has been counted, but has no duration yet.
     let is_this_call =
         |it: &CommandStats| it.calls == 1 && it.spec.full_name == "latency|histogram";
-    let commands: Vec<CommandStats> = commands.filter(|it| !is_this_call(it)).collect();
+    let commands: Vec<CommandStats> =
+        commands.filter(|it| shard.env.config.latency_tracking && !is_this_call(it)).collect();
     out.map(commands.len());
     for CommandStats { spec, calls, executed, .. } in commands {
         out.field(spec.full_name).map(2);

@@ -43,7 +43,7 @@ use crate::shard::host::NO_SCRIPT;
 
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
 pub(crate) use cluster_settings::{adopt_settings, configure_cluster};
-pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info};
+pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info, observe_refusal};
 pub(crate) use functions::change_of;
 pub(crate) use info::info;
 pub(crate) use latency::histograms;
@@ -96,7 +96,7 @@ pub(crate) fn run_on_connection(
         Command::Acl(command) => acl::acl(shard, session, command, out),
         Command::Reset => {
             shard.worker.end_monitoring(&shard.env, session);
-            shard.worker.forget_subscriptions(&shard.env, session);
+            shard.worker.forget_subscriptions(&mut shard.env, session);
             shard.worker.end_tracking(&mut shard.env, session);
             session.reset();
             session.log_in(shard.worker.first_user(session.profile()));

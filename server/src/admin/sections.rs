@@ -32,6 +32,8 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) db: u8,
     /// Whether the client is to find a Redis Cluster.
     pub(crate) is_cluster_enabled: bool,
+    /// The client has asked as metrics exporters do.
+    pub(crate) is_for_exporter: bool,
     /// `None` if the client is not at hand.
     pub(crate) sentinel: Option<&'a SentinelView<'a>>,
     /// Reading it takes longer than writing most sections.
@@ -117,6 +119,7 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     field(text, "config_file", &node_state.config_file);
     field(text, "io_threads_active", u8::from(context.shards.len() > 1));
     field(text, "shards", context.shards.len());
+    field(text, "availability_zone", context.shard.env.config.zone.as_deref().unwrap_or_default());
     if let Some(expires_s) = node_state.certificates.expires_s() {
         field(text, "tls_certificate_expires", expires_s);
     }
@@ -174,6 +177,17 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
     field(text, "mem_not_counted_for_evict", sum.client_bytes);
+    let (scripts_bytes, libraries_bytes) =
+        (node_state.scripts.len_bytes(), node_state.script_store.get().libraries.len_bytes());
+    // Scripts and functions share an interpreter.
+    let eval_bytes = sum.lua_bytes.saturating_sub(sum.lua_functions_bytes);
+    bytes(text, "used_memory_lua", eval_bytes);
+    field(text, "used_memory_vm_eval", eval_bytes);
+    field(text, "used_memory_vm_functions", sum.lua_functions_bytes);
+    bytes(text, "used_memory_vm_total", sum.lua_bytes);
+    field(text, "used_memory_scripts_eval", scripts_bytes);
+    field(text, "used_memory_functions", libraries_bytes);
+    bytes(text, "used_memory_scripts", (scripts_bytes + libraries_bytes) as u64);
     field(text, "number_of_cached_scripts", node_state.scripts.count());
     let functions = context.shard.worker.host().functions().ok();
     field(text, "number_of_functions", functions.as_ref().map_or(0, |it| it.count()));
@@ -272,6 +286,7 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "evicted_queues", sum.evicted_queues);
     field(text, "queue_reads", sum.queue_reads);
     field(text, "evicted_clients", sum.evicted_clients);
+    field(text, "pubsub_loss_disconnections", sum.lost_subscribers);
     let closed = &context.shard.env.node_state.client_usage.output_limit_disconnections;
     field(text, "client_output_buffer_limit_disconnections", closed.load(Ordering::Relaxed));
     field(text, "keyspace_hits", sum.hits);
@@ -348,10 +363,7 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
         field(text, "primary_port", primary.resp_port);
     }
     // Redisson waits for this many, so a sick replica counts as little as a dead one.
-    let (topology, vitals) = (env.node_state.topology(&env.config), env.node_state.vitals());
-    let sick = topology.replicas().iter().filter(|it| it.is_up() && vitals.is_sick(it.info.member));
-    let replicas =
-        if is_replica { 0 } else { topology.replicas_min().saturating_sub(sick.count()) };
+    let replicas = if is_replica { 0 } else { env.node_state.live_replicas() };
     field(text, "connected_slaves", replicas);
     for (name, value) in context.sentinel.into_iter().flat_map(SentinelView::replication_fields) {
         field(text, &name, value);
@@ -415,7 +427,7 @@ pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
     for CommandStats { spec, calls, executed, total, .. } in context.commands() {
-        if *calls == 0 || executed.calls() == 0 {
+        if *calls == 0 || executed.calls() == 0 || !context.shard.env.config.latency_tracking {
             continue;
         }
         // Redis's field is execution time only; `total_` includes queueing.
@@ -441,12 +453,20 @@ pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
-    let counts = context.key_counts.keys.iter().zip(context.key_counts.expires);
-    for (db, (keys, expires)) in counts.enumerate().filter(|(_, (keys, _))| **keys > 0) {
-        let value = format_args!("keys={keys},expires={expires},avg_ttl=0").to_string();
+    let KeyCounts { keys, expires, ttl_sum_ms, hashes_with_field_ttl } = context.key_counts;
+    for db in (0..keys.len()).filter(|db| keys[*db] > 0) {
+        let (keys, expires, hashes) = (keys[db], expires[db], hashes_with_field_ttl[db]);
+        let mut value =
+            format!("keys={keys},expires={expires},avg_ttl={}", ttl_sum_ms[db] / expires.max(1));
+        // Redis's name, and Valkey's. Most exporters reject a fifth field, and old ones a fourth.
+        match context.is_for_exporter {
+            true if hashes == 0 => {}
+            true => value += &format!(",subexpiry={hashes}"),
+            false => value += &format!(",subexpiry={hashes},keys_with_volatile_items={hashes}"),
+        }
         field(text, &format!("db{db}"), value);
     }
-    // Exporters reject a `db` line with more fields, and some tools take any line for a database.
+    // Some tools take any line of this section for a database.
     let kept_databases = context.shard.env.config.keep_databases;
     if kept_databases.is_empty() && context.shard.env.config.colocate_databases.is_empty() {
         return;

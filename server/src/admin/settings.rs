@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
-use velodrome_config::{Config, MemoryLimit, redis_names};
+use velodrome_config::{Config, MemoryLimit, redis_names, rules};
 use velodrome_control::Operation;
 use velodrome_engine::Policy;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
@@ -59,12 +59,24 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
     let applied = changed_config(shard, pairs).and_then(|config| {
         let certificates = &shard.env.node_state.certificates;
         certificates.configure(&config).map_err(|it| failure("tls-cert-file", it))?;
-        apply(shard, config)
+        listen(shard, &config)?;
+        apply(shard, config).inspect_err(|_| _ = listen(shard, &shard.env.config))
     });
     match applied {
         Ok(()) => out.ok(),
         Err(reason) => out.error(&reason),
     }
+}
+
+/// Listens on the addresses of `bind`. The first shard does so for all.
+fn listen(shard: &Shard, config: &Config) -> Result<(), String> {
+    let (node_state, mailboxes) = (&shard.env.node_state, &shard.env.mailboxes);
+    let configs = (&node_state.startup_config, config);
+    node_state
+        .added_addresses
+        .lock()
+        .configure(configs, mailboxes)
+        .map_err(|it| failure("bind", it))
 }
 
 /// The configuration that CONFIG SET asks for, or its error reply.
@@ -94,6 +106,13 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
     if config.max_memory != before.max_memory {
         check_memory_limit(shard, config).map_err(|reason| failure("maxmemory", reason))?;
     }
+    let has_password = node_state.users.get().anonymous_user().is_none();
+    if config.bind != before.bind
+        && let Some(reason) =
+            rules::exposed_without_password(&config.bind, has_password, config.insecure)
+    {
+        return Err(failure("bind", reason));
+    }
     if config.appendonly && !before.appendonly && node_state.aof.is_none() {
         let reason = "this node cannot enable the append-only log now: start it with --data-dir \
                       and --appendonly";
@@ -118,7 +137,7 @@ fn check_memory_limit(shard: &Shard, config: &Config) -> Result<(), String> {
     let bytes = memory_bytes_max(shard, config);
     let bytes_min = shard.env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN;
     let is_like_redis = !config.is_clustered() && !config.spares_queues();
-    if bytes >= bytes_min || config.eviction == Policy::NoEviction || is_like_redis {
+    if bytes >= bytes_min || policy_of(config) == Policy::NoEviction || is_like_redis {
         return Ok(());
     }
     Err(format!(
@@ -126,6 +145,14 @@ fn check_memory_limit(shard: &Shard, config: &Config) -> Result<(), String> {
          its unit, as in 512mb",
         bytes_min >> 20
     ))
+}
+
+/// `maxmemory 1` is how a Redis with its default policy is made to refuse all writes.
+fn policy_of(config: &Config) -> Policy {
+    let refuses_writes = config.max_memory == MemoryLimit::Bytes(1)
+        && config.spares_queues()
+        && !config.is_clustered();
+    if refuses_writes { Policy::NoEviction } else { config.eviction }
 }
 
 /// Applies a configuration completely or not at all.
@@ -152,7 +179,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     if max_memory_changed {
         shard.store.renew_overdraft();
     }
-    shard.store.engine_mut().set_policy(config.eviction);
+    shard.store.engine_mut().set_policy(policy_of(&config));
     shard.store.engine_mut().set_compression(config.compression());
     shard.store.engine_mut().set_dictionary_mode(config.dictionary_mode());
     node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
@@ -170,6 +197,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     node_state.set_config(&config);
     shard.env.config = config;
     shard.env.choose_timing();
+    shard.env.count_live_replicas();
     shard.store.configure_packed(&shard.env);
     let memory = max_memory_changed.then_some(memory_bytes);
     let items = max_items_changed.then_some(shard.env.config.max_items);

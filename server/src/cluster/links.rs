@@ -23,7 +23,6 @@ use crate::cluster::lane::BulkLane;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{CHUNK_BYTES, LINK_CORK_BYTES_MAX, LINK_CORK_TURNS_MAX, LINK_CORK_US_MAX};
 use crate::mail::batch::MessageBatch;
-use crate::pubsub::interest::Interest;
 use crate::session::wire::Wire;
 
 pub(crate) const HEADER_LEN: usize = 8;
@@ -88,7 +87,8 @@ pub(crate) struct Link {
     pub(crate) is_full: bool,
     /// For how many turns its output has been corked.
     pub(crate) corked_turns: u8,
-    pub(crate) interest: Interest,
+    /// The peer knows the messages from [`Message::Messages`](crate::mail::batch::Message::Messages) on.
+    pub(crate) shares_clients: bool,
     pub(crate) callers: Callers,
 }
 

@@ -31,7 +31,9 @@ use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
 use crate::mail::waiting::Waited;
-use crate::pubsub::Publication;
+use crate::pubsub::counts::{CountChange, CountUpdate};
+use crate::pubsub::streams::MessageRun;
+use crate::pubsub::{Loss, Publication};
 use crate::tracking::{Invalidation, SharedBytes};
 
 /// Placeholder slot of a request without a key. No decision may depend on it.
@@ -78,7 +80,7 @@ impl Ticket {
 /// The client state that another shard needs to execute the client's command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Caller {
-    /// The client's id, unique within the node.
+    /// The client's id.
     pub(crate) client: u64,
     pub(crate) proto: Proto,
     pub(crate) db: u8,
@@ -227,7 +229,8 @@ pub(crate) enum Message {
     MemoryShortage {
         bytes: u64,
     },
-    /// A pub/sub message. `count` is set if the sender is counting receivers.
+    /// A pub/sub message from a shard of this node, or from a node of the previous release. `count` is
+    /// set if the sender is counting receivers.
     Publish {
         publication: Publication,
         #[serde(skip)]
@@ -239,7 +242,7 @@ pub(crate) enum Message {
     StopTracking {
         client: u64,
     },
-    /// The prefixes that clients of the sending shard track in broadcast mode.
+    /// [`Message::Prefixes`] in the previous release.
     TrackPrefixes(Vec<SharedBytes>),
     /// The sending node's clock. It precedes any expiry time on the link.
     Clock {
@@ -285,11 +288,11 @@ pub(crate) enum Message {
     Probe {
         transaction: TransactionId,
     },
-    /// Asks whether the receiver's node has subscribers. Only a node without any replies.
+    /// From the previous release, which sends all its messages to a node that does not reply.
     HasSubscribers {
         asked_ms: u64,
     },
-    /// Reply to [`Message::HasSubscribers`].
+    /// Its reply, which this release neither sends nor receives.
     NoSubscribers {
         asked_ms: u64,
     },
@@ -324,6 +327,51 @@ pub(crate) enum Message {
     },
     /// Reads keys of any shards of the receiver's node without locks.
     Read(Read),
+    /// Pub/sub messages from another node.
+    Messages(MessageRun),
+    /// Reply to [`Message::Messages`]: all below this number have arrived.
+    MessagesTaken {
+        next: u64,
+    },
+    /// The sender may have discarded messages and subscriber counts of the receiver.
+    RepeatMessages,
+    /// The subscribers on the sender's node.
+    SubscriberCounts(CountUpdate),
+    /// Asks for the version of the receiver's subscriber counts.
+    AskCountsVersion {
+        asked_ms: u64,
+    },
+    /// Reply to [`Message::AskCountsVersion`], for shard 0 of the asking node.
+    CountsVersion {
+        asked_ms: u64,
+        version: u64,
+    },
+    /// Asks for a reply once the receiver has processed the sender's earlier messages.
+    Barrier(u64),
+    /// Reply to [`Message::Barrier`].
+    BarrierPassed(u64),
+    /// The prefixes that clients of the sending shard track in broadcast mode. With `is_late`, they may
+    /// have cached keys whose changes the receiver has not reported.
+    Prefixes {
+        prefixes: Vec<SharedBytes>,
+        is_late: bool,
+    },
+    /// The sending shard has clients that run MONITOR for the whole cluster.
+    Monitoring,
+    /// Output for clients that run MONITOR.
+    Monitor(String),
+    /// An invalidation that client `from` redirects to client `to`. `None` invalidates all keys, and
+    /// an empty list only announces the redirection.
+    RedirectInvalidation {
+        from: u64,
+        to: u64,
+        keys: Option<Vec<SharedBytes>>,
+    },
+    /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
+    RedirectBroken {
+        from: u64,
+        to: u64,
+    },
     // Add new inter-node messages here (see `server/crates/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
@@ -369,28 +417,23 @@ pub(crate) enum Message {
         reply_index: u32,
         reply: Reply,
     },
-    /// Output for clients that run MONITOR.
+    /// For shard 0: the sender's subscriptions have changed. The reply leaves once other nodes know.
     #[serde(skip)]
-    Monitor(String),
+    SubscriptionsChanged {
+        changes: Vec<CountChange>,
+        reply: Option<(Ticket, Vec<u8>)>,
+    },
+    /// The clients that have subscribed by this time may have missed messages.
+    #[serde(skip)]
+    MessagesLost {
+        until_ms: u64,
+        loss: Loss,
+    },
     /// Reply to [`Message::Publish`]: the number of subscribers that received it.
     #[serde(skip)]
     Published {
         number: u32,
         receivers: u32,
-    },
-    /// An invalidation that client `from` redirects to client `to`. A `key` of `None` invalidates
-    /// all keys.
-    #[serde(skip)]
-    RedirectInvalidation {
-        from: u64,
-        to: u64,
-        keys: Option<Vec<Arc<[u8]>>>,
-    },
-    /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
-    #[serde(skip)]
-    RedirectBroken {
-        from: u64,
-        to: u64,
     },
     /// An accepted socket that the receiving shard will serve.
     #[serde(skip)]
@@ -528,6 +571,8 @@ impl Message {
                 | Self::Release { .. }
                 | Self::Publish { .. }
                 | Self::Published { .. }
+                | Self::SubscriptionsChanged { .. }
+                | Self::MessagesLost { .. }
                 | Self::Invalidate(_)
                 | Self::Records(_)
                 | Self::Adopt { .. }

@@ -6,12 +6,15 @@ use std::sync::mpsc::Sender;
 use velodrome_protocol::resp::SimpleReply;
 
 use crate::mail::batch::Ticket;
+use crate::mail::listener_kind::ListenerKind;
 
 /// An event from another thread.
 #[derive(Debug)]
 pub(crate) enum ShardEvent {
     /// From the control thread.
     Control(velodrome_control::ControlEvent),
+    /// A new connection to an address that CONFIG SET has added.
+    Accepted(OwnedFd, ListenerKind),
     /// A new connection from the HTTP thread or an export, which speak RESP on it.
     Client(OwnedFd),
     /// The same for the import of Redis's files, which may run commands while the node is loading.

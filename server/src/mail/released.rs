@@ -14,9 +14,9 @@ use super::batch::{BatchEntry, Message, MessageBatch, OpKind};
 const RELEASED: &str = include_str!("released.txt");
 
 fn check<T: Serialize + for<'a> Deserialize<'a> + Debug>(name: &str) -> usize {
-    // That field is never encoded.
+    // Those fields are never encoded.
     check::check(RELEASED, name, |value: &T| {
-        format!("{value:?}").replace(", confirmation: None", "")
+        format!("{value:?}").replace(", confirmation: None, shared: None", "")
     })
 }
 

@@ -25,7 +25,7 @@ use crate::tracking::Invalidation;
 
 /// The low bits of a client id. The bits above them are 0 for local clients and contain the
 /// sender's address for remote ones.
-const CLIENT_BITS: u32 = 48;
+pub(crate) const CLIENT_BITS: u32 = 48;
 const _: () = assert!(CORES_MAX <= 1 << u8::BITS, "a core travels as one byte");
 
 /// Matches the messages that never leave their node.
@@ -44,10 +44,9 @@ macro_rules! never_sent {
             | Message::Claim { .. }
             | Message::Release { .. }
             | Message::LongReply { .. }
-            | Message::Monitor(_)
+            | Message::SubscriptionsChanged { .. }
+            | Message::MessagesLost { .. }
             | Message::Published { .. }
-            | Message::RedirectInvalidation { .. }
-            | Message::RedirectBroken { .. }
             | Message::Adopt { .. }
             | Message::Routes(_)
             | Message::Remote { .. }
@@ -55,6 +54,29 @@ macro_rules! never_sent {
             | Message::QuotaRequest(_)
             | Message::QuotaGrant(_)
             | Message::MemoryRequest
+    };
+}
+
+/// Matches the messages about subscribers, monitors and tracking clients that need no translation.
+macro_rules! about_listeners {
+    () => {
+        Message::Publish { .. }
+            | Message::Messages(_)
+            | Message::MessagesTaken { .. }
+            | Message::RepeatMessages
+            | Message::HasSubscribers { .. }
+            | Message::NoSubscribers { .. }
+            | Message::SubscriberCounts(_)
+            | Message::AskCountsVersion { .. }
+            | Message::CountsVersion { .. }
+            | Message::Barrier(_)
+            | Message::BarrierPassed(_)
+            | Message::TrackPrefixes(_)
+            | Message::Prefixes { .. }
+            | Message::Monitoring
+            | Message::Monitor(_)
+            | Message::RedirectInvalidation { .. }
+            | Message::RedirectBroken { .. }
     };
 }
 
@@ -195,10 +217,8 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
         Message::Run { .. }
         | Message::Unwatch { .. }
         | Message::MemoryShortage { .. }
-        | Message::Publish { .. }
         | Message::Invalidate { .. }
         | Message::StopTracking { .. }
-        | Message::TrackPrefixes { .. }
         | Message::Clock { .. }
         | Message::LeaseRequest { .. }
         | Message::LeaseGrant { .. }
@@ -211,8 +231,6 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
         | Message::Commit { .. }
         | Message::Finish { .. }
         | Message::Probe { .. }
-        | Message::HasSubscribers { .. }
-        | Message::NoSubscribers { .. }
         | Message::Referral { .. }
         | Message::Script { .. }
         | Message::Client { .. }
@@ -223,6 +241,7 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
         | Message::Fsync { .. }
         | Message::Fsynced { .. }
         | Message::Read { .. }
+        | about_listeners!()
         | never_sent!() => {}
     }
     for op in operations_of(message).into_iter().flat_map(|batch| &mut batch.ops) {
@@ -293,8 +312,6 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         }
         // These have no ids, or ones that only their sender interprets.
         Message::MemoryShortage { .. }
-        | Message::Publish { .. }
-        | Message::TrackPrefixes(_)
         | Message::Clock { .. }
         | Message::LeaseRequest { .. }
         | Message::LeaseGrant(_)
@@ -303,15 +320,14 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         | Message::KeyReady { .. }
         | Message::Slice(_)
         | Message::Commit(_)
-        | Message::HasSubscribers { .. }
-        | Message::NoSubscribers { .. }
         | Message::Referral { .. }
         | Message::Script { .. }
         | Message::Cores(_)
         | Message::Fsync { .. }
         | Message::Fsynced { .. }
         | Message::Accesses(_)
-        | Message::Thresholds(_) => {}
+        | Message::Thresholds(_)
+        | about_listeners!() => {}
         never_sent!() => return false,
     }
     true
@@ -369,12 +385,12 @@ fn validate_caller(caller: &mut Caller, from: u16) -> bool {
 }
 
 /// Maps the id of a remote client into a range that cannot collide with local ids.
-fn remote_client_id(client: u64, from: u16) -> u64 {
+pub(crate) fn remote_client_id(client: u64, from: u16) -> u64 {
     local_client_id(client) | u64::from(from) << CLIENT_BITS
 }
 
 /// The id that a client has on its own node.
-fn local_client_id(client: u64) -> u64 {
+pub(crate) fn local_client_id(client: u64) -> u64 {
     client & ((1 << CLIENT_BITS) - 1)
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Routes {
     run_starts: Vec<u16>,
     /// The members, then the departed incarnations from the latest to the earliest.
     peers: Vec<Peer>,
+    /// How many of them are members.
+    member_count: usize,
     end: u16,
     /// The addresses of the local shards.
     local_shards: Vec<u16>,
@@ -83,6 +85,7 @@ impl Routes {
             run_starts: run_starts(&addresses, 1),
             addresses,
             peers: Vec::new(),
+            member_count: 0,
             end: shards,
             local_shards: (0..shards).collect(),
             all_shards: (0..shards).collect(),
@@ -165,6 +168,7 @@ impl Routes {
             addresses,
             run_starts,
             peers,
+            member_count: members,
             end,
             local_shards,
             all_shards,
@@ -297,6 +301,16 @@ impl Routes {
     /// The other members, then recently departed incarnations.
     pub(crate) fn peers(&self) -> &[Peer] {
         &self.peers
+    }
+
+    /// The other members, including those that are down.
+    pub(crate) fn members(&self) -> &[Peer] {
+        &self.peers[..self.member_count]
+    }
+
+    /// Whether a peer is a member that is not down.
+    pub(crate) fn is_up(&self, peer: &Peer) -> bool {
+        self.all_shards.contains(&peer.addresses.start)
     }
 
     /// The peer that owns this address.

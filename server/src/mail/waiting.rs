@@ -28,8 +28,9 @@ pub(crate) enum Reason {
     LargeWrites,
     /// No reachable node serves its keys. New routes or links end it, or the node's retry timeout.
     Primary,
-    /// It is a subscription, and other nodes have stopped sending their messages here for a while.
-    Publishers,
+    /// It is a `PUBLISH`, and another node is behind with this shard's messages. Its acknowledgement
+    /// ends the wait, or the loss of its link.
+    Messages,
 }
 
 /// How long one request has waited for stores.

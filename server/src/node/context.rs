@@ -75,6 +75,9 @@ impl NodeContext {
         node_state.run_id = new_secret(RUN_ID_LEN)?;
         node_state.node_id = crate::cluster::long_id(node);
         (node_state.node, node_state.name) = (node, node_id);
+        if config.is_clustered() {
+            node_state.spread_client_ids(random_u64()?);
+        }
         node_state.resp_port = config.resp_port;
         node_state.config_file = config_file;
         node_state.machine_memory_bytes = machine_bytes;
@@ -89,8 +92,12 @@ impl NodeContext {
         node_state.memory_bytes_max = memory_bytes_max.into();
         node_state.set_config(&config);
         node_state.startup_config.clone_from(&config);
-        node_state.users =
-            LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
+        node_state.users = LatestUsers::load(
+            config.requirepass.as_deref(),
+            config.acl_file.clone(),
+            config.grants_channels(),
+        )?
+        .into();
         node_state.script_store = Registry::load(config.data_dir.as_deref())?.into();
         node_state.indexes = Registry::load(config.data_dir.as_deref())?.into();
         node_state.last_backup = LastBackup::load(config.data_dir.as_deref()).into();

@@ -216,6 +216,9 @@ impl<W: Wire> Turn<W> {
             self.stop_at_ns = Some(mono_ns() + DRAIN_MS_MAX * 1_000_000);
             self.wire.stop_listening();
             self.shard.worker.stop(&mut self.wire);
+            self.shard.env.streams.end();
+            // The next turn tells the other nodes.
+            self.has_pending_maintenance = true;
         }
         // Links stay open until the thread exits. A transaction continues even if its client has
         // disconnected.
@@ -223,6 +226,7 @@ impl<W: Wire> Turn<W> {
         let is_drained = self.shard.worker.clients().count == 0
             && clients == 0
             && self.shard.worker.transactions().len() == 0
+            && self.shard.env.has_flushed_messages()
             && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {
             self.mailboxes.drained();
@@ -358,16 +362,21 @@ impl<W: Wire> Turn<W> {
                     admin::adopt_settings(&mut self.shard, &cluster);
                     drop(receipt);
                 }
-                ShardEvent::Control(ControlEvent::Link { peer, link, socket, session }) => {
-                    match self.wire.adopt(socket, session.map(|session| *session)) {
-                        Ok(conn) => self.shard.linked(conn, peer, link),
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot register a connection to another node");
-                            let lost = ControlRequest::LinkLost { peer, link };
-                            self.shard.env.control_requests.push(lost);
-                        }
+                ShardEvent::Control(ControlEvent::Link {
+                    peer,
+                    link,
+                    socket,
+                    shares_clients,
+                    session,
+                }) => match self.wire.adopt(socket, session.map(|session| *session)) {
+                    Ok(conn) => self.shard.linked(conn, (peer, shares_clients), link),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot register a connection to another node");
+                        let lost = ControlRequest::LinkLost { peer, link };
+                        self.shard.env.control_requests.push(lost);
                     }
-                }
+                },
+                ShardEvent::Accepted(socket, listener) => self.accepted(socket, listener.number()),
                 ShardEvent::Client(socket) => self.adopt_from_thread(socket, false),
                 ShardEvent::Importer(socket) => self.adopt_from_thread(socket, true),
                 ShardEvent::Export { ticket, client, part } => {

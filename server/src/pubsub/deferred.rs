@@ -50,7 +50,7 @@ impl DeferredMessages {
         None
     }
 
-    /// The next message that may leave. Those whose writes a failover may have lost are dropped.
+    /// The next message that may leave, or that is in doubt.
     pub(crate) fn pop(&mut self, now_ms: u64) -> Option<(Audience, Publication)> {
         loop {
             let is_full = self.bytes > DEFERRED_MESSAGES_BYTES_MAX;
@@ -65,9 +65,7 @@ impl DeferredMessages {
                 continue;
             };
             self.bytes -= size_of::<Publication>() + publication.len();
-            if publication.is_confirmed() != Some(false) {
-                return Some((audience, publication));
-            }
+            return Some((audience, publication));
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Events derive from the effects of commands, expiry and eviction. Only a key's primary publishes
 //! them. Every route names them with `Store::observe`, and whoever has a store publishes them.
 
-use hashbrown::HashSet;
+use hashbrown::HashMap;
 use velodrome_config::EventClasses;
 use velodrome_engine::{Cause, Change, Effect};
 use velodrome_protocol::command::{Command, End, Expiry, SortedSetCommand, Spec};
@@ -21,8 +21,11 @@ pub(crate) struct Events {
     /// [`Effects::set_event_names`](velodrome_engine::Effects::set_event_names).
     pub(crate) name_override: &'static [&'static str],
     pub(crate) pending: Vec<Event>,
-    /// The keys of the current command that did not exist before it, while the class `n` is enabled.
-    absent: HashSet<Box<[u8]>>,
+    /// The current command replaces the values that it writes.
+    replaces: bool,
+    /// The type that each key of the current command had before it; `None` if it did not exist. Only
+    /// some classes need this.
+    tags_before: HashMap<Box<[u8]>, Option<u8>>,
 }
 
 #[derive(Debug)]
@@ -118,17 +121,18 @@ impl Events {
             _ => written,
         };
         self.written = Some(written);
-        self.absent.clear();
+        self.replaces = written == "set" || written.ends_with("store") || copies_key(written);
+        self.tags_before.clear();
     }
 
-    /// Whether the commands' missing keys must be reported to [`Events::add_absent`].
-    pub(crate) fn needs_absent_keys(&self) -> bool {
-        self.classes.has('n') || self.classes.has('m')
+    /// Whether the commands' keys must be reported to [`Events::add_tag_before`].
+    pub(crate) fn needs_tags_before(&self) -> bool {
+        ['n', 'm', 'o', 'c'].into_iter().any(|class| self.classes.has(class))
     }
 
-    /// Notes a key of the current command that does not exist, so that a write to it counts as `new`.
-    pub(crate) fn add_absent(&mut self, key: &[u8]) {
-        self.absent.insert(key.into());
+    /// Notes the type of a key of the current command, or that it does not exist.
+    pub(crate) fn add_tag_before(&mut self, key: &[u8], tag: Option<u8>) {
+        self.tags_before.insert(key.into(), tag);
     }
 
     #[inline]
@@ -140,17 +144,38 @@ impl Events {
         }
     }
 
+    /// Adds the events of a change, with those that compare the key with what it was before.
     fn name(&mut self, effect: &Effect<'_>) {
-        let written = self.written.unwrap_or("set");
-        // These commands replace a key as a whole, perhaps in another database.
-        if let Change::Written { key, .. }
+        let (Change::Written { key, .. }
         | Change::Edited { key, .. }
-        | Change::Spliced { key, .. } = effect.change
-            && (self.absent.remove(key)
-                || matches!(written, "rename_to" | "move_to" | "copy_to" | "restore"))
-        {
+        | Change::Spliced { key, .. }) = effect.change
+        else {
+            return self.name_change(effect);
+        };
+        let (tag_before, is_copy) =
+            (self.tags_before.remove(key), self.written.is_some_and(copies_key));
+        if tag_before == Some(None) || is_copy {
             self.add(effect.db, "new", key);
         }
+        // Redis reports a replaced value after the event of a copy, and before any other.
+        if is_copy {
+            self.name_change(effect);
+        }
+        if let (Some(Some(before)), Change::Written { tag, .. }) = (tag_before, &effect.change)
+            && self.replaces
+        {
+            self.add(effect.db, "overwritten", key);
+            if before != *tag {
+                self.add(effect.db, "type_changed", key);
+            }
+        }
+        if !is_copy {
+            self.name_change(effect);
+        }
+    }
+
+    fn name_change(&mut self, effect: &Effect<'_>) {
+        let written = self.written.unwrap_or("set");
         if let Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
@@ -201,11 +226,17 @@ impl Events {
             let side = match (self.written.unwrap_or_default(), name) {
                 (_, "rename_from" | "move_from") | ("smove", "srem" | "del") => Side::Source,
                 (_, "rename_to" | "move_to") | ("smove", "sadd" | "new") => Side::Destination,
+                ("rename_to", "overwritten" | "type_changed") => Side::Destination,
                 _ => Side::Neither,
             };
             self.pending.push(Event { db, name, key: key.into(), side });
         }
     }
+}
+
+/// Whether the command with this event replaces a key as a whole, perhaps in another database.
+fn copies_key(written: &str) -> bool {
+    matches!(written, "rename_to" | "move_to" | "copy_to" | "restore")
 }
 
 /// The class of an event, as `notify-keyspace-events` names it.
@@ -214,6 +245,8 @@ fn class_of(name: &str) -> char {
         "expired" => 'x',
         "evicted" => 'e',
         "new" => 'n',
+        "overwritten" => 'o',
+        "type_changed" => 'c',
         "keymiss" => 'm',
         "del" | "expire" | "persist" | "copy_to" | "restore" => 'g',
         "rpush" | "rpop" | "sortstore" => 'l',

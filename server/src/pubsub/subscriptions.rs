@@ -11,6 +11,8 @@ use velodrome_protocol::command::{PubSubCommand, Topic};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoded, Encoder};
 
+use crate::pubsub::counts::CountChange;
+
 /// Approximate memory of a subscription, without the bytes of its name.
 const SUBSCRIPTION_BYTES: usize = 256;
 
@@ -21,6 +23,7 @@ pub(crate) struct Subscriptions {
     /// Indexed by [`Topic`].
     names: [HashMap<Arc<[u8]>, Vec<ConnId>>; 3],
     bytes: usize,
+    changes: Vec<CountChange>,
 }
 
 /// One client's subscriptions.
@@ -29,9 +32,21 @@ pub(crate) struct Topics {
     /// Indexed by [`Topic`].
     names: [HashSet<Arc<[u8]>>; 3],
     bytes: usize,
+    /// When it made the first of them.
+    pub(crate) since_ms: u64,
 }
 
 impl Topics {
+    pub(crate) fn new(since_ms: u64) -> Self {
+        Self { since_ms, ..Self::default() }
+    }
+
+    /// Whether all its subscriptions are to channels that match.
+    pub(crate) fn has_only_channels(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        let [channels, patterns, shard_channels] = &self.names;
+        patterns.is_empty() && shard_channels.is_empty() && channels.iter().all(|it| matches(it))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.names.iter().all(HashSet::is_empty)
     }
@@ -89,13 +104,13 @@ impl Subscriptions {
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         topics.bytes += SUBSCRIPTION_BYTES + name.len();
         names.entry(name.clone()).or_default().push(conn);
+        self.changes.push((topic, name.clone(), true));
         subscribed.insert(name);
     }
 
     pub(crate) fn remove(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
-        if !topics.names[topic as usize].remove(name) {
-            return;
-        }
+        let Some(removed) = topics.names[topic as usize].take(name) else { return };
+        self.changes.push((topic, removed, false));
         self.bytes -= SUBSCRIPTION_BYTES + name.len();
         topics.bytes -= SUBSCRIPTION_BYTES + name.len();
         let names = &mut self.names[topic as usize];
@@ -106,6 +121,11 @@ impl Subscriptions {
         if conns.is_empty() {
             names.remove(name);
         }
+    }
+
+    /// What was added and removed since the last call, which must follow each command.
+    pub(crate) fn take_changes(&mut self) -> Vec<CountChange> {
+        std::mem::take(&mut self.changes)
     }
 
     /// The receivers of a message, each with its matching pattern. A client appears once per

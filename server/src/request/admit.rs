@@ -10,12 +10,14 @@ use velodrome_control::status::JOIN_WAIT_MS_MAX;
 use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
+use velodrome_transactions::NO_REPLICAS;
 
 use crate::durability::aof::Backpressure;
 use crate::limits::LARGE_WRITE_BYTES;
 use crate::mail::batch::{MessageBatch, Request};
 use crate::mail::packed_exec;
 use crate::mail::waiting::Reason;
+use crate::request::connection::is_subscription;
 use crate::request::reply::rejection_of;
 use crate::request::serve::client_of;
 use crate::session::{MultiQueue, Session};
@@ -60,6 +62,13 @@ fn serves_sentinel_clients(spec: &Spec) -> bool {
 fn runs_within_multi(spec: &Spec) -> bool {
     spec.flags.contains(flags::NOSCRIPT)
         && matches!(spec.full_name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
+}
+
+/// Whether a command, or one `within` an `EXEC`, is a write. A script is judged by its calls.
+fn writes_itself(spec: &Spec, within: Option<&MultiQueue>) -> bool {
+    let writes =
+        |spec: &Spec| spec.flags.contains(flags::WRITE) && !spec.flags.contains(flags::RUNS_SCRIPT);
+    writes(spec) || within.is_some_and(|queued| queued.calls().any(|(spec, _)| writes(spec)))
 }
 
 /// Commands for clients that cannot tell messages from replies.
@@ -159,8 +168,8 @@ impl Shard {
             self.park(session, Reason::LargeWrites);
             return Some(Verdict::Waits);
         }
-        let waits =
-            !keeps_write_order(session, spec, args, key, self.env.routes.slots(session.db()));
+        let waits = session.topics().is_some() && overtakes_subscription(session, spec)
+            || !keeps_write_order(session, spec, args, key, self.env.routes.slots(session.db()));
         if waits {
             session.wait_for_replies();
         }
@@ -275,6 +284,8 @@ impl Shard {
                 }
         {
             Some(Verdict::Waits)
+        } else if self.env.lacks_replicas && writes_itself(spec, within) {
+            refused(NO_REPLICAS)
         } else {
             self.store.write_error().filter(|_| writes_here).and_then(refused)
         }
@@ -334,6 +345,7 @@ impl Shard {
             || self.env.mail.waiting.has_restricted()
             || self.store.aof_backpressure() != Backpressure::Admit
             || self.store.write_error().is_some()
+            || self.env.lacks_replicas
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()
             || !self.env.routes.colocation.closed().is_empty()
@@ -382,6 +394,14 @@ impl Shard {
             CommandError::Formatted(text.into())
         })
     }
+}
+
+/// Whether a command could cause messages before other nodes know of its client's last subscription.
+#[cold]
+fn overtakes_subscription(session: &Session, spec: &Spec) -> bool {
+    !session.replies().is_empty()
+        && session.last_command().is_some_and(is_subscription)
+        && !is_subscription(spec)
 }
 
 /// Whether a command in a cluster may run before its connection's earlier ones have their replies.

@@ -3,13 +3,13 @@
 
 use velodrome_acl::users::Edit;
 use velodrome_control::Operation;
-use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand};
+use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand, Spec};
 use velodrome_protocol::resp::{Encoder, Proto, SimpleReply};
 use velodrome_transactions::Call;
 
 use crate::admin::{self, After};
 use crate::limits::PUBLISHED_BYTES_MAX;
-use crate::mail::batch::Ticket;
+use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::records::{Counted, Name};
 use crate::mail::waiting::Reason;
 use crate::pubsub::Publication;
@@ -18,14 +18,10 @@ use crate::session::output::{flush_replies, push};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::node_state::ShutdownRequest;
+use crate::shard::worker::Worker;
+use crate::shard::worker::barriers::HeldReply;
 
 impl Shard {
-    /// Whether a subscription must wait until all other nodes send their messages here again.
-    pub(super) fn awaits_publishers(&self, command: &Command<'_>) -> bool {
-        matches!(command, Command::Subscribe { .. })
-            && !self.env.node_state.silence.end(self.env.ctx.now_ms)
-    }
-
     /// Runs a command that a client has sent on its own.
     pub(super) fn run_connection_command(
         &mut self,
@@ -37,12 +33,12 @@ impl Shard {
         session.end_wait_for_replies();
         if self.postpones(session, command) {
             return session.wait_for_replies();
-        } else if self.awaits_publishers(command) {
-            return self.park(session, Reason::Publishers);
+        } else if matches!(command, Command::Publish { .. }) && self.env.awaits_acknowledgements() {
+            return self.park(session, Reason::Messages);
         }
         match *command {
             Command::Publish { topic, channel, text } => {
-                self.publish_for(session, &Publication::new(topic, channel, text));
+                self.publish_for(session, Publication::new(topic, channel, text));
             }
             Command::Sync => self.sync(session),
             Command::Save if let Some(snapshots) = self.env.node_state.snapshots.clone() => {
@@ -62,6 +58,9 @@ impl Shard {
         let mut reply = self.new_reply();
         let out = &mut reply.encoder(session.proto());
         let reserve = |shard: &mut Self, session: &mut Session| {
+            if is_subscription(call.spec) {
+                return shard.reserve_confirmation(session);
+            }
             // The rest of a pipeline must see the change.
             session.drain();
             shard.own_request(session).ticket
@@ -73,12 +72,6 @@ impl Shard {
             // To Redis a confirmation is a message, which CLIENT REPLY does not concern.
             Command::Subscribe { .. } | Command::Unsubscribe { .. } if reply.bytes[0] != b'-' => {
                 push(session, wire, |out| out.encoded(&reply.bytes));
-            }
-            // The reply follows the prefixes to this shard's store, so no read overtakes them.
-            Command::Client(ClientCommand::Tracking(options)) if options.broadcast => {
-                let ticket = reserve(self, session);
-                self.env
-                    .answer(self.env.id, ticket, session.proto(), |out| out.encoded(&reply.bytes));
             }
             _ => self.send_reply(session, reply, None, wire),
         }
@@ -126,6 +119,7 @@ impl Shard {
             _ => admin::change_of(self, session, command),
         };
         match operation {
+            None if is_listening(command) => self.start_listening(session, command, out, reserve),
             None => return admin::run_on_connection(self, session, command, out),
             Some(Err(text)) => out.error(&text),
             Some(Ok(operation)) => {
@@ -134,6 +128,50 @@ impl Shard {
             }
         }
         After::Nothing
+    }
+
+    /// Runs a command by which a client starts or stops listening. If other shards must know of that
+    /// first, the reply follows under the ticket from `reserve`.
+    fn start_listening(
+        &mut self,
+        session: &mut Session,
+        command: &Command<'_>,
+        out: &mut Encoder<'_>,
+        reserve: impl FnOnce(&mut Self, &mut Session) -> Ticket,
+    ) {
+        let mut bytes = Vec::new();
+        admin::run_on_connection(
+            self,
+            session,
+            command,
+            &mut Encoder::new(&mut bytes, session.proto()),
+        );
+        let changes = self.worker.take_subscription_changes(&self.env);
+        if !changes.is_empty() {
+            let reply = Some((reserve(self, session), bytes));
+            return self.env.send(0, Message::SubscriptionsChanged { changes, reply });
+        }
+        let awaited = match command {
+            _ if !bytes.starts_with(b"+") => return out.encoded(&bytes),
+            Command::Monitor
+                if session.options().scope == Scope::Cluster && self.env.routes.is_clustered() =>
+            {
+                Worker::monitor_nodes(&mut self.env)
+            }
+            Command::Monitor => return out.encoded(&bytes),
+            // The reply also follows the prefixes to this node's stores, so no read overtakes them.
+            _ => self.env.linked_shards().split_off(self.env.node_state.shard_count()),
+        };
+        let (shard, ticket) = (self.env.id, reserve(self, session));
+        let is_for_prefixes = *command != Command::Monitor;
+        let reply = HeldReply { shard, ticket, bytes, is_for_prefixes };
+        self.worker.reply_after(&mut self.env, awaited, reply);
+    }
+
+    /// Reserves the place of the reply to SUBSCRIBE or UNSUBSCRIBE, which CLIENT REPLY does not concern.
+    fn reserve_confirmation(&mut self, session: &mut Session) -> Ticket {
+        self.env.mail.outstanding += 1;
+        Ticket::Reply { conn: session.conn(), reply_index: session.reserve_push(self.env.id) }
     }
 
     /// Replies to a client whose operation another thread has completed.
@@ -156,25 +194,27 @@ impl Shard {
         }
     }
 
-    fn publish_for(&mut self, session: &mut Session, publication: &Publication) {
+    fn publish_for(&mut self, session: &mut Session, publication: Publication) {
         let ticket = self.own_request(session).ticket;
         // Its own message waits behind this reply, where those of later commands could overtake it.
         if session.topics().is_some() {
             session.drain();
         }
-        self.worker.send_message(&mut self.env, ticket, publication);
+        self.worker.send_message(&mut self.env, (ticket, session.options().scope), publication);
     }
 
     /// Whether a command must wait for a later turn.
     ///
-    /// Some need all earlier replies: a subscriber's messages could overtake them, and users, scripts
-    /// and snapshots are not ordered by locks. Publishers wait while other shards have too many
+    /// Some need all earlier replies: subscriptions, users, scripts and snapshots are not ordered by
+    /// locks. Publishers wait while other shards have too many
     /// messages to deliver.
     fn postpones(&self, session: &Session, command: &Command<'_>) -> bool {
         match command {
-            Command::Subscribe { .. }
-            | Command::Unsubscribe { .. }
-            | Command::Acl(_)
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } => {
+                !session.replies().is_empty()
+                    && !session.last_command().is_some_and(is_subscription)
+            }
+            Command::Acl(_)
             | Command::Script(_)
             | Command::Function(_)
             | Command::Config(ConfigCommand::Rewrite)
@@ -190,5 +230,21 @@ impl Shard {
             }
             _ => false,
         }
+    }
+}
+
+/// Whether a command is one of the SUBSCRIBE and UNSUBSCRIBE families.
+pub(super) fn is_subscription(spec: &Spec) -> bool {
+    spec.name.ends_with("subscribe")
+}
+
+/// Whether a command changes which messages, commands or invalidations other shards must send.
+fn is_listening(command: &Command<'_>) -> bool {
+    match command {
+        Command::Client(ClientCommand::Tracking(options)) => options.broadcast,
+        _ => matches!(
+            command,
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } | Command::Monitor
+        ),
     }
 }

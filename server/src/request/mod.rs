@@ -45,6 +45,7 @@ use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
+use crate::admin;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::{Outcome, is_about_node};
@@ -86,9 +87,12 @@ impl Shard {
                 }
                 self.record_request(session, (spec, args), outcome, is_shown);
             }
-            Verdict::Queues(spec) if self.queue(session, spec, args, wire) => {}
-            Verdict::Queues(_) | Verdict::Waits => return false,
-            Verdict::Refused(spec, error) => self.reject(session, spec, &error, wire),
+            Verdict::Queues(spec) => self.queue(session, spec, args, wire),
+            Verdict::Waits => return false,
+            Verdict::Refused(spec, error) => {
+                admin::observe_refusal(session, spec, args);
+                self.reject(session, spec, &error, wire);
+            }
         }
         if self.store.consumers().waiters.is_touched() {
             self.unblock_clients(wire);

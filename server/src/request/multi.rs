@@ -13,7 +13,6 @@ use velodrome_transactions::{Call, Mode, Reply};
 use crate::limits::{INPUT_BYTES_ALWAYS, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX};
 use crate::mail::batch::Caller;
 use crate::mail::packed_exec;
-use crate::mail::waiting::Reason;
 use crate::request::confirm::Deferral;
 use crate::request::plan::exceeds_step;
 use crate::request::record::{Outcome, REQUEST_NS};
@@ -28,10 +27,13 @@ use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node, uses_o
 use crate::transaction::runtime::direct::Origin;
 use crate::transaction::side_effects::SideEffects;
 
-const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
+/// These two have Valkey's text and then Redis's, because programs look for either.
+const NESTED_MULTI: &str =
+    "ERR Command 'multi' not allowed inside a transaction (ERR MULTI calls can not be nested)";
+const LATE_WATCH: &str =
+    "ERR Command 'watch' not allowed inside a transaction (ERR WATCH inside MULTI is not allowed)";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
 const DISCARD_ALONE: &str = "ERR DISCARD without MULTI";
-const LATE_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const NOT_IN_MULTI: CommandError =
     CommandError::Static("ERR Command not allowed inside a transaction");
@@ -72,7 +74,7 @@ impl Shard {
         Outcome::Ran
     }
 
-    /// Queues a command after MULTI. Returns false if it must wait.
+    /// Queues a command after MULTI.
     #[inline(never)]
     pub(super) fn queue(
         &mut self,
@@ -80,14 +82,10 @@ impl Shard {
         spec: &'static Spec,
         args: Args<'_>,
         wire: &mut impl Wire,
-    ) -> bool {
+    ) {
         // Errors in the arguments are answered when the command runs, like its other errors.
         let command = spec.decode(args);
         let command = command.as_ref().ok();
-        if command.is_some_and(|it| self.awaits_publishers(it)) {
-            self.park(session, Reason::Publishers);
-            return false;
-        }
         let slots = self.env.routes.slots(session.db());
         let queued = session.queued_mut().as_mut().expect("it is within MULTI");
         // A command without a reply would leave a gap in EXEC's array.
@@ -102,8 +100,7 @@ impl Shard {
             None
         };
         if let Some(refused) = refused {
-            self.reject(session, Some(spec), &refused, wire);
-            return true;
+            return self.reject(session, Some(spec), &refused, wire);
         }
         let range = queued.args.push_received(args);
         queued.add(spec, range);
@@ -114,7 +111,6 @@ impl Shard {
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
-        true
     }
 
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {

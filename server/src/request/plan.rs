@@ -23,6 +23,7 @@ use crate::shard::gate::{Access, Needs, Permit, Reach, Size};
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
+use crate::transaction::clients::covers_nodes;
 use crate::transaction::job::{
     cluster_wide_count, keys_of, locks_of, mode_of, slots_of, uses_other_slots,
 };
@@ -84,7 +85,17 @@ impl Shard {
                 session.end_wait_for_replies();
                 Plan::Transaction
             }
-            Route::Connection => Plan::Connection,
+            Route::Connection if !covers_nodes(command, &session.caller(), &self.env.routes) => {
+                Plan::Connection
+            }
+            Route::Connection if !session.replies().is_empty() => {
+                session.wait_for_replies();
+                Plan::Wait
+            }
+            Route::Connection => {
+                session.end_wait_for_replies();
+                Plan::Transaction
+            }
             Route::Transaction => Plan::Multi,
         }
     }
@@ -204,14 +215,15 @@ impl Shard {
         let mut blocks =
             !(permit.dependency.is_doubtful || matches!(call.command, Command::ReadStreams(_)));
         let engines = self.engines_of(&permit);
-        for (key, condition) in commands::wait_conditions(&call.command) {
+        for awaited @ (key, condition) in &commands::wait_conditions(&call.command) {
             let slot = slots.of(key);
             let engine = engines.of(slot);
             let key = engine.hasher().key(session.db(), slot, key);
-            if condition.is_consuming() && condition.available(engine, &key, &ctx) > 0 {
+            let promised = engine.effects().waiters.promised(caller, awaited, ctx.now_ms);
+            if condition.is_consuming() && condition.available(engine, &key, &ctx) > promised {
                 return Plan::Step(permit);
             }
-            blocks &= engine.peek(&key, ctx.now_ms).is_none();
+            blocks &= promised > 0 || engine.peek(&key, ctx.now_ms).is_none();
         }
         if blocks && self.env.allowed_routes.direct { Plan::Block } else { Plan::Transaction }
     }

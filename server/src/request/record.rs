@@ -199,6 +199,9 @@ impl Shard {
                 }
             }
         }
+        if rare.has_lost_events {
+            self.env.lose_messages_everywhere();
+        }
         let Some(client) = client else { return };
         let to = client.shard;
         for (counted, code, count) in rare.errors {

@@ -4,6 +4,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use velodrome_metrics::activity::HeavyHitters;
 use velodrome_monitoring::names::write_report_line;
 
+use crate::mail::remote::local_client_id;
 use crate::session::Session;
 
 /// Unread output that CLIENT LIST shows as `obl`; `omem` is the rest.
@@ -85,7 +86,10 @@ pub(crate) fn user_of(session: &Session) -> &str {
 /// The `redir` field of CLIENT LIST: the client id of the REDIRECT target; 0 for none, -1 without
 /// CLIENT TRACKING.
 pub(crate) fn redirect(session: &Session) -> i64 {
-    session.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
+    session
+        .tracking
+        .as_ref()
+        .map_or(-1, |tracking| tracking.redirect.map_or(0, local_client_id) as i64)
 }
 
 /// The `flags` field of CLIENT LIST: Redis's letters for a client's state; `N` if none applies.

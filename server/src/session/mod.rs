@@ -196,6 +196,8 @@ pub(crate) struct Profile {
     pub(crate) expects_cluster: Option<bool>,
     /// It has called CLIENT TRACKING ON, so shards may remember what it has read.
     pub(crate) has_tracked: bool,
+    /// A client of another node redirects its invalidations to it.
+    pub(crate) is_remote_redirect_target: bool,
     /// The hashes of its watched keys, only to count them. They are stale once it watches no slot.
     pub(crate) watched_keys: HashSet<u64>,
     pub(crate) activity: Activity,
@@ -454,6 +456,12 @@ impl Session {
     pub(crate) fn reserve_reply(&mut self, from: u16, writes: bool) -> u32 {
         self.pipeline.write_order.add_unanswered();
         self.replies.reserve(self.options.reply_mode != ReplyMode::On, from, writes)
+    }
+
+    /// The same for a reply that the client gets even after CLIENT REPLY OFF.
+    pub(crate) fn reserve_push(&mut self, from: u16) -> u32 {
+        self.pipeline.write_order.add_unanswered();
+        self.replies.reserve(false, from, false)
     }
 
     /// Applies CLIENT REPLY SKIP after a command.

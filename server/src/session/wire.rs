@@ -2,10 +2,8 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
-use velodrome_engine::LargeValue;
-use velodrome_net::{ConnId, Driver, Event, Waker, mono_ns};
+use velodrome_net::{ConnId, Driver, Event, SharedBytes, Waker, mono_ns};
 use velodrome_process::clock::{boot_ns, thread_cpu_ns, wall_ms};
 
 /// The connections of one shard.
@@ -41,8 +39,8 @@ pub(crate) trait Wire {
     fn read(&mut self, conn: ConnId, to: &mut [u8]) -> usize;
     /// The buffer for replies to this connection; `None` if it is closed.
     fn output(&mut self, conn: ConnId) -> Option<&mut Vec<u8>>;
-    /// Sends a large value from where it is stored, after everything appended so far.
-    fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
+    /// Sends a large value or message from where it is, after everything appended so far.
+    fn send_shared(&mut self, conn: ConnId, value: SharedBytes);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
     /// Sends short output at once, ahead of the other connections'.
@@ -148,7 +146,7 @@ impl Wire for Driver {
         Driver::output(self, conn)
     }
 
-    fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>) {
+    fn send_shared(&mut self, conn: ConnId, value: SharedBytes) {
         Driver::send_shared(self, conn, value);
     }
 

@@ -146,6 +146,11 @@ impl ClientBudget {
         self.bytes_max / 4 / self.shards
     }
 
+    /// The maximum size of a shard's pub/sub messages for a node without a link.
+    pub(crate) fn bridged_bytes_max(&self) -> usize {
+        self.bytes_max / 4 / self.shards
+    }
+
     /// The maximum size of a shard's before-images for one export.
     pub(crate) fn export_bytes_max(&self) -> usize {
         self.bytes_max / 2 / self.shards

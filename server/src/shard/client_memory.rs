@@ -8,6 +8,8 @@
 //! - Above the limit, large requests are received one at a time, and the node's heaviest clients
 //!   are disconnected if they make no progress.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use velodrome_net::ConnId;
 
 use crate::limits::{ADMITTED_MS_MAX, OUTPUT_STALL_BYTES};
@@ -45,7 +47,9 @@ pub(super) fn input_bytes_max(session: &Session, allowance: Allowance) -> usize 
 
 /// The memory that closing a connection would free. A value that is sent directly from storage
 /// takes extra memory only once its key has been overwritten, and is then among the `pinned_bytes`.
+/// A long message is freed only with its last subscriber, so each of them answers for all of it.
 fn memory_of(session: &Session, pinned_bytes: usize, wire: &impl Wire) -> usize {
+    let pinned_bytes = if session.topics().is_some() { usize::MAX } else { pinned_bytes };
     let copied = wire.buffered_bytes(session.conn());
     let replaced = (wire.unsent_bytes(session.conn()) - copied).min(pinned_bytes);
     copied + replaced + session.memory_bytes()
@@ -61,6 +65,8 @@ impl Shard {
             + self.store.consumers().readers.memory_bytes()
             + self.worker.pubsub().subscriptions.memory_bytes()
             + self.worker.pubsub().on_sentinel_port.memory_bytes()
+            + self.env.shared_message_bytes.load(Relaxed)
+            + self.env.streams.memory_bytes()
             + self.env.links.lanes_bytes;
         self.client_memory.sessions_bytes
             + table_bytes
@@ -94,7 +100,7 @@ impl Shard {
         let clients = self.worker.sessions().map(|session| memory_of(session, pinned_bytes, wire));
         self.client_memory.bytes = self.client_bytes(wire);
         // Output for a slow node counts as one more client, so that no other is blamed for it.
-        let clients = clients.chain([self.env.links.lanes_bytes]);
+        let clients = clients.chain([self.env.links.lanes_bytes + self.env.streams.memory_bytes()]);
         self.env.client_budget.report(self.client_memory.bytes, clients);
     }
 

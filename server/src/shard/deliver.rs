@@ -6,7 +6,7 @@ use velodrome_net::ConnId;
 use velodrome_scripts::sha1_of;
 use velodrome_transactions::{Position, Reply};
 
-use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::limits::{MONITOR_LEASE_MS, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
 use crate::mail::mailbox::Endpoint;
@@ -19,6 +19,7 @@ use crate::shard::Shard;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
+use crate::shard::worker::subscriber_counts::{take_counts, take_counts_version};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
 
@@ -111,6 +112,15 @@ impl Shard {
                     } else {
                         self.answered(from, conn, batch, wire);
                     }
+                }
+                BatchEntry::Message(message) if matches!(**message, Message::Messages(_)) => {
+                    if let Some(BatchEntry::Message(message)) = batch.entries.front_mut()
+                        && let Message::Messages(run) = &mut **message
+                        && !self.worker.take_messages(&mut self.env, from, run, wire)
+                    {
+                        return false;
+                    }
+                    batch.entries.pop_front();
                 }
                 BatchEntry::Message(message)
                     if self.env.budget.is_exhausted()
@@ -358,13 +368,36 @@ impl Shard {
             Message::Fetched { transaction, part, item } => {
                 self.take_result(transaction, part, OpResult::Output(Ok(Output::Item(item))));
             }
-            Message::Monitor(lines) => self.worker.receive_monitor_lines(&self.env, &lines, wire),
-            Message::Publish { publication, count } => {
-                self.worker.take_publication(&mut self.env, from, publication, count, wire);
-                self.env.budget.check_time(wire.now_ns());
+            Message::Monitoring => {
+                self.env.node_state.add_remote_monitor(from, self.env.ctx.now_ms + MONITOR_LEASE_MS)
             }
-            Message::HasSubscribers { asked_ms } => self.env.answer_interest(from, asked_ms),
-            Message::NoSubscribers { asked_ms } => self.env.record_no_subscribers(from, asked_ms),
+            Message::Monitor(lines) => {
+                self.worker.receive_monitor_lines(&self.env, from, &lines, wire)
+            }
+            Message::Publish { publication, count } => {
+                self.worker.take_publication(&mut self.env, from, publication, count, wire)
+            }
+            Message::Messages(_) => {
+                unreachable!("a run is taken from its batch message by message")
+            }
+            Message::MessagesTaken { next } => self.take_message_acknowledgement(from, next),
+            Message::RepeatMessages => self.repeat_messages(from),
+            Message::MessagesLost { until_ms, loss } => {
+                self.worker.disconnect_subscribers(&mut self.env, until_ms, loss, wire)
+            }
+            Message::SubscriptionsChanged { changes, reply } => {
+                self.worker.change_counts(&mut self.env, from, changes, reply)
+            }
+            Message::SubscriberCounts(update) => take_counts(&self.env, from, update),
+            Message::AskCountsVersion { asked_ms } => {
+                self.worker.send_counts_version(&mut self.env, from, asked_ms)
+            }
+            Message::CountsVersion { asked_ms, version } => {
+                take_counts_version(&self.env, from, asked_ms, version)
+            }
+            Message::HasSubscribers { .. } | Message::NoSubscribers { .. } => {}
+            Message::Barrier(id) => self.env.send(from, Message::BarrierPassed(id)),
+            Message::BarrierPassed(id) => self.worker.pass_barrier(&mut self.env, from, id),
             Message::Published { number, receivers } => {
                 self.worker.count_receivers(&mut self.env, number, receivers)
             }
@@ -374,7 +407,12 @@ impl Shard {
             Message::StopTracking { client } => {
                 self.store.consumers_mut().readers.forget(Reader { shard: from, client });
             }
-            Message::TrackPrefixes(prefixes) => self.store.listen(&mut self.env, from, prefixes),
+            Message::TrackPrefixes(prefixes) => {
+                self.store.listen(&mut self.env, from, prefixes, None)
+            }
+            Message::Prefixes { prefixes, is_late } => {
+                self.store.listen(&mut self.env, from, prefixes, Some(is_late))
+            }
             Message::Park(parked) => self.store.add_local_waiter(&self.env, &parked),
             Message::Block(request) => self.store.add_remote_waiter(from, request),
             Message::Unblock { client } => self.store.unblocked(&self.env, from, client),
@@ -409,8 +447,8 @@ impl Shard {
                 self.store.grant_lease(&mut self.env, from, requested_ms)
             }
             Message::LeaseGrant(promise) => self.store.take_lease(&mut self.env, from, promise),
-            Message::RedirectInvalidation { from, to, keys } => {
-                self.worker.redirected(&mut self.env, (from, to), keys.as_deref(), wire)
+            Message::RedirectInvalidation { from: client, to, keys } => {
+                self.worker.redirected(&mut self.env, (from, client, to), keys, wire)
             }
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.store.consumers_mut().watch.forget(watcher),

@@ -1,10 +1,8 @@
 //! What a shard's worker and store both use: its view of the node, the clock, and its mail.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use smallvec::SmallVec;
-use velodrome_atomics::ShardSet;
 use velodrome_commands::{ExecContext, ResultLimit};
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
@@ -22,9 +20,7 @@ use velodrome_transactions::Reply;
 
 use crate::cluster::coalescing::Coalescing;
 use crate::cluster::links::{Link, Links};
-use crate::limits::{
-    BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
-};
+use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX};
 use crate::log::handle::LogHandle;
 use crate::log::large_writes::LargeWrites;
 use crate::log::state::Log;
@@ -33,8 +29,8 @@ use crate::mail::batch::{Caller, Message, MessageBatch, Scope, Ticket};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::{Peer, Routes};
-use crate::pubsub::deferred::{Audience, DeferredMessages};
-use crate::pubsub::{MessageOrigin, Publication};
+use crate::pubsub::deferred::DeferredMessages;
+use crate::pubsub::streams::Streams;
 use crate::shard::budget::TurnBudget;
 use crate::shard::client_budget::ClientBudget;
 use crate::shard::node_state::NodeState;
@@ -54,6 +50,8 @@ pub(crate) struct Env {
     /// While an unclean failover could replace this node: the end of its time to serve keys, which each
     /// contact with the Raft voters extends.
     serves_until_ms: u64,
+    /// Fewer replicas are live than `min-replicas-to-write` asks for.
+    pub(crate) lacks_replicas: bool,
     pub(crate) ctx: ExecContext,
     pub(crate) budget: TurnBudget,
     pub(crate) client_budget: ClientBudget,
@@ -66,6 +64,9 @@ pub(crate) struct Env {
     pub(crate) log: LogHandle,
     pub(crate) large_writes: LargeWrites,
     pub(crate) deferred_messages: DeferredMessages,
+    pub(crate) streams: Streams,
+    /// The long messages that have entered the node at this shard, and are still needed.
+    pub(crate) shared_message_bytes: Arc<AtomicUsize>,
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
@@ -113,9 +114,12 @@ impl Env {
             log: LogHandle::new(node_state.log.clone(), id),
             large_writes: LargeWrites::new(node_state.write_flow.clone()),
             deferred_messages: DeferredMessages::default(),
+            streams: Streams::default(),
+            shared_message_bytes: Arc::default(),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),
             serves_until_ms: u64::MAX,
+            lacks_replicas: config.min_replicas_to_write > 0,
             metrics: Metrics::default(),
             cross_group_writes: [0; _],
             thresholds: Thresholds::default(),
@@ -181,6 +185,13 @@ impl Env {
         if self.routes.cluster.as_ref().is_some_and(|cluster| cluster.seals() >= seals) {
             self.serves_until_ms = self.serves_until_ms.max(at_ms + CONTACT_MS_MAX);
         }
+    }
+
+    /// Finds out whether `min-replicas-to-write` is met.
+    pub(crate) fn count_live_replicas(&mut self) {
+        let live = || self.node_state.live_replicas().min(self.links.peer_count());
+        let wanted = self.config.min_replicas_to_write;
+        self.lacks_replicas = wanted > 0 && live() < wanted;
     }
 
     /// How many replicas must confirm a request.
@@ -283,6 +294,11 @@ impl Env {
         self.any_link(address, |_| true)
     }
 
+    /// Whether there is one, and the node knows the messages from [`Message::Messages`] on.
+    pub(crate) fn shares_clients(&self, address: u16) -> bool {
+        self.any_link(address, |link| link.shares_clients)
+    }
+
     /// The shard at the other end of the link to an address, and that address's core. It takes the requests
     /// for its whole node, so that a pipeline stays in one batch. `None` without a link.
     #[inline]
@@ -326,101 +342,6 @@ impl Env {
             batch.queued_ns = self.metrics.poll_times.latest.since_ns;
             std::mem::replace(batch, self.mail.pool.take())
         })
-    }
-
-    /// Sends a message to all local shards with subscribers and to the other nodes that may have some. Returns how
-    /// many shards will report their receivers. With `awaits_quorum`, it is deferred until a quorum has all
-    /// changes so far.
-    pub(crate) fn broadcast_publication(
-        &mut self,
-        mut publication: Publication,
-        origin: MessageOrigin,
-        awaits_quorum: bool,
-    ) -> usize {
-        let (is_event, addresses) = (origin == MessageOrigin::Event, self.interested_shards());
-        // Publishers are delayed when too much is in transit. Writes are not, so their
-        // notifications are dropped.
-        let is_dropped =
-            is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
-        let shards: ShardSet =
-            self.node_state.subscribers.nonzero().filter(|_| !is_dropped).collect();
-        if awaits_quorum && !(shards.is_empty() && addresses.is_empty()) {
-            publication.confirmation = Some(self.log.confirmation(shards));
-        }
-        for address in addresses {
-            let publication = Publication { is_foreign_event: is_event, ..publication.clone() };
-            let due =
-                self.deferred_messages.defer(self.ctx.now_ms, Audience::Node(address), publication);
-            due.into_iter().for_each(|it| self.publish_to_node(address, it));
-        }
-        let count = if let MessageOrigin::Client { count } = origin { Some(count) } else { None };
-        shards.for_each(|shard| self.send_publication(shard, publication.clone(), count));
-        shards.count()
-    }
-
-    pub(crate) fn publish_to_node(&mut self, address: u16, publication: Publication) {
-        if self.reaches(address) {
-            self.metrics.published_to_nodes += 1;
-            self.send(address, Message::Publish { publication, count: None });
-        }
-    }
-
-    /// Whether a message could reach any subscriber.
-    pub(crate) fn may_have_subscribers(&self) -> bool {
-        self.routes.is_clustered() || self.node_state.subscribers.nonzero().next().is_some()
-    }
-
-    pub(crate) fn send_publication(
-        &mut self,
-        shard: u16,
-        publication: Publication,
-        count: Option<u32>,
-    ) {
-        self.node_state.cross_shard_bytes.add(self.id, publication.len());
-        self.send(shard, Message::Publish { publication, count });
-    }
-
-    /// Whether another node may have subscribers.
-    pub(crate) fn may_have_remote_subscribers(&mut self) -> bool {
-        !self.interested_shards().is_empty()
-    }
-
-    /// A shard of each other node that may have subscribers. It asks those nodes when that is due.
-    fn interested_shards(&mut self) -> SmallVec<[u16; 8]> {
-        let (routes, now_ms, mut shards) = (self.routes.clone(), self.ctx.now_ms, SmallVec::new());
-        for peer in routes.peers() {
-            let Some(link) = self.links.all.iter_mut().rfind(|link| link.peer == peer.member)
-            else {
-                continue;
-            };
-            let may_ask = link.interest.should_ask(now_ms);
-            let is_wanted = link.interest.is_possible(now_ms);
-            // Always the same shard, so that the messages of one publisher keep their order.
-            let address = peer.addresses.start + self.id % peer.addresses.len() as u16;
-            if !self.reaches(address) {
-                continue;
-            }
-            shards.extend(is_wanted.then_some(address));
-            if may_ask {
-                self.send(address, Message::HasSubscribers { asked_ms: now_ms });
-            }
-        }
-        shards
-    }
-
-    /// Promises another node's shard that there will be no subscribers here for a while, if that is so.
-    pub(crate) fn answer_interest(&mut self, from: u16, asked_ms: u64) {
-        let has_subscribers = || self.node_state.subscribers.nonzero().next().is_some();
-        if self.node_state.silence.promise(self.ctx.now_ms, has_subscribers) {
-            self.send(from, Message::NoSubscribers { asked_ms });
-        }
-    }
-
-    /// Records another node's promise that it has no subscribers.
-    pub(crate) fn record_no_subscribers(&mut self, from: u16, asked_ms: u64) {
-        let peer = self.routes.peer(from).map(|peer| peer.member);
-        let links = self.links.all.iter_mut().filter(|link| Some(link.peer) == peer);
-        links.for_each(|link| link.interest.record_promise(asked_ms));
     }
 
     /// The shards of this node and of all nodes to which there is a link.

@@ -1,12 +1,12 @@
 //! The function libraries that a shard has loaded. They are refreshed lazily, when a client needs a
 //! function.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 use velodrome_control::registry::ScriptStore;
-use velodrome_ring::programs::{Programs, Texts};
+use velodrome_ring::programs::Programs;
 use velodrome_scripts::{Library, LuaVm, Script};
 
 /// This shard's view of the node's libraries.
@@ -14,7 +14,11 @@ use velodrome_scripts::{Library, LuaVm, Script};
 pub(crate) struct Functions {
     version: u64,
     loaded: Arc<Programs>,
-    libraries: BTreeMap<String, Library>,
+    /// Each with the memory that loading it has taken.
+    libraries: BTreeMap<String, (Library, usize)>,
+    memory_bytes: usize,
+    /// The libraries that have failed to load, and get another try after the next change.
+    failed: Vec<String>,
     /// The definitions of each lowercase name, sorted by library. Only concurrent loads lead to more than one,
     /// and then every shard uses the last.
     by_name: HashMap<String, Vec<(String, Script)>>,
@@ -31,22 +35,27 @@ impl Functions {
         let before = std::mem::replace(&mut self.loaded, latest.get());
         let after = self.loaded.clone();
         // All removals come first, because a function can move from one library to another.
-        for (name, _) in difference(&before.libraries, &after.libraries) {
-            let Some(library) = self.libraries.remove(name) else { continue };
+        for (name, _) in before.libraries.difference(&after.libraries) {
+            let Some((library, bytes)) = self.libraries.remove(name) else { continue };
+            self.memory_bytes -= bytes;
             machine.remove_library(&library);
             for function in &library.functions {
                 self.remove_function(&function.script.name, name);
             }
         }
-        // Libraries that have failed to load get another try.
-        let mut loaded = self.libraries.keys().peekable();
-        let missing: Vec<_> =
-            after.libraries.iter().filter(|(name, _)| loaded.next_if_eq(name).is_none()).collect();
-        for (name, source) in missing {
+        let added = after.libraries.difference(&before.libraries).map(|(name, _)| name.clone());
+        for name in added.chain(std::mem::take(&mut self.failed)).collect::<BTreeSet<_>>() {
+            let Some(source) = after.libraries.get(&name) else { continue };
+            let bytes_before = machine.memory_bytes();
             match machine.load_library(source) {
-                Ok(library) => self.add_library(name, library),
+                Ok(library) => {
+                    // Garbage may have been collected meanwhile.
+                    let bytes = machine.memory_bytes().saturating_sub(bytes_before);
+                    self.add_library(&name, library, bytes.max(source.len()));
+                }
                 Err(reason) => {
-                    tracing::error!(library = name, reason, "cannot load a function library")
+                    tracing::error!(library = name, reason, "cannot load a function library");
+                    self.failed.push(name);
                 }
             }
         }
@@ -61,14 +70,15 @@ impl Functions {
         }
     }
 
-    fn add_library(&mut self, name: &str, library: Library) {
+    fn add_library(&mut self, name: &str, library: Library, bytes: usize) {
         for function in &library.functions {
             let definitions =
                 self.by_name.entry(function.script.name.to_ascii_lowercase()).or_default();
             definitions.push((name.to_owned(), function.script.clone()));
             definitions.sort_by(|one, other| one.0.cmp(&other.0));
         }
-        self.libraries.insert(name.to_owned(), library);
+        self.memory_bytes += bytes;
+        self.libraries.insert(name.to_owned(), (library, bytes));
     }
 
     /// Looks up a function by name, ignoring case.
@@ -82,9 +92,14 @@ impl Functions {
         self.by_name.len()
     }
 
+    /// About how much of the interpreter's memory the libraries take.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
     /// All libraries, by name.
     pub(crate) fn libraries(&self) -> impl ExactSizeIterator<Item = &Library> {
-        self.libraries.values()
+        self.libraries.values().map(|(library, _)| library)
     }
 
     /// The sources that this shard has loaded.
@@ -109,16 +124,4 @@ impl Functions {
                 || !taken.insert(name)
         })
     }
-}
-
-/// The entries of `one` that `other` lacks or has with another text, in a single pass over both.
-fn difference<'a>(
-    one: &'a Texts,
-    other: &'a Texts,
-) -> impl Iterator<Item = (&'a String, &'a Vec<u8>)> {
-    let mut others = other.iter().peekable();
-    one.iter().filter(move |entry| {
-        while others.next_if(|(name, _)| *name < entry.0).is_some() {}
-        others.next_if_eq(entry).is_none()
-    })
 }

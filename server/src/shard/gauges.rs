@@ -20,6 +20,8 @@ impl Shard {
     /// Publishes this shard's metrics, and returns the rest of what INFO needs of it: a line of
     /// [`KeyCounts`], a line of subscriptions and a line of errors.
     pub(crate) fn info_report(&mut self) -> String {
+        self.worker.host().drop_old_programs();
+        self.estimate_ttls();
         self.publish();
         let node_state = &self.env.node_state;
         let published = node_state.gauges[usize::from(self.env.id)].snapshot();
@@ -29,6 +31,11 @@ impl Shard {
         text.push('\n');
         self.env.metrics.calls.write_errors(&mut text);
         text
+    }
+
+    /// Samples the TTLs for INFO. Other nodes use the published result, so ticks do this too.
+    pub(crate) fn estimate_ttls(&mut self) {
+        self.ttl_estimates = self.store.engine().estimate_ttls(self.env.ctx.now_ms);
     }
 
     /// Publishes this shard's metrics to the rest of the node.
@@ -44,6 +51,8 @@ impl Shard {
         };
         let rates = || self.worker.sessions().map(|session| session.profile().activity.per_s);
         let denied = |reason| self.worker.access().denials.counts.get(reason).copied().unwrap_or(0);
+        let (lua_bytes, lua_functions_bytes) = self.worker.host().memory_bytes();
+        let ttls = &self.ttl_estimates;
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
             sessions: sessions(|it| !it.profile().is_http),
@@ -59,6 +68,11 @@ impl Shard {
             blocking_group_keys: consumers.waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
             evicted_clients: clients.evicted,
+            lost_subscribers: clients.lost_subscribers,
+            lua_bytes: lua_bytes as u64,
+            lua_functions_bytes: lua_functions_bytes as u64,
+            ttl_sum_ms: ttls.sum_ms,
+            hashes_with_field_ttl: ttls.hashes_with_field_ttl,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
             output_bytes_per_s: rates().map(|rate| rate.output_bytes).sum(),
             denied_logins: denied("auth"),

@@ -1,6 +1,7 @@
 //! What a transaction's future may use of its shard and node without waiting.
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +9,12 @@ use std::time::Duration;
 use hashbrown::HashSet;
 use velodrome_process::clock::boot_ns;
 use velodrome_protocol::REDIS_VERSION;
-use velodrome_protocol::command::{Command, ScriptRef};
+use velodrome_protocol::command::{Command, ScriptRef, Topic};
 use velodrome_ring::indexes::IndexDefinitions;
+use velodrome_ring::replication::Member;
 use velodrome_scripts::{Library, LuaVm, Script, ScriptRun};
 
+use crate::sentinel::events::is_reserved;
 use crate::shard::functions::Functions;
 use crate::shard::node_state::NodeState;
 use crate::transaction::coordinator::Host;
@@ -106,6 +109,20 @@ impl ShardHost {
         Ok(functions)
     }
 
+    /// Lets the interpreter, if there is one, drop the scripts and functions that were removed.
+    pub(crate) fn drop_old_programs(&self) {
+        if self.machine.borrow().is_some() {
+            // It fails only to create an interpreter.
+            _ = self.functions();
+        }
+    }
+
+    /// The memory of the interpreter, and how much of it the function libraries take.
+    pub(crate) fn memory_bytes(&self) -> (usize, usize) {
+        let all = self.machine.borrow().as_ref().map_or(0, |it| it.memory_bytes());
+        (all, self.functions.borrow().memory_bytes().min(all))
+    }
+
     /// Checks that a library loads, without keeping it.
     pub(crate) fn validate_library(&self, source: &[u8]) -> Result<Library, String> {
         let mut machine = self.machine()?;
@@ -121,6 +138,7 @@ impl ShardHost {
             // The simulation must be deterministic, so there only the step count ends a time slice.
             if !cfg!(test) {
                 new.set_clock(|| Duration::from_nanos(boot_ns()));
+                new.set_seed(RandomState::new().hash_one(0));
             }
         }
         let mut machine = RefMut::map(machine, |it| it.as_deref_mut().expect("created above"));
@@ -160,5 +178,11 @@ impl Host for ShardHost {
 
     fn has_subscribers(&self, shard: u16) -> bool {
         self.node_state.subscribers.of(shard) > 0
+    }
+
+    fn receivers_on(&self, member: Member, topic: Topic, channel: &[u8]) -> u32 {
+        let remote = self.node_state.remote_subscribers.read();
+        let counts = remote.of(member, 0).filter(|_| !is_reserved(channel));
+        counts.map_or(0, |(counts, _)| counts.receivers(topic, channel))
     }
 }

@@ -593,7 +593,7 @@ impl Shard {
         session.transaction().into_iter().for_each(|id| self.worker.end_wait(id, None));
         self.discount(&session);
         self.worker.end_monitoring(&self.env, &mut session);
-        self.worker.forget_subscriptions(&self.env, &mut session);
+        self.worker.forget_subscriptions(&mut self.env, &mut session);
         self.worker.end_tracking(&mut self.env, &mut session);
         if session.profile().has_tracked {
             self.worker.forget_reader(&mut self.env, session.id());

@@ -10,15 +10,20 @@ use crate::shard::node_state::NodeState;
 
 /// By database. A key counts only on its primary.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct KeyCounts {
     pub(crate) keys: [u64; DATABASES_MAX],
     /// The keys with a TTL.
     pub(crate) expires: [u64; DATABASES_MAX],
+    /// The estimated sum of their TTLs.
+    pub(crate) ttl_sum_ms: [u64; DATABASES_MAX],
+    pub(crate) hashes_with_field_ttl: [u64; DATABASES_MAX],
 }
 
 impl KeyCounts {
     pub(crate) fn of(metrics: &Snapshot) -> Self {
-        Self { keys: metrics.keys, expires: metrics.expires }
+        let Snapshot { keys, expires, ttl_sum_ms, hashes_with_field_ttl, .. } = *metrics;
+        Self { keys, expires, ttl_sum_ms, hashes_with_field_ttl }
     }
 
     /// Adds the keys of all other nodes that are up. `fresh` has the counts of the shards that have just
@@ -42,9 +47,14 @@ impl KeyCounts {
     }
 
     fn plus(self, other: Self) -> Self {
+        let sum = |of: fn(&Self) -> [u64; DATABASES_MAX]| {
+            std::array::from_fn(|db| of(&self)[db].saturating_add(of(&other)[db]))
+        };
         Self {
-            keys: std::array::from_fn(|db| self.keys[db].saturating_add(other.keys[db])),
-            expires: std::array::from_fn(|db| self.expires[db].saturating_add(other.expires[db])),
+            keys: sum(|it| it.keys),
+            expires: sum(|it| it.expires),
+            ttl_sum_ms: sum(|it| it.ttl_sum_ms),
+            hashes_with_field_ttl: sum(|it| it.hashes_with_field_ttl),
         }
     }
 }

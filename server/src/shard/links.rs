@@ -18,7 +18,7 @@ use crate::limits::{
 use crate::mail::Delivery;
 use crate::mail::batch::{Message, MessageBatch};
 use crate::mail::records::Records;
-use crate::pubsub::interest::Interest;
+use crate::mail::waiting::Reason;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::Invalidation;
@@ -28,7 +28,12 @@ const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
     /// Registers a new link to another node.
-    pub(crate) fn linked(&mut self, conn: ConnId, peer: Member, number: u16) {
+    pub(crate) fn linked(
+        &mut self,
+        conn: ConnId,
+        (peer, shares_clients): (Member, bool),
+        number: u16,
+    ) {
         if self.env.links.to(peer).next().is_some() {
             // Requests move to the new link, and must not overtake those on the old one.
             self.worker.drain_pipelines();
@@ -49,7 +54,7 @@ impl Shard {
             clock_sent_ms: 0,
             clock_offset_ms: None,
             busy_until_ms: 0,
-            interest: Interest::default(),
+            shares_clients,
             callers: Callers::default(),
             is_full: false,
             corked_turns: 0,
@@ -57,9 +62,27 @@ impl Shard {
         self.env.links.count_peers();
         self.store.replica_reconnected(&mut self.env, peer);
         self.store.request_leases(&mut self.env);
-        self.worker.repeat_prefixes(&mut self.env);
+        self.env.streams.of(peer).record_link();
+        self.greet_peers();
+        self.env.count_live_replicas();
         self.worker.register_waits_again(&self.env, peer);
         self.worker.retry_requests(&mut self.env);
+    }
+
+    /// Takes a [`Message::MessagesTaken`].
+    pub(super) fn take_message_acknowledgement(&mut self, from: u16, next: u64) {
+        let Some(peer) = self.env.routes.peer(from) else { return };
+        self.env.streams.of(peer.member).outgoing.acknowledge(next);
+        self.worker.resume(&mut self.env, |reason| reason == Reason::Messages);
+    }
+
+    /// Takes a [`Message::RepeatMessages`].
+    pub(super) fn repeat_messages(&mut self, from: u16) {
+        let Some(peer) = self.env.routes.peer(from) else { return };
+        self.env.streams.of(peer.member).outgoing.rewind();
+        if from == peer.addresses.start {
+            self.worker.repeat_counts(&mut self.env, from);
+        }
     }
 
     /// Handles bytes received over a link.
@@ -206,6 +229,7 @@ impl Shard {
         let now_ms = self.env.ctx.now_ms;
         // A single value must not fill a link.
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
+        self.env.send_streams();
         // The newest link of a node first: an older one may be dead.
         for link in self.env.links.all.iter_mut().rev() {
             let peer = self.env.routes.peer_of(link.peer);
@@ -310,8 +334,11 @@ impl Shard {
     /// other shards were expecting.
     pub(crate) fn unlinked(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(at) = self.env.links.all.iter().position(|link| link.conn == conn) else { return };
-        let Link { peer, number, .. } = self.env.links.all.remove(at);
+        let Link { peer, number, received_ms, .. } = self.env.links.all.remove(at);
         self.env.links.count_peers();
+        let is_silent =
+            self.env.ctx.now_ms >= received_ms + LINK_SILENCE_MS_MAX - LINK_HEARTBEAT_MS;
+        self.env.streams.of(peer).record_link_loss(self.env.ctx.now_ms, is_silent);
         self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
         let Some(route_peer) = self.env.routes.peer_of(peer) else { return };
         let addresses = route_peer.addresses.clone();
@@ -336,6 +363,7 @@ impl Shard {
         let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
         peer.iter().flat_map(|it| self.env.links.to(*it)).for_each(|link| wire.abort(link.conn));
         self.env.mail.discard_from(addresses);
+        peer.into_iter().for_each(|peer| self.env.streams.of(peer).needs_repetition = true);
         self.worker.lose_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);
@@ -352,6 +380,7 @@ impl Shard {
     /// directions.
     fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         self.worker.invalidate_all(&mut self.env, wire);
+        self.worker.flush_own_targets(&self.env, wire);
         let consumers = self.store.consumers_mut();
         let mut lost = consumers.readers.tracking_shards();
         lost.retain(|shard| addresses.contains(shard));

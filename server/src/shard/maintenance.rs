@@ -4,7 +4,9 @@
 //! are clients, a tick finds idle and stuck connections, balances quotas and publishes the shard's
 //! metrics.
 
-use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::limits::{BACKGROUND_STEPS_PER_TURN_MAX, TTL_ESTIMATE_INTERVAL_MS};
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -53,6 +55,9 @@ impl Shard {
             || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.all.is_empty()
+            || !self.env.streams.all.is_empty()
+            || self.env.shared_message_bytes.load(Relaxed) > 0
+            || self.worker.has_barriers()
             || self.env.log.awaits_aof()
             || self.worker.has_retries()
             || !self.databases_to_relocate().is_empty()
@@ -67,6 +72,12 @@ impl Shard {
             self.store.flush_if_due(&self.env);
         }
         self.check_links(wire);
+        self.env.count_live_replicas();
+        self.greet_peers();
+        self.env.review_streams();
+        self.worker.end_overdue_barriers(&mut self.env);
+        self.worker.review_monitors(&mut self.env);
+        self.store.consumers_mut().waiters.touch_delayed();
         self.flush_records();
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
@@ -104,6 +115,9 @@ impl Shard {
         self.store.tick_replication(&mut self.env);
         self.env.mail.remote_outstanding =
             self.worker.sessions().map(|it| it.replies().len()).sum();
+        if self.env.ctx.now_ms >= self.ttl_estimates.at_ms + TTL_ESTIMATE_INTERVAL_MS {
+            self.estimate_ttls();
+        }
         self.publish();
         self.store.check_queues(&self.env);
     }

@@ -11,6 +11,7 @@
 //! therefore run a whole node in one thread from one seed. Every request gets exactly one reply, in
 //! request order for its connection.
 
+mod added_addresses;
 mod borrow;
 pub(crate) mod budget;
 pub(crate) mod client_budget;
@@ -38,6 +39,7 @@ pub(crate) mod memory_pool;
 pub(crate) mod node_state;
 pub(crate) mod parsed;
 mod phases;
+mod publishing;
 mod queues;
 pub(crate) mod replication;
 mod results;
@@ -49,6 +51,7 @@ pub(crate) mod worker;
 use std::sync::Arc;
 
 use velodrome_config::Config;
+use velodrome_engine::TtlEstimates;
 use velodrome_net::ConnId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
@@ -77,6 +80,7 @@ pub(crate) struct Shard {
     pub(crate) client_memory: ClientMemory,
     pub(crate) results: Results,
     pub(crate) batch_buffers: BatchBuffers,
+    ttl_estimates: TtlEstimates,
     /// Commands must be checked before they run; see `Shard::restrict`.
     pub(crate) restricted: bool,
     /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
@@ -105,6 +109,7 @@ impl Shard {
             client_memory: ClientMemory::default(),
             results: Results::default(),
             batch_buffers: BatchBuffers::default(),
+            ttl_estimates: TtlEstimates::default(),
             restricted: false,
             has_awaited_slots: false,
             served_other_shard: false,
@@ -176,9 +181,22 @@ impl Shard {
             self.env.mail.waiting.mark_moved();
         }
         self.env.routes = routes;
-        self.worker.repeat_prefixes(&mut self.env);
+        self.greet_peers();
         self.worker.retry_requests(&mut self.env);
         self.worker.retry_waits(&self.env, true);
+    }
+
+    /// Tells newly linked nodes of this shard's clients. A link may precede the routes to its node.
+    fn greet_peers(&mut self) {
+        for peer in self.env.routes.clone().members() {
+            if self.env.has_link(peer.addresses.start)
+                && std::mem::take(&mut self.env.streams.of(peer.member).needs_greeting)
+            {
+                self.worker.repeat_prefixes(&mut self.env, peer.addresses.clone());
+                self.worker.repeat_counts(&mut self.env, peer.addresses.start);
+                self.worker.flush_remote_targets(&mut self.env, &peer.addresses);
+            }
+        }
     }
 
     /// Drops what was kept for the return of incarnations that are no longer members.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_control::registry::{IndexRegistry, ScriptStore};
@@ -39,9 +39,11 @@ use crate::log::handle::NodeLog;
 use crate::log::large_writes::Flow;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::Mailboxes;
-use crate::pubsub::interest::Silence;
+use crate::mail::remote::CLIENT_BITS;
+use crate::pubsub::counts::RemoteCounts;
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
+use crate::shard::added_addresses::AddedAddresses;
 use crate::shard::client_budget::ClientUsage;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
@@ -81,6 +83,7 @@ pub(crate) struct NodeState {
     has_synced: AtomicBool,
     /// The port for Redis clients; 0 if there is none.
     pub(crate) resp_port: u16,
+    pub(crate) added_addresses: Mutex<AddedAddresses>,
     /// The I/O backend in use and, if it is a fallback, the reason. Set by the first shard to
     /// start.
     driver: OnceLock<(&'static str, String)>,
@@ -135,14 +138,17 @@ pub(crate) struct NodeState {
     /// Requests of a shard's clients that wait for locks, on any shard of this node.
     pub(crate) lock_waiters: PerShard,
     pub(crate) client_usage: Arc<ClientUsage>,
-    /// MONITOR clients, per shard and in total.
+    /// MONITOR clients, per shard.
     pub(crate) monitors: PerShard,
+    /// The shards of other nodes that have some, each with the end of its lease.
+    remote_monitors: Mutex<BTreeMap<u16, u64>>,
+    /// The sum of both.
     monitors_total: AtomicU32,
     /// MONITOR output in transit to each shard.
     pub(crate) monitor_bytes: PerShard,
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
-    pub(crate) silence: Silence,
+    pub(crate) remote_subscribers: RwLock<RemoteCounts>,
     pub(crate) referrals: Mutex<Referrals>,
     health: Mutex<Arc<Health>>,
     /// The server log has warned that queues may be evicted.
@@ -152,6 +158,8 @@ pub(crate) struct NodeState {
     pub(crate) awaited_slots: AwaitedSlots,
     pub(crate) heap_survey: HeapSurvey,
     client_ids: AtomicU64,
+    /// Where that count began.
+    first_client_number: u64,
     log_ids: [AtomicU64; 3],
     /// In a cluster, the time spent executing requests, by the group of their first key.
     pub(crate) group_ns: Box<[AtomicU64]>,
@@ -181,6 +189,7 @@ impl NodeState {
             full_below: PerShard::new(shards),
             heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
+            first_client_number: 0,
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
             ..Self::default()
         }
@@ -238,13 +247,19 @@ impl NodeState {
         if current.requirepass != config.requirepass {
             self.users.set_password(config.requirepass.as_deref());
         }
+        self.users.set_grants_channels(config.grants_channels());
         *current = Arc::new(config.clone());
     }
 
     /// Saves the wanted settings to the configuration file, if there is one. It blocks.
     pub(crate) fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String> {
         if !self.config_file.is_empty() {
-            let warnings = velodrome_config::rewrite_file(&self.config(), is_wanted);
+            let config = self.config();
+            // The start drops the addresses that this host lacks, which must stay in the file.
+            let is_wanted = |name: &str| {
+                is_wanted(name) && (name != "bind" || config.bind != self.startup_config.bind)
+            };
+            let warnings = velodrome_config::rewrite_file(&config, &is_wanted);
             let warnings = warnings.map_err(|reason| format!("Rewriting config file: {reason}"))?;
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
@@ -271,6 +286,14 @@ impl NodeState {
     pub(crate) fn topology(&self, config: &Config) -> Arc<Topology> {
         self.cluster_topology()
             .unwrap_or_else(|| Arc::new(Topology::standalone(self.info(config, "127.0.0.1"))))
+    }
+
+    /// How many replicas every key has beside its primary that are neither down nor sick.
+    pub(crate) fn live_replicas(&self) -> usize {
+        let (Some(topology), vitals) = (self.cluster_topology(), self.vitals()) else { return 0 };
+        let replicas = topology.replicas().iter();
+        let sick = replicas.filter(|it| it.is_up() && vitals.is_sick(it.info.member));
+        topology.replicas_min().saturating_sub(sick.count())
     }
 
     /// Whether the node has joined a cluster. False while it is still waiting for peers.
@@ -424,7 +447,22 @@ impl NodeState {
         self.monitors_total.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Whether any client of the node runs MONITOR.
+    /// Sends this node's commands to a shard of another node until this time.
+    pub(crate) fn add_remote_monitor(&self, address: u16, until_ms: u64) {
+        if self.remote_monitors.lock().insert(address, until_ms).is_none() {
+            self.monitors_total.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The shards of other nodes that still want them.
+    pub(crate) fn remote_monitors(&self, now_ms: u64) -> Vec<u16> {
+        let mut all = self.remote_monitors.lock();
+        let ended = all.extract_if(.., |_, until_ms| *until_ms <= now_ms).count();
+        self.monitors_total.fetch_sub(ended as u32, Ordering::Relaxed);
+        all.keys().copied().collect()
+    }
+
+    /// Whether any client monitors this node.
     pub(crate) fn is_monitored(&self) -> bool {
         self.monitors_total.load(Ordering::Relaxed) > 0
     }
@@ -447,6 +485,14 @@ impl NodeState {
         self.log_ids[log as usize].load(Ordering::Relaxed)
     }
 
+    /// Lets the ids of a cluster's node begin at a random number, so that no other node and no earlier
+    /// run has them. Half of their range is left to count in, and JavaScript can represent all.
+    pub(crate) fn spread_client_ids(&mut self, random: u64) {
+        let first = 1 << 32 | random >> (u64::BITS - CLIENT_BITS + 1);
+        self.first_client_number = first / self.shard_count() as u64;
+        self.client_ids = AtomicU64::new(self.first_client_number);
+    }
+
     /// Allocates the next client id. Ids increase, and encode the client's shard.
     pub(crate) fn next_client_id(&self, shard: u16) -> u64 {
         let number = self.client_ids.fetch_add(1, Ordering::Relaxed);
@@ -460,7 +506,8 @@ impl NodeState {
 
     /// Whether this id may have been assigned to a client.
     pub(crate) fn may_have_client(&self, id: u64) -> bool {
-        id / (self.shard_count() as u64) < self.client_ids.load(Ordering::Relaxed)
+        let numbers = self.first_client_number..self.client_ids.load(Ordering::Relaxed);
+        id == 0 || numbers.contains(&(id / self.shard_count() as u64))
     }
 }
 

@@ -65,7 +65,7 @@ impl Shard {
         {
             self.loans.for_each(|store| store.notify_clients(&mut self.env));
         }
-        if !self.worker.tracking().queued.is_empty() {
+        if !self.worker.clients().with_queued_pushes.is_empty() {
             self.worker.overtake_blocked(wire);
         }
     }

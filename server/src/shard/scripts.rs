@@ -11,9 +11,11 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use velodrome_control::registry::ScriptStore;
 
-use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
+use crate::limits::{EVALUATED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
-const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
+const TOO_MANY_SCRIPTS: &str = "ERR Loaded scripts are limited to 64 MiB in total: use SCRIPT FLUSH, and pass values as arguments";
+/// What a script takes beside its source.
+const SCRIPT_BYTES: usize = 128;
 
 /// After this many new scripts, shards fetch those that they still use again. So a script in use is
 /// never the oldest, and one that a shard has compiled is still cached.
@@ -34,7 +36,9 @@ pub(crate) struct ScriptSources {
 #[derive(Debug, Default)]
 struct SourceTable {
     sources: HashMap<String, Arc<[u8]>>,
-    len_bytes: usize,
+    /// The memory of the scripts from SCRIPT LOAD, and of those from EVAL. Neither displace the others.
+    loaded_bytes: usize,
+    evaluated_bytes: usize,
     /// Scripts cached by EVAL, least recently fetched first. They may be evicted, so clients must be
     /// ready to resend them.
     evaluated: VecDeque<String>,
@@ -69,6 +73,12 @@ impl ScriptSources {
         self.table.lock().sources.len()
     }
 
+    /// Their memory.
+    pub(crate) fn len_bytes(&self) -> usize {
+        let table = self.table.lock();
+        table.loaded_bytes + table.evaluated_bytes
+    }
+
     /// The source of a script from this node's cache or from the persistent store.
     pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
@@ -78,12 +88,12 @@ impl ScriptSources {
         if cached.is_some() || is_flushing {
             return cached;
         }
-        store.get().scripts.get(&sha1).map(|source| source[..].into())
+        store.get().scripts.get(&sha1).map(Arc::from)
     }
 
     /// The scripts that are kept until SCRIPT FLUSH, by SHA-1.
     pub(crate) fn loaded(&self, store: &ScriptStore) -> BTreeMap<String, Arc<[u8]>> {
-        let mut names: Vec<String> = store.get().scripts.keys().cloned().collect();
+        let mut names: Vec<String> = store.get().scripts.iter().map(|it| it.0.clone()).collect();
         let table = self.table.lock();
         names.extend(table.sources.keys().filter(|sha1| !table.evaluated.contains(sha1)).cloned());
         drop(table);
@@ -98,18 +108,20 @@ impl ScriptSources {
             table.touch(sha1);
             return false;
         }
-        table.add(sha1, source);
+        table.sources.insert(sha1.to_owned(), source.into());
+        table.evaluated_bytes += bytes_of(source);
         table.evaluated.push_back(sha1.to_owned());
         table.evaluated_count += 1;
         if table.evaluated_count.is_multiple_of(SCRIPTS_PER_GENERATION)
-            || table.len_bytes > SCRIPTS_BYTES_MAX
+            || table.evaluated_bytes > SCRIPTS_BYTES_MAX
         {
             self.generation.fetch_add(1, Ordering::Relaxed);
         }
-        while (table.evaluated.len() > EVALUATED_SCRIPTS_MAX || table.len_bytes > SCRIPTS_BYTES_MAX)
+        while (table.evaluated.len() > EVALUATED_SCRIPTS_MAX
+            || table.evaluated_bytes > SCRIPTS_BYTES_MAX)
             && let Some(oldest) = table.evaluated.pop_front()
         {
-            table.len_bytes -= table.sources.remove(&oldest).map_or(0, |source| source.len());
+            table.evaluated_bytes -= table.sources.remove(&oldest).map_or(0, |it| bytes_of(&it));
         }
         true
     }
@@ -122,25 +134,28 @@ impl ScriptSources {
     /// Adds the source of a script that is kept until SCRIPT FLUSH.
     pub(super) fn add_loaded(&self, sha1: &str, source: &[u8]) -> Result<(), String> {
         let mut table = self.table.lock();
-        if !table.sources.contains_key(sha1) {
-            if table.sources.len() >= LOADED_SCRIPTS_MAX
-                || table.len_bytes + source.len() > SCRIPTS_BYTES_MAX
-            {
-                return Err(TOO_MANY_SCRIPTS.to_owned());
-            }
-            table.add(sha1, source);
+        let evaluated_at = table.evaluated.iter().position(|other| other == sha1);
+        if evaluated_at.is_none() && table.sources.contains_key(sha1) {
+            return Ok(());
         }
-        table.evaluated.retain(|other| other != sha1);
+        if table.loaded_bytes + bytes_of(source) > SCRIPTS_BYTES_MAX {
+            return Err(TOO_MANY_SCRIPTS.to_owned());
+        }
+        if let Some(at) = evaluated_at {
+            table.evaluated.remove(at);
+            table.evaluated_bytes -= bytes_of(source);
+        }
+        table.sources.insert(sha1.to_owned(), source.into());
+        table.loaded_bytes += bytes_of(source);
         Ok(())
     }
 }
 
-impl SourceTable {
-    fn add(&mut self, sha1: &str, source: &[u8]) {
-        self.len_bytes += source.len();
-        self.sources.insert(sha1.to_owned(), source.into());
-    }
+fn bytes_of(source: &[u8]) -> usize {
+    SCRIPT_BYTES + source.len()
+}
 
+impl SourceTable {
     fn touch(&mut self, sha1: &str) {
         let at = self.evaluated.iter().rposition(|it| it == sha1);
         let touched = at.and_then(|at| self.evaluated.remove(at));
@@ -172,6 +187,21 @@ mod tests {
             (&format!("SCRIPT EXISTS {used} {idle}"), "*2 :1 :0"),
             (&format!("EVALSHA {idle} 0"), &format!("-{NO_SCRIPT}")),
         ]);
+    }
+
+    #[test]
+    fn loaded_scripts_are_limited_by_their_bytes_alone() {
+        let (scripts, store) = (super::ScriptSources::default(), Default::default());
+        (0..20_000).for_each(|at| scripts.add_loaded(&at.to_string(), b"return 1").unwrap());
+        let large = vec![b' '; 40 << 20];
+        assert!(scripts.add_evaluated("evaluated", &large));
+        scripts.add_loaded("first", &large).unwrap();
+        scripts.add_loaded("second", &large).unwrap_err();
+        assert!(
+            ["0", "first", "evaluated"]
+                .iter()
+                .all(|it| scripts.get(it.as_bytes(), &store).is_some())
+        );
     }
 
     #[test]

@@ -36,9 +36,8 @@ impl PubSubClient {
         }
     }
 
-    /// Checks the received messages or receiver counts. `subscribers` is the number on the same
-    /// node.
-    fn check(&self, subscribers: usize) {
+    /// Checks the received messages or receiver counts.
+    fn check(&self) {
         match self {
             Self::Subscriber { received, .. } => {
                 assert_eq!(received.len(), PUBLISHERS * MESSAGES, "{received:?}");
@@ -50,7 +49,7 @@ impl PubSubClient {
                 }
             }
             Self::Publisher { receivers, .. } => {
-                assert_eq!(*receivers, vec![subscribers as i64; MESSAGES]);
+                assert_eq!(*receivers, vec![SUBSCRIBERS as i64; MESSAGES]);
             }
         }
     }
@@ -118,7 +117,7 @@ fn every_subscriber_receives_each_publisher_in_order() {
         node.clients.iter_mut().for_each(|client| client.actor.expect_all());
         (0..PUBLISHERS).for_each(|name| node.connect(PubSubClient::publisher(name)));
         node.run_clients();
-        node.clients.iter().for_each(|client| client.actor.check(SUBSCRIBERS));
+        node.clients.iter().for_each(|client| client.actor.check());
         node.run();
     });
 }
@@ -136,10 +135,6 @@ fn messages_reach_the_subscribers_of_all_nodes() {
         sim.clients.iter_mut().for_each(|(_, client)| client.actor.expect_all());
         (0..PUBLISHERS).for_each(|name| sim.connect(PubSubClient::publisher(name)));
         sim.run_until("the messages", all_received);
-        for (node, client) in &sim.clients {
-            let local_subscribers =
-                sim.clients[..SUBSCRIBERS].iter().filter(|(other, _)| other == node);
-            client.actor.check(local_subscribers.count());
-        }
+        sim.clients.iter().for_each(|(_, client)| client.actor.check());
     });
 }

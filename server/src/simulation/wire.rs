@@ -7,9 +7,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
-use velodrome_engine::LargeValue;
 use velodrome_net::{ConnId, Event, Waker};
 
 use crate::session::wire::Wire;
@@ -195,9 +193,9 @@ impl Wire for SimulatedWire {
         (connection.state == SocketState::Open).then_some(&mut connection.output)
     }
 
-    fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>) {
+    fn send_shared(&mut self, conn: ConnId, value: velodrome_net::SharedBytes) {
         if let Some(output) = self.output(conn) {
-            output.extend_from_slice(&value);
+            output.extend_from_slice((*value).as_ref());
         }
     }
 

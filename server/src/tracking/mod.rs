@@ -38,8 +38,11 @@
 //! - Too many invalidations are queued for C: one flush replaces them.
 //!
 //! With BCAST, C sends its clients' prefixes to all shards, which then notify C of every change to
-//! a matching key. A shard that did not know C before may have missed changes, so it sends C a
-//! flush.
+//! a matching key. The client gets its reply once they all know. A shard that learns of them later, for
+//! example over a new link, may have missed changes, and sends C a flush.
+//!
+//! With REDIRECT, C passes invalidations on to the target's shard. If that is on another node, the
+//! target's cache is flushed when their link ends, and again when the next begins.
 
 mod readers;
 
@@ -59,7 +62,8 @@ pub(crate) use readers::{Reader, ReaderLimits, Readers};
 /// A client's CLIENT TRACKING ON options.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
-    /// REDIRECT: the client that receives the invalidations instead.
+    /// REDIRECT: the client that receives the invalidations instead. The id of a client on another node
+    /// has its shard's address too (`remote_client_id`).
     pub(crate) redirect: Option<u64>,
     /// The REDIRECT target has disconnected.
     pub(crate) is_broken: bool,
@@ -132,10 +136,9 @@ pub(crate) struct TrackingClients {
     pub(crate) listeners: HashMap<u64, ConnId>,
     /// How many clients have registered each prefix.
     pub(crate) prefixes: HashMap<Arc<[u8]>, usize>,
-    /// The connections with invalidations that wait behind a reply.
-    pub(crate) queued: Vec<ConnId>,
 }
 
+pub(crate) const NO_REDIRECT_TARGET: &str = "ERR The client ID you want redirect to does not exist";
 const CANNOT_SWITCH_BCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
                       then re-enabling it with a different mode.";
 const CANNOT_SWITCH_OPT: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
@@ -213,7 +216,7 @@ pub(crate) fn choose_caching(
 }
 
 /// CLIENT TRACKINGINFO
-pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
+pub(crate) fn info(tracking: Option<&Tracking>, redirect: i64, out: &mut Encoder<'_>) {
     let flags = tracking.map_or(vec!["off"], |it| {
         let flags = [
             ("on", true),
@@ -230,7 +233,7 @@ pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
     out.map(3);
     out.field("flags").set(flags.len());
     flags.into_iter().for_each(|flag| out.bulk_str(flag));
-    out.field("redirect").integer(tracking.map_or(-1, |it| it.redirect.unwrap_or(0) as i64));
+    out.field("redirect").integer(redirect);
     out.field("prefixes").bulks(tracking.map_or(&[][..], |it| &it.prefixes).iter());
 }
 

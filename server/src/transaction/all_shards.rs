@@ -5,7 +5,7 @@ use velodrome_commands::{self as commands, Failure};
 use velodrome_config::Consistency;
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
+    ClientCommand, Command, ConfigCommand, Keys, Route, Scan, Topic, Tracking, flags,
 };
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_ring::colocation::Slots;
@@ -26,9 +26,10 @@ use crate::transaction::job::{
 };
 use crate::transaction::plan::Isolation;
 use crate::transaction::relocation;
+use crate::transaction::rounds::Origin;
 use crate::transaction::sweep::CURSOR_MASK;
 use crate::transaction::wait::Wait;
-use crate::transaction::{primaries, search};
+use crate::transaction::{clients, primaries, search};
 
 pub(super) const REPLICA_DOWN: &str =
     "NOQUORUM Consistency ALL needs every replica, and one is down; nothing was written";
@@ -91,8 +92,25 @@ pub(super) async fn run(
             if !attempt.side_effects.publish(publication) {
                 return Err(PUBLISHED_TOO_MUCH.into());
             }
-            let parts = count_receivers(attempt, call).await;
+            let parts = count_receivers(attempt, call, *topic, channel).await;
             compose(attempt, call, parts, reply).await;
+        }
+        Command::Client(command)
+            if clients::covers_nodes(
+                &call.command,
+                &attempt.origin.caller,
+                &attempt.rounds.view().routes,
+            ) =>
+        {
+            match command {
+                ClientCommand::Tracking(Tracking { redirect: Some(id), .. }) => {
+                    let args = Box::pin(clients::locate_target(attempt, call, *id)).await?;
+                    let start = reply.bytes.len();
+                    run_locally(attempt, LocalCommand::OnConnection(args), reply).await;
+                    adopt_client(attempt, &call.command, &reply.bytes[start..]);
+                }
+                _ => Box::pin(clients::run(attempt, call, reply)).await?,
+            }
         }
         Command::Search(command) => Box::pin(search::run(attempt, call, *command, reply)).await?,
         Command::Scan(options) => scan(attempt, call, options, reply).await?,
@@ -124,22 +142,28 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Asks the shards of the client's node how many receivers they have for a `PUBLISH`.
-async fn count_receivers(attempt: &mut Attempt, call: &Call<'_>) -> Vec<Vec<u8>> {
+/// Counts the receivers of a `PUBLISH` that its client sees: on all nodes, or on its own.
+async fn count_receivers(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    topic: Topic,
+    channel: &[u8],
+) -> Vec<Vec<u8>> {
     if call.source == Source::Script && attempt.ignores_reply {
         return Vec::new();
     }
-    let (routes, caller) = (attempt.rounds.view().routes.clone(), attempt.origin.caller);
-    if let Some(peer) = routes.peer(attempt.origin.client_shard) {
-        let shards: Vec<_> = peer.addresses.clone().collect();
-        attempt.add_to_shards(&shards, caller, call.args.iter().take(2).chain([&b""[..]]));
-        attempt.rounds.send_unlocked();
-    } else {
-        let mut shards = routes.local_shards().to_vec();
-        shards.retain(|shard| attempt.host.has_subscribers(*shard));
-        attempt.add_to_shards(&shards, caller, call.args.iter());
-    }
-    attempt.collect_replies().await
+    let (routes, Origin { caller, client_shard, .. }) =
+        (attempt.rounds.view().routes.clone(), attempt.origin);
+    let sees = |shard| caller.scope == Scope::Cluster || routes.on_same_node(shard, client_shard);
+    let peers = routes.members().iter().filter(|it| routes.is_up(it) && sees(it.addresses.start));
+    let remote: u64 =
+        peers.map(|it| u64::from(attempt.host.receivers_on(it.member, topic, channel))).sum();
+    let mut shards = routes.local_shards().to_vec();
+    shards.retain(|shard| sees(*shard) && attempt.host.has_subscribers(*shard));
+    attempt.add_to_shards(&shards, caller, call.args.iter().take(2).chain([&b""[..]]));
+    let mut parts = attempt.collect_replies().await;
+    parts.push(format!(":{remote}\r\n").into_bytes());
+    parts
 }
 
 /// A CONFIG SET with cluster-wide settings: the control thread changes those, and then this node's

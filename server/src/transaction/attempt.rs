@@ -12,10 +12,11 @@ use velodrome_commands::{
 };
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::slow_log::Measured;
-use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Keys, Route, Spec, Topic, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
 use velodrome_ring::indexes::IndexDefinitions;
+use velodrome_ring::replication::Member;
 use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Transaction};
 
@@ -50,6 +51,9 @@ pub(crate) trait Host {
 
     /// Whether a shard of this node has subscribers.
     fn has_subscribers(&self, shard: u16) -> bool;
+
+    /// How many clients of another node would receive a message.
+    fn receivers_on(&self, member: Member, topic: Topic, channel: &[u8]) -> u32;
 }
 
 /// A transaction from its first lock to its commit or rollback.
@@ -336,6 +340,10 @@ impl Transaction for Attempt {
 
     fn user(&self) -> Option<&User> {
         self.client.as_ref()?.restricted_user()
+    }
+
+    fn lacks_replicas(&self) -> bool {
+        self.rounds.view().lacks_replicas
     }
 
     fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {

@@ -19,6 +19,7 @@ pub(super) fn needs_shard(command: &Command<'_>) -> bool {
     matches!(
         command,
         Command::Info { .. }
+            | Command::Acl(AclCommand::Log { .. })
             | Command::Latency(LatencyCommand::Histogram { .. })
             | Command::Memory(Stats | Doctor | MallocStats)
             | Command::Cluster(ClusterCommand::Stats)
@@ -99,9 +100,6 @@ pub(super) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
         Command::Slowlog(_, SlowlogCommand::Get { count }) => {
             merge::newest(parts, count.map_or(usize::MAX, |count| count as usize), out);
         }
-        Command::Acl(AclCommand::Log { count }) => {
-            merge::newest_unwrapped(parts, *count as usize, out);
-        }
         Command::Latency(LatencyCommand::Latest) => merge::latest(parts, out),
         Command::Latency(LatencyCommand::History { .. }) => merge::earliest(parts, out),
         Command::Latency(LatencyCommand::Graph { event }) => {
@@ -167,7 +165,6 @@ mod tests {
             "DBSIZE",
             "KEYS *",
             "SLOWLOG GET 9",
-            "ACL LOG 9",
             "LATENCY HISTORY command",
             "LATENCY LATEST",
             "CLIENT LIST",

@@ -133,6 +133,8 @@ pub(crate) struct View {
     pub(crate) full_databases: DatabaseSet,
     /// The memory limit is so low that every write is refused.
     pub(crate) is_starved: bool,
+    /// `min-replicas-to-write` refuses writes.
+    pub(crate) lacks_replicas: bool,
     /// Those of the client's node.
     pub(crate) thresholds: Thresholds,
     /// How long a transaction may wait for keys that no node serves.
@@ -230,6 +232,8 @@ pub(crate) struct Exchange {
     pub(super) counted_slots: BTreeSet<u16>,
     /// When the current round ends without the results that are missing.
     pub(super) round_until_ms: Option<u64>,
+    /// The operations that then get an empty reply. Without any, the attempt is aborted.
+    optional_parts: Vec<u32>,
     /// The atomic commit has lacked a vote, so only a quorum is known to have it.
     pub(super) has_inquired: bool,
     pub(super) participants: SmallVec<[ParticipantStatus; 2]>,
@@ -274,6 +278,7 @@ impl Exchange {
             has_untracked_keys: false,
             counted_slots: BTreeSet::new(),
             round_until_ms: None,
+            optional_parts: Vec::new(),
             has_inquired: false,
             participants: SmallVec::new(),
             position: None,
@@ -304,6 +309,7 @@ impl Exchange {
         self.events.clear();
         self.ready_keys.clear();
         self.remote_shards.clear();
+        self.end_time_limit();
         self.begin_round();
         self.reply_size = ReplySize::default();
     }
@@ -360,7 +366,19 @@ impl Exchange {
 
     /// Stops waiting for the results of the current round.
     pub(crate) fn end_round(&mut self) {
-        (self.round_until_ms, self.abort) = (None, Some(Abort::Unserved));
+        if self.optional_parts.is_empty() {
+            self.abort = Some(Abort::Unserved);
+        }
+        for part in std::mem::take(&mut self.optional_parts) {
+            self.fill(part, OpResult::reply(Vec::new()));
+        }
+        self.round_until_ms = None;
+    }
+
+    /// Forgets the time limit of a round that is over.
+    pub(super) fn end_time_limit(&mut self) {
+        self.round_until_ms = None;
+        self.optional_parts.clear();
     }
 
     /// Replaces a result that was taken.
@@ -398,6 +416,19 @@ impl Exchange {
         if !self.view.routes.is_local(to) && !self.remote_shards.contains(&to) {
             self.remote_shards.push(to);
         }
+        self.actions.push_back(Action::Send(to, message));
+    }
+
+    /// Queues a message with operations that the round waits for only this long.
+    pub(super) fn send_optional(
+        &mut self,
+        to: u16,
+        message: Message,
+        parts: Vec<u32>,
+        wait_ms: u64,
+    ) {
+        self.round_until_ms = Some(self.now_ms + wait_ms);
+        self.optional_parts.extend(parts);
         self.actions.push_back(Action::Send(to, message));
     }
 

@@ -30,6 +30,7 @@
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
 //! | `spanning` | coordinator | names the transactions that span nodes, for `doctor` |
 //! | `wait` | coordinator | `WAIT` and `WAITAOF` |
+//! | `clients` | coordinator | `CLIENT` commands about the connections of all nodes |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `reply_size` | coordinator | the memory of results, and its limit |
 //! | `exchange`, `table` | coordinator | the futures, and what they share with the event loop |
@@ -43,6 +44,7 @@ mod atomic_commit;
 mod attempt;
 mod bulk;
 pub(crate) mod busy;
+pub(crate) mod clients;
 mod combine;
 pub(crate) mod coordinator;
 pub(crate) mod exchange;

@@ -378,16 +378,22 @@ impl Rounds {
             && steps.len() == self.declared().len()
     }
 
-    /// Sends the next round to another node without adding participants. It must need no lock.
-    pub(super) fn send_unlocked(&mut self) {
+    /// Sends what the next round has for other nodes without adding participants. It must need no lock.
+    /// Their loss does not abort the attempt: after `wait_ms`, their replies are empty.
+    pub(super) fn send_unlocked(&mut self, wait_ms: u64) {
         for (shard, step) in std::mem::take(&mut self.steps) {
-            assert!(step.locks.is_empty() && !self.view.routes.is_local(shard));
-            if self.exchange.get().participants.iter().any(|it| it.shard == shard) {
-                // A `Run` would commit its part of the transaction.
+            let is_participant =
+                self.exchange.get().participants.iter().any(|it| it.shard == shard);
+            // A `Run` would commit its part of the transaction.
+            if self.view.routes.is_local(shard) || is_participant {
                 self.steps.push((shard, step));
-            } else {
-                self.send(shard, step);
+                continue;
             }
+            assert!(step.locks.is_empty());
+            let optional = step.ops.iter().filter_map(|op| op.request.ticket.part()).collect();
+            let (transaction, batch) = (self.attempt, self.spelling.spell(&self.exchange, step));
+            let message = Message::Run { transaction, batch, unused_flag: false, offset: 0 };
+            self.exchange.get().send_optional(shard, message, optional, wait_ms);
         }
     }
 

@@ -12,7 +12,7 @@ use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Call, CallError, Source};
 
 use crate::limits::{
-    AUDITED_RESTORES_MAX, DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX,
+    AUDITED_RESTORES_MAX, DENIALS_PER_TRANSACTION_MAX, MESSAGES_QUEUED_BYTES_MAX, MONITOR_BYTES_MAX,
 };
 use crate::mail::client::Client;
 use crate::mail::records::{Counted, Name};
@@ -37,6 +37,7 @@ pub(crate) struct RareEffects {
     /// Keyspace notifications and published messages, in the order of their commands.
     pub(crate) messages: Vec<Announcement>,
     messages_bytes: usize,
+    pub(crate) has_lost_events: bool,
     /// How often each error occurred with each code.
     pub(crate) errors: Vec<(Counted, Vec<u8>, u64)>,
     pub(crate) denials: Vec<Denial>,
@@ -79,10 +80,11 @@ pub(crate) struct Monitored {
 }
 
 impl SideEffects {
-    /// Adds a keyspace notification. Beyond the limit it is dropped, as it would be in transit.
+    /// Adds a keyspace notification. Beyond the limit it is lost, as it would be in transit.
     pub(crate) fn notify(&mut self, event: Event) {
         let rare = self.rare.get_or_insert_default();
-        if rare.messages_bytes <= PUBLISHED_BYTES_MAX {
+        rare.has_lost_events |= rare.messages_bytes > MESSAGES_QUEUED_BYTES_MAX;
+        if !rare.has_lost_events {
             rare.messages_bytes += size_of::<Announcement>() + event.key.len();
             rare.messages.push(Announcement::Event(event));
         }
@@ -91,7 +93,7 @@ impl SideEffects {
     /// Adds a published message. Returns false if the transaction has published too much.
     pub(crate) fn publish(&mut self, publication: Publication) -> bool {
         let rare = self.rare.get_or_insert_default();
-        let fits = rare.messages_bytes <= 4 * PUBLISHED_BYTES_MAX;
+        let fits = rare.messages_bytes <= MESSAGES_QUEUED_BYTES_MAX;
         if fits {
             rare.messages_bytes += size_of::<Announcement>() + publication.len();
             rare.messages.push(Announcement::Publication(publication));

@@ -1,7 +1,9 @@
 //! The clients that are blocked on a shard's keys.
 //!
 //! A client of this node is served right after the write that makes its key ready. A client of another
-//! node is woken and tries again. Until it reports back, one element is reserved for it.
+//! node is woken and tries again. Until it reports back, one element is reserved for it, and later clients
+//! wait, or they would get that element and leave it the next. That includes clients that have only just
+//! sent their command. They stop waiting for one that is late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -15,6 +17,9 @@ use velodrome_commands::WaitCondition;
 use velodrome_net::ConnId;
 use velodrome_ring::SLOT_COUNT;
 
+use crate::limits::WOKEN_WAIT_MS_MAX;
+use crate::mail::batch::Caller;
+use crate::mail::remote::{address_of_client, local_client_id};
 use crate::mail::step::{DbKey, Parked};
 
 /// Identifies a blocked client. Ids are unique only within a node.
@@ -51,13 +56,16 @@ pub(crate) struct Waiters {
     flushed: BTreeSet<u8>,
     /// One of the two is not empty.
     is_touched: bool,
+    /// Keys with elements for clients that wait behind a woken one.
+    delayed: IndexSet<DbKey, DefaultHashBuilder>,
 }
 
 /// The clients that wait for the same thing on one key, by rank.
 #[derive(Debug, Default)]
 struct Queue {
     parked: BTreeMap<u64, Waiter>,
-    woken: BTreeSet<u64>,
+    /// Each with the time at which it was woken.
+    woken: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -101,6 +109,12 @@ impl Waiter {
     }
 }
 
+impl Queue {
+    fn has_late(&self, now_ms: u64) -> bool {
+        self.woken.values().any(|woken_ms| now_ms >= woken_ms + WOKEN_WAIT_MS_MAX)
+    }
+}
+
 impl Waiters {
     pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
@@ -120,9 +134,10 @@ impl Waiters {
         let rank = self.remove(waiter.id()).unwrap_or(self.next_rank);
         for (key, condition) in &queues {
             let conditions = self.keys.entry(key.clone()).or_default();
-            conditions.entry(condition.clone()).or_default().parked.insert(rank, waiter.clone());
+            let queue = conditions.entry(condition.clone()).or_default();
+            queue.parked.insert(rank, waiter.clone());
             // A client of another node has no lock here, so elements may have come meanwhile.
-            if let Waiter::Remote(_) = waiter {
+            if matches!(waiter, Waiter::Remote(_)) || !queue.woken.is_empty() {
                 self.touch([key.clone()]);
             }
         }
@@ -137,7 +152,7 @@ impl Waiters {
             let Some(conditions) = self.keys.get_mut(&key) else { continue };
             let Some(queue) = conditions.get_mut(&condition) else { continue };
             queue.parked.remove(&rank);
-            let had_reservation = queue.woken.remove(&rank);
+            let had_reservation = queue.woken.remove(&rank).is_some();
             if queue.parked.is_empty() && queue.woken.is_empty() {
                 conditions.swap_remove(&condition);
             }
@@ -179,6 +194,25 @@ impl Waiters {
         (count as u64, queues.keys().any(is_for_list))
     }
 
+    /// How many of a key's elements a client must leave to earlier ones, which are being woken.
+    pub(crate) fn promised(
+        &self,
+        caller: &Caller,
+        (key, condition): &(&[u8], WaitCondition),
+        now_ms: u64,
+    ) -> u64 {
+        let queue = self.keys.get(&BorrowedKey(caller.db, key)).and_then(|it| it.get(condition));
+        let is_waking = |it: &&Queue| !(it.woken.is_empty() || it.has_late(now_ms));
+        let Some(queue) = queue.filter(is_waking) else { return 0 };
+        let client = local_client_id(caller.client);
+        let remote =
+            address_of_client(caller.client).map(|shard| WaiterId::Remote { shard, client });
+        match self.registrations.contains_key(&remote.unwrap_or(WaiterId::Local { client })) {
+            true => 0,
+            false => (queue.woken.len() + queue.parked.len()) as u64,
+        }
+    }
+
     /// Records that all keys of a database may have changed.
     pub(crate) fn flush(&mut self, db: u8) {
         self.flushed.insert(db);
@@ -197,6 +231,12 @@ impl Waiters {
     pub(crate) fn touch(&mut self, keys: impl IntoIterator<Item = DbKey>) {
         keys.into_iter().for_each(|key| _ = self.touched.insert(key));
         self.is_touched |= !self.touched.is_empty();
+    }
+
+    /// Once a tick: has the keys looked at again whose woken clients may be late by now.
+    pub(crate) fn touch_delayed(&mut self) {
+        let delayed = std::mem::take(&mut self.delayed);
+        self.touch(delayed);
     }
 
     #[inline]
@@ -237,7 +277,13 @@ impl Waiters {
 
     /// Finds the waiters that a key can serve, apart from the `skipped` clients of this node.
     /// `available` has, for each of its [`Waiters::conditions`], how many clients it suffices for.
-    pub(crate) fn find_ready(&mut self, key: &DbKey, available: &[u64], skipped: &[u64]) -> Ready {
+    pub(crate) fn find_ready(
+        &mut self,
+        key: &DbKey,
+        available: &[u64],
+        skipped: &[u64],
+        now_ms: u64,
+    ) -> Ready {
         let (mut ready, mut found) = (Ready::default(), BTreeMap::new());
         let skipped: BTreeSet<_> =
             skipped.iter().map(|it| WaiterId::Local { client: *it }).collect();
@@ -249,13 +295,25 @@ impl Waiters {
                 false if *available > 0 => usize::MAX,
                 false => 0,
             };
-            let mut waiting = queue.parked.iter().filter(|(_, it)| !skipped.contains(&it.id()));
-            let chosen: Vec<_> =
-                waiting.by_ref().take(count).map(|(r, it)| (*r, it.clone())).collect();
-            ready.has_more |= waiting.next().is_some();
+            let keeps_order = condition.is_consuming() && !queue.has_late(now_ms);
+            let waiting = queue.parked.iter().filter(|(_, it)| !skipped.contains(&it.id()));
+            let (mut waiting, mut chosen) = (waiting.peekable(), Vec::new());
+            let mut is_behind_woken = keeps_order && !queue.woken.is_empty();
+            while !is_behind_woken
+                && let Some((rank, waiter)) = waiting.next_if(|_| chosen.len() < count)
+            {
+                is_behind_woken = keeps_order && matches!(waiter, Waiter::Remote(_));
+                chosen.push((*rank, waiter.clone()));
+            }
+            if waiting.peek().is_some() {
+                ready.has_more = true;
+                if chosen.len() < count {
+                    self.delayed.insert(key.clone());
+                }
+            }
             for (rank, _) in chosen.iter().filter(|(_, it)| matches!(it, Waiter::Remote(_))) {
                 queue.parked.remove(rank);
-                queue.woken.insert(*rank);
+                queue.woken.insert(*rank, now_ms);
             }
             found.extend(chosen);
         }
@@ -321,7 +379,7 @@ mod tests {
     }
 
     fn wake(waiters: &mut Waiters, available: &[u64]) -> Vec<(u16, u64)> {
-        let ready = waiters.find_ready(&key(b"a"), available, &[]);
+        let ready = waiters.find_ready(&key(b"a"), available, &[], 0);
         ready.remote.iter().map(|it| (it.shard, it.client)).collect()
     }
 
@@ -334,7 +392,16 @@ mod tests {
         assert_eq!(wake(&mut waiters, &[1]), [(2, 7)]);
         assert_eq!(wake(&mut waiters, &[1]), [], "the element is reserved");
         add(&mut waiters, (2, 7), &LIST);
-        assert_eq!(wake(&mut waiters, &[2]), [(2, 7), (2, 8)]);
+        assert_eq!(wake(&mut waiters, &[3]), [(2, 7)]);
+        assert_eq!(wake(&mut waiters, &[3]), [], "the others would race with it");
+        waiters.remove(WaiterId::Remote { shard: 2, client: 7 });
+        assert_eq!(wake(&mut waiters, &[2]), [(2, 8)]);
+
+        waiters.take_touched();
+        waiters.touch_delayed();
+        assert_eq!(waiters.take_touched(), [key(b"a")]);
+        let late = waiters.find_ready(&key(b"a"), &[2], &[], WOKEN_WAIT_MS_MAX);
+        assert!(matches!(late.remote[..], [RemoteWaiter { client: 9, .. }]));
     }
 
     #[test]

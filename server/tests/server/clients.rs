@@ -483,7 +483,10 @@ fn transactions(topology: Topology) {
             &[
                 ("FLUSHALL", "+OK"),
                 ("MULTI", "+OK"),
-                ("MULTI", "-ERR MULTI calls can not be nested"),
+                (
+                    "MULTI",
+                    "-ERR Command 'multi' not allowed inside a transaction (ERR MULTI calls can not be nested)",
+                ),
                 ("SET a 1", "+QUEUED"),
                 ("INCR b", "+QUEUED"),
                 ("MGET a b c d", "+QUEUED"),

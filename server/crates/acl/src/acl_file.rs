@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::path::Path;
 
+use crate::selector::Selector;
 use crate::user::{User, is_word};
 
 /// A user's line.
@@ -26,7 +27,8 @@ pub fn read(path: &Path) -> Result<String, String> {
         let line = valid.split(|byte| *byte == b'\n').count();
         format!("{file}: line {line}: invalid UTF-8: save the file in that encoding")
     })?;
-    let definitions = definitions(&text).map_err(|error| format!("{file}: {error}"))?;
+    let definitions =
+        definitions(&text, &Selector::default()).map_err(|error| format!("{file}: {error}"))?;
     for Definition { user, .. } in definitions.iter().filter(|it| it.joins_databases) {
         tracing::warn!(
             user = &*user.name,
@@ -40,11 +42,11 @@ pub fn read(path: &Path) -> Result<String, String> {
 ///
 /// # Errors
 /// Names the line that is invalid.
-pub fn parse(text: &str) -> Result<Vec<User>, String> {
-    Ok(definitions(text)?.into_iter().map(|definition| definition.user).collect())
+pub(crate) fn parse(text: &str, initial: &Selector) -> Result<Vec<User>, String> {
+    Ok(definitions(text, initial)?.into_iter().map(|definition| definition.user).collect())
 }
 
-fn definitions(text: &str) -> Result<Vec<Definition>, String> {
+fn definitions(text: &str, initial: &Selector) -> Result<Vec<Definition>, String> {
     let (mut definitions, mut seen) = (Vec::new(), HashSet::new());
     for (index, line) in text.lines().enumerate() {
         // Concatenated files have a byte-order mark each.
@@ -55,7 +57,9 @@ fn definitions(text: &str) -> Result<Vec<Definition>, String> {
             ["user", name, ..] if !seen.insert(name) => {
                 Err(format!("user '{name}' is defined twice: remove one of the lines"))
             }
-            ["user", name, ref rules @ ..] if is_word(name) => Definition::parse(name, rules),
+            ["user", name, ref rules @ ..] if is_word(name) => {
+                Definition::parse(name, rules, initial)
+            }
             _ => Err("expected `user NAME RULES`, as ACL LIST shows it".to_owned()),
         };
         definitions.push(definition.map_err(|error| format!("line {}: {error}", index + 1))?);
@@ -64,9 +68,9 @@ fn definitions(text: &str) -> Result<Vec<Definition>, String> {
 }
 
 impl Definition {
-    fn parse(name: &str, rules: &[&str]) -> Result<Self, String> {
-        let (mut user, joined) = (User::new(name), join_databases(rules));
-        let applied = user.try_rules(joined.iter().map(String::as_str));
+    fn parse(name: &str, rules: &[&str], initial: &Selector) -> Result<Self, String> {
+        let (mut user, joined) = (User::with(name, initial), join_databases(rules));
+        let applied = user.try_rules(joined.iter().map(String::as_str), initial);
         applied.map_err(|invalid| {
             // The word after a password may be the rest of one that has a space.
             let follows_password = rules[..invalid.at].last().is_some_and(|it| it.starts_with('>'));
@@ -122,7 +126,10 @@ mod tests {
                 "resetchannels -@all (resetchannels db=1 -@all) (resetchannels db=2 -@all)",
             ),
         ] {
-            assert_eq!(parse(&format!("user ann {rules}")).unwrap()[0].permissions(), expected);
+            assert_eq!(
+                parse(&format!("user ann {rules}"), &Selector::default()).unwrap()[0].permissions(),
+                expected
+            );
         }
     }
 

@@ -12,8 +12,6 @@ use velodrome_protocol::resp::{Args, Encoder};
 use crate::permission::Denial;
 use crate::user::User;
 
-/// Maximum entries that a shard keeps for ACL LOG.
-const ENTRIES_MAX: usize = 128;
 /// Maximum length of a key, channel or name in an entry, in bytes.
 pub const OBJECT_BYTES_MAX: usize = 256;
 /// Identical denials within this window are coalesced into one entry.
@@ -98,7 +96,7 @@ impl DenialLog {
     pub fn add(
         &mut self,
         denial: &Denial,
-        sequence: u64,
+        (sequence, entries_max): (u64, usize),
         (address, client): (&str, String),
         now_ms: u64,
     ) {
@@ -121,7 +119,6 @@ impl DenialLog {
             entry.count += 1;
             return self.entries.push_front(entry);
         }
-        self.entries.truncate(ENTRIES_MAX - 1);
         self.entries.push_front(Entry {
             id: sequence,
             sequence,
@@ -134,6 +131,7 @@ impl DenialLog {
             created_ms: now_ms,
             updated_ms: now_ms,
         });
+        self.entries.truncate(entries_max);
     }
 
     /// Counts a denial, and returns whether the per-second limit allows writing it to the server

@@ -47,6 +47,11 @@ impl User {
         User { name: name.into(), ..User::default() }
     }
 
+    /// A new user with the `initial` permissions.
+    pub(crate) fn with(name: &str, initial: &Selector) -> User {
+        User { root: initial.clone(), ..User::new(name) }
+    }
+
     /// A user with all permissions.
     pub fn unrestricted(name: &str, password: Option<&str>) -> User {
         let mut user = User::parse(name, "on ~* &* +@all").expect("these rules exist");
@@ -73,14 +78,16 @@ impl User {
     /// Names the invalid rule, with Redis's error text. The user is then partially modified and
     /// must be discarded.
     pub fn apply_rules<'a>(&mut self, rules: impl Iterator<Item = &'a str>) -> Result<(), String> {
-        self.try_rules(rules).map_err(|invalid| invalid.to_string())?;
+        self.try_rules(rules, &Selector::default()).map_err(|invalid| invalid.to_string())?;
         self.check_size()
     }
 
-    /// Applies rules in order, without checking the size of the result.
+    /// Applies rules in order, without checking the size of the result. `reset` and each new selector
+    /// begin with the `initial` permissions.
     pub(crate) fn try_rules<'a>(
         &mut self,
         rules: impl Iterator<Item = &'a str>,
+        initial: &Selector,
     ) -> Result<(), InvalidRule> {
         let mut rules = rules.enumerate();
         while let Some((at, first)) = rules.next() {
@@ -89,7 +96,7 @@ impl User {
                 let unmatched = || InvalidRule { at, rule: first.to_owned(), reason: UNMATCHED };
                 rule.extend([" ", rules.next().ok_or_else(unmatched)?.1]);
             }
-            self.apply_rule(&rule).map_err(|reason| InvalidRule { at, rule, reason })?;
+            self.apply_rule(&rule, initial).map_err(|reason| InvalidRule { at, rule, reason })?;
         }
         Ok(())
     }
@@ -102,7 +109,7 @@ impl User {
     }
 
     /// Applies one ACL SETUSER rule, such as `on`, `>password` or `~pattern`.
-    fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
+    fn apply_rule(&mut self, rule: &str, initial: &Selector) -> Result<(), &'static str> {
         let lower = rule.to_ascii_lowercase();
 
         if let Some(number) = lower.strip_prefix("rate=") {
@@ -117,14 +124,14 @@ impl User {
             "nopass" => self.set_password(None),
             "resetpass" => (self.is_nopass, self.passwords) = (false, Vec::new()),
             "clearselectors" => self.selectors.clear(),
-            "reset" => *self = User::new(&self.name),
+            "reset" => *self = User::with(&self.name, initial),
             // Payloads to restore are always checked.
             "" | "sanitize-payload" | "skip-sanitize-payload" => {}
 
             _ if rule.contains(char::REPLACEMENT_CHARACTER) => {
                 return Err("Expected text in UTF-8");
             }
-            _ if rule.starts_with('(') => self.add_selector(&rule[1..rule.len() - 1])?,
+            _ if rule.starts_with('(') => self.add_selector(&rule[1..rule.len() - 1], initial)?,
             _ => match (rule.get(..1).unwrap_or_default(), rule.get(1..).unwrap_or_default()) {
                 (">", password) => self.add_password(hash(password.as_bytes())),
                 ("#", digest) => self.add_password(parse_hash(digest)?),
@@ -136,8 +143,8 @@ impl User {
         Ok(())
     }
 
-    fn add_selector(&mut self, rules: &str) -> Result<(), &'static str> {
-        let mut selector = Selector::default();
+    fn add_selector(&mut self, rules: &str, initial: &Selector) -> Result<(), &'static str> {
+        let mut selector = initial.clone();
         for rule in rules.split_whitespace() {
             // It would end the selector when the rules are read again.
             if rule.ends_with(')') {

@@ -20,6 +20,7 @@ use velodrome_ring::cluster::UserList;
 use velodrome_ring::limits::USERS_BYTES_MAX;
 
 use super::keys::is_key;
+use super::selector::Selector;
 use super::user::{DEFAULT, User, hash, is_word};
 
 /// Maximum number of users.
@@ -35,6 +36,8 @@ pub struct Users {
     /// The cluster's revision; 0 if the list is local to this node.
     revision: u64,
     users: BTreeMap<Arc<str>, Arc<User>>,
+    /// The permissions with which an edit begins a new user or selector.
+    initial: Selector,
 }
 
 /// A change to the users or the ACL file.
@@ -88,9 +91,13 @@ impl Default for Users {
 }
 
 impl Users {
+    fn empty(revision: u64) -> Users {
+        Users { version: 0, revision, users: BTreeMap::new(), initial: Selector::default() }
+    }
+
     /// Only the default user, with all permissions.
     pub fn with_password(password: Option<&str>) -> Users {
-        let mut users = Users { version: 0, revision: 0, users: BTreeMap::new() };
+        let mut users = Users::empty(0);
         users.put(User::unrestricted(DEFAULT, password));
         users
     }
@@ -99,7 +106,7 @@ impl Users {
     /// if the file does not define it.
     fn replace(&mut self, text: &str) -> Result<(), String> {
         self.users.retain(|name, _| &**name == DEFAULT);
-        crate::acl_file::parse(text)?.into_iter().for_each(|user| self.put(user));
+        crate::acl_file::parse(text, &self.initial)?.into_iter().for_each(|user| self.put(user));
         Ok(())
     }
 
@@ -144,7 +151,7 @@ impl Users {
     /// Builds the users from the cluster's list. A user whose rules this version cannot parse gets
     /// no permissions.
     pub fn from_cluster(list: &UserList) -> Users {
-        let mut users = Users { version: 0, revision: list.revision, users: BTreeMap::new() };
+        let mut users = Users::empty(list.revision);
         users.put(User::new(DEFAULT));
         for (name, rules) in &list.rules {
             users.put(User::parse(name, rules).unwrap_or_else(|error| {
@@ -256,8 +263,10 @@ impl Users {
         if !is_word(name) {
             return Err("Usernames can't contain spaces or null characters".to_owned());
         }
-        let mut user = self.get(name).map_or_else(|| User::new(name), |user| User::clone(user));
-        user.apply_rules(rules)?;
+        let new = || User::with(name, &self.initial);
+        let mut user = self.get(name).map_or_else(new, |user| User::clone(user));
+        user.try_rules(rules, &self.initial).map_err(|invalid| invalid.to_string())?;
+        user.check_size()?;
         self.put(user);
         Ok(())
     }
@@ -281,6 +290,8 @@ pub struct UserSettings {
     pub password: Option<String>,
     /// The content of `aclfile`, as last loaded or saved.
     pub file: Option<String>,
+    /// `acl-pubsub-default` is `allchannels`.
+    pub grants_channels: bool,
 }
 
 impl UserSettings {
@@ -300,8 +311,15 @@ impl UserSettings {
         self.users().anonymous_user().is_none()
     }
 
+    /// Makes the next edits of a list follow `acl-pubsub-default`.
+    pub fn prepare(&self, users: &mut Users) {
+        let rule = if self.grants_channels { "allchannels" } else { "resetchannels" };
+        users.initial.apply_rule(rule).expect("these rules exist");
+    }
+
     /// Like [`Users::edit`], but a file does not undo `requirepass`.
     pub fn edit(&self, users: &mut Users, edit: &Edit, file: &str) -> Result<SimpleReply, String> {
+        self.prepare(users);
         match edit {
             Edit::Load => users.load(file, self.password.is_some()).map(|()| SimpleReply::Ok),
             _ => users.edit(edit, file),
@@ -330,8 +348,13 @@ impl LatestUsers {
     ///
     /// # Errors
     /// If the ACL file is unreadable or invalid.
-    pub fn load(password: Option<&str>, file: Option<PathBuf>) -> Result<Self, String> {
+    pub fn load(
+        password: Option<&str>,
+        file: Option<PathBuf>,
+        grants_channels: bool,
+    ) -> Result<Self, String> {
         let latest = Self { file, ..Self::default() };
+        latest.set_grants_channels(grants_channels);
         latest.set_password(password);
         if latest.file.is_some() {
             latest.edit(&Edit::Load)?;
@@ -417,6 +440,11 @@ impl LatestUsers {
         users.set_password(password);
         self.put(&mut latest, users);
         self.lock_settings().password = password.map(str::to_owned);
+    }
+
+    /// Sets whether new users and selectors may use all channels.
+    pub fn set_grants_channels(&self, grants_channels: bool) {
+        self.lock_settings().grants_channels = grants_channels;
     }
 
     /// Installs the cluster's user list, once it has one.
@@ -533,12 +561,15 @@ mod tests {
     fn users_persist_in_the_acl_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("users.acl");
-        assert!(LatestUsers::load(None, Some(path.clone())).is_err(), "a missing file is an error");
+        assert!(
+            LatestUsers::load(None, Some(path.clone()), false).is_err(),
+            "a missing file is an error"
+        );
         std::fs::write(&path, "# nobody yet\n\n").unwrap();
-        let latest = LatestUsers::load(Some("secret"), Some(path.clone())).unwrap();
+        let latest = LatestUsers::load(Some("secret"), Some(path.clone()), false).unwrap();
         latest.edit(&set("ann", "on >pw ~a* +@read")).unwrap();
         latest.edit(&Edit::Save).unwrap();
-        let again = LatestUsers::load(None, Some(path.clone())).unwrap();
+        let again = LatestUsers::load(None, Some(path.clone()), false).unwrap();
         let shown =
             |users: &LatestUsers| users.get().iter().map(|it| it.to_string()).collect::<Vec<_>>();
         assert_eq!(shown(&again), shown(&latest));
@@ -557,8 +588,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("users.acl");
         std::fs::write(&path, "").unwrap();
-        LatestUsers::load(None, Some(path.clone())).unwrap().save().unwrap();
-        let latest = LatestUsers::load(Some("secret"), Some(path)).unwrap();
+        LatestUsers::load(None, Some(path.clone()), false).unwrap().save().unwrap();
+        let latest = LatestUsers::load(Some("secret"), Some(path), false).unwrap();
         for _ in 0..2 {
             let users = latest.get();
             assert!(users.anonymous_user().is_none());

@@ -162,6 +162,16 @@ choice! {
     }
 }
 
+choice! {
+    /// The channels that a new ACL user or selector may use.
+    ChannelDefault {
+        /// None, as since Redis 7.
+        None = "resetchannels",
+        /// All, as in Redis 6.
+        All = "allchannels",
+    }
+}
+
 impl From<Consistency> for Level {
     fn from(consistency: Consistency) -> Level {
         match consistency {

@@ -4,27 +4,30 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventClasses(u16);
 
-/// In Redis's order: the ten classes that `A` stands for, `n`, the channels `K` and `E`, and `m`.
-const LETTERS: [char; 14] = ['g', '$', 'l', 's', 'h', 'z', 'x', 'e', 't', 'd', 'n', 'K', 'E', 'm'];
+/// In Redis's order: the ten classes that `A` stands for, `n`, `o` and `c`, the channels `K` and `E`,
+/// and `m`.
+const LETTERS: [char; 16] =
+    ['g', '$', 'l', 's', 'h', 'z', 'x', 'e', 't', 'd', 'n', 'o', 'c', 'K', 'E', 'm'];
 const ALL: u16 = (1 << 10) - 1;
 /// The classes `x` and `e`.
 const REMOVALS: u16 = 0b11 << 6;
-const CHANNELS: u16 = 0b11 << 11;
+const CHANNELS: u16 = 0b11 << 13;
 
 impl EventClasses {
     /// Parses classes such as `KEA`.
     pub fn parse(text: &str) -> Result<Self, String> {
         text.chars().try_fold(Self::default(), |Self(set), letter| match (letter, bit(letter)) {
             ('A', _) => Ok(Self(set | ALL)),
-            (_, 0) => Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
+            (_, 0) => Err("Invalid event class character. Use 'Ag$lshzxeKEtmdnoc'.".into()),
             (_, bit) => Ok(Self(set | bit)),
         })
     }
 
-    /// Formats the classes as Redis's CONFIG GET does.
+    /// Formats the classes in the order of Redis's CONFIG GET.
     pub fn show(self) -> String {
         let all = self.0 & ALL == ALL;
-        let hidden = if all { ALL | bit('n') } else { 0 };
+        // Redis also omits `n`, `o` and `c` after `A`, so that they are lost when this is parsed again.
+        let hidden = if all { ALL } else { 0 };
         let shown = LETTERS.into_iter().filter(|letter| self.0 & !hidden & bit(*letter) != 0);
         all.then_some('A').into_iter().chain(shown).collect()
     }
@@ -62,9 +65,9 @@ mod tests {
             ("", ""),
             ("KEA", "AKE"),
             ("Kg$", "g$K"),
-            ("KEg$lshzxetdmn", "AKEm"),
+            ("KEg$lshzxetdmn", "AnKEm"),
             ("EKnm", "nKEm"),
-            ("An", "A"),
+            ("Acon", "Anoc"),
             ("gx$lshzet", "g$lshzxet"),
         ] {
             let classes = EventClasses::parse(text).expect(text);

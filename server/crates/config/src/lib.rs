@@ -19,6 +19,7 @@ mod error;
 mod events;
 mod file;
 pub mod human;
+mod inert;
 pub mod kept;
 mod key_words;
 mod load;
@@ -50,12 +51,13 @@ use velodrome_engine::{Codec, Compression, DatabaseSet, DictionaryMode};
 pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
 pub use bloom::BloomConfig;
 pub use choice::{
-    ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
-    LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
+    ChannelDefault, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
+    FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
     UncleanFailover,
 };
 pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
+pub use inert::InertValues;
 pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use ports::LoopbackPorts;
@@ -138,6 +140,10 @@ pub struct Config {
     pub requirepass: Option<String>,
     /// Path of the ACL file.
     pub acl_file: Option<PathBuf>,
+    /// The channels that a new user or selector may use.
+    pub acl_pubsub_default: ChannelDefault,
+    /// Maximum number of entries in ACL LOG.
+    pub acl_log_entries_max: usize,
     /// Maximum number of concurrent client connections.
     pub maxclients: usize,
     /// Milliseconds after which an idle connection is closed; 0 means never.
@@ -169,6 +175,8 @@ pub struct Config {
     /// The latency monitor records turns and commands that take at least this many milliseconds; 0
     /// disables it.
     pub latency_threshold_ms: u64,
+    /// Whether INFO and LATENCY HISTOGRAM report the latency of each command.
+    pub latency_tracking: bool,
     /// Clients get `BUSY` while a script has run for this many milliseconds; 0 disables that.
     pub busy_reply_threshold_ms: u64,
     /// The time limit of searches without `TIMEOUT`; 0 means none.
@@ -227,6 +235,8 @@ pub struct Config {
     pub unclean_failover: UncleanFailover,
     /// How many replicas must acknowledge a write before the client gets its reply.
     pub consistency: Consistency,
+    /// Writes are refused while a key has fewer live replicas beside its primary.
+    pub min_replicas_to_write: usize,
     /// Where reads at `Consistency::One` are served.
     pub read_preference: ReadPreference,
     /// What a plain client gets when the outcome of its request is unknown.
@@ -272,6 +282,8 @@ pub struct Config {
     pub metrics_redis_names: bool,
     /// Whether labels in `/metrics` may contain key names.
     pub metrics_key_names: bool,
+    /// Redis's parameters without effect.
+    pub inert: InertValues,
 }
 
 impl Default for Config {
@@ -302,6 +314,8 @@ impl Default for Config {
             http_probes_only: None,
             requirepass: None,
             acl_file: None,
+            acl_pubsub_default: ChannelDefault::None,
+            acl_log_entries_max: 128,
             maxclients: 10_000,
             timeout_ms: 0,
             client_memory: MemoryLimit::Auto,
@@ -317,6 +331,7 @@ impl Default for Config {
             large_reply_bytes: 1 << 20,
             large_reply_entries_max: 128,
             latency_threshold_ms: 0,
+            latency_tracking: true,
             busy_reply_threshold_ms: 0,
             search_timeout_ms: 0,
             stream_node_entries_max: 100,
@@ -345,6 +360,7 @@ impl Default for Config {
             primaries: PrimariesChoice::Together,
             unclean_failover: UncleanFailover::Auto,
             consistency: Consistency::Quorum,
+            min_replicas_to_write: 0,
             read_preference: ReadPreference::Primary,
             on_uncertain: OnUncertain::Close,
             zone: None,
@@ -367,6 +383,7 @@ impl Default for Config {
             alerts: Thresholds::default(),
             metrics_redis_names: true,
             metrics_key_names: true,
+            inert: InertValues::default(),
         }
     }
 }
@@ -385,6 +402,11 @@ impl Config {
     /// `50%` are relative to `machine_bytes`.
     pub fn memory_bytes_max(&self, machine_bytes: u64, default_bytes: u64) -> u64 {
         self.max_memory.bytes(machine_bytes).unwrap_or(default_bytes)
+    }
+
+    /// Whether new ACL users and selectors may use all channels.
+    pub fn grants_channels(&self) -> bool {
+        self.acl_pubsub_default == ChannelDefault::All
     }
 
     /// Whether the policy is `auto`: LRU that spares what job queues are made of.

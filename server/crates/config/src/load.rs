@@ -199,7 +199,7 @@ impl Config {
         loaded.spread_foreign_cluster(arguments.has_cache_nodes);
         loaded.read_secret(read_file);
         if loaded.replaces == Some(Server::Redis) {
-            redis_conf::apply_persistence_defaults(&mut loaded, read_file);
+            redis_conf::apply_defaults(&mut loaded, read_file);
         }
         loaded.check();
         if loaded.problems.is_empty() {
@@ -593,6 +593,8 @@ mod tests {
                 "save" => "60 1",
                 "client-output-buffer-limit" => "normal 1 2 3 slave 4 5 6 pubsub 7 8 9",
                 "recover" => "truncate",
+                "acl-pubsub-default" => "allchannels",
+                "latency-tracking" => "no",
                 "cluster-secret" => "fedcba9876543210",
                 "cluster-secret-file" => "secret",
                 "primaries" => "spread",

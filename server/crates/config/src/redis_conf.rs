@@ -142,6 +142,8 @@ pub(crate) fn apply(loaded: &mut Loaded, directives: &[Directive]) -> Vec<String
             Translation::Ignored(requirement) => {
                 loaded.requirements.extend(requirement.map(|it| (origin.clone(), it)));
                 ignored.push(name.clone());
+                // An invalid value does no harm, and reads back as the default.
+                _ = loaded.config.inert.set(name, &words.join(" "));
             }
             Translation::Rejected(reason) => loaded.problems.push(origin.error_message(&reason)),
         }
@@ -168,12 +170,14 @@ fn added_up(loaded: &Loaded, setting: &Setting, text: String, origin: &Origin) -
     }
 }
 
-/// Makes a node persist as Redis would, once all sources are applied: with snapshots unless `save` is
-/// set, and in the working directory unless another is named.
-pub(crate) fn apply_persistence_defaults(loaded: &mut Loaded, read_file: ReadFile<'_>) {
+/// Gives a node Redis's defaults, once all sources are applied: its limit on values, snapshots unless
+/// `save` is set, and the working directory unless another is named.
+pub(crate) fn apply_defaults(loaded: &mut Loaded, read_file: ReadFile<'_>) {
     let origin = Origin::DefaultOf(loaded.file.clone());
-    if loaded.origins["save"] == Origin::Default {
-        loaded.apply(settings::named("save"), SAVE_DEFAULT, origin.clone());
+    for (name, value) in [("save", SAVE_DEFAULT), ("value-len-max", "512mb")] {
+        if loaded.origins[name] == Origin::Default {
+            loaded.apply(settings::named(name), value, origin.clone());
+        }
     }
     let config = &loaded.config;
     // Redis loads its snapshot even with `save ""`. Without one, a cache needs no writable directory.
@@ -221,13 +225,8 @@ pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
         _ if words.is_empty() && name != "save" && is_known(name) => {
             Translation::Rejected("expected a value".into())
         }
-        // A `-` before an address means that it need not exist, and `::*` is all of IPv6.
         "bind" => {
-            let addresses = words.iter().map(|word| match word.trim_start_matches('-') {
-                "::*" => "::",
-                address => address,
-            });
-            Translation::Sets("bind", addresses.collect::<Vec<_>>().join(","))
+            Translation::Sets("bind", redis_names::bind_list(words.iter().map(String::as_str)))
         }
         "protected-mode" => match settings::parse_bool(&text) {
             Ok(is_on) => Translation::Sets("insecure", settings::show_bool(!is_on)),
@@ -239,7 +238,6 @@ pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
         },
         // Valkey's other formats.
         "log-format" if ["legacy", "logfmt"].contains(&&*text) => Translation::Ignored(None),
-        "availability-zone" => Translation::Sets("zone", text),
         _ => match redis_names::find(name) {
             Some(Parameter::Mutable(setting) | Parameter::Immutable(setting)) => {
                 Translation::Sets(setting, text)
@@ -298,13 +296,14 @@ mod tests {
             Translation::Rejected("unknown setting: did you mean maxmemory?".into()),
         );
         check("availability-zone a", sets("zone", "a"));
+        check("acl-pubsub-default allchannels", sets("acl-pubsub-default", "allchannels"));
+        check("min-slaves-to-write 1", sets("min-replicas-to-write", "1"));
         check("log-format legacy", Translation::Ignored(None));
         check("tls-replication yes", Translation::Ignored(Some(Requirement::ClusterTls)));
         for line in [
             "replicaof 10.0.0.1 6379",
             "rename-command FLUSHALL x",
             "cluster-enabled yes",
-            "acl-pubsub-default allchannels",
             "shutdown-on-sigterm save",
             "tls-ciphers HIGH",
             "tls-key-file-pass 0",

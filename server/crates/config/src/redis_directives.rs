@@ -28,9 +28,9 @@ const WITHOUT_EFFECT: [&str; 9] = [
      rdma-completion-vector rdma-rx-size server-cpulist server_cpulist
      vset-force-single-threaded-execution",
     // The process, its log and its statistics.
-    "acllog-max-len always-show-logo crash-log-enabled crash-memcheck-enabled
+    "always-show-logo crash-log-enabled crash-memcheck-enabled
      extended-redis-compatibility hide-user-data-from-log ignore-warnings key-memory-histograms
-     latency-tracking latency-tracking-info-percentiles log-timestamp-format oom-score-adj
+     latency-tracking-info-percentiles log-timestamp-format oom-score-adj
      oom-score-adj-values pidfile proc-title-template set-proc-title shutdown-timeout
      slowlog-entry-max-argc slowlog-entry-max-string-len syslog-enabled syslog-facility syslog-ident",
     // How Redis writes and checks its own files.
@@ -38,7 +38,7 @@ const WITHOUT_EFFECT: [&str; 9] = [
      aof-timestamp-enabled aof-use-rdb-preamble auto-aof-rewrite-min-size auto-aof-rewrite-percentage
      loading-process-events-interval-bytes no-appendfsync-on-rewrite rdb-del-sync-files
      rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression sanitize-dump-payload",
-    // They matter only with `replicaof` or `min-replicas-to-write`, which stop the start.
+    // They tune Redis's replication. `replicaof` stops the start.
     "dual-channel-replication-enabled lua-replicate-commands masterauth masteruser
      min-replicas-max-lag min-slaves-max-lag primaryauth primaryuser propagation-error-behavior
      repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load
@@ -84,11 +84,6 @@ const UNSUPPORTED: &[(&[&str], &[&str], &str)] = &[
         "clustering is configured with a peer list: remove this line and set VELODROME_PEERS",
     ),
     (
-        &["min-replicas-to-write", "min-slaves-to-write"],
-        &["0"],
-        "set the number of write acknowledgements with VELODROME_CONSISTENCY",
-    ),
-    (
         &["sentinel"],
         &[],
         "a cluster fails over without Sentinels: for their clients, set sentinel-port and \
@@ -100,11 +95,6 @@ const UNSUPPORTED: &[(&[&str], &[&str], &str)] = &[
         "commands cannot be renamed: restrict them with ACL rules in an aclfile",
     ),
     (&["user"], &[], "ACL users belong in a separate file: move these lines there and set aclfile"),
-    (
-        &["acl-pubsub-default"],
-        &["resetchannels"],
-        "new users have no channels: remove this line, and add &* to the rules of those that need all",
-    ),
     (
         &["loadmodule"],
         &[],

@@ -25,6 +25,11 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("maxclients", Mutable("maxclients")),
     ("timeout", Mutable("timeout")),
     ("requirepass", Mutable("requirepass")),
+    ("acl-pubsub-default", Mutable("acl-pubsub-default")),
+    ("acllog-max-len", Mutable("acllog-max-len")),
+    ("min-replicas-to-write", Mutable("min-replicas-to-write")),
+    ("min-slaves-to-write", Mutable("min-replicas-to-write")),
+    ("latency-tracking", Mutable("latency-tracking")),
     ("proto-max-bulk-len", Mutable("value-len-max")),
     ("max-items", Mutable("max-items")),
     ("colocate-databases", Mutable("colocate-databases")),
@@ -64,7 +69,8 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("alert-queue-eviction", Mutable("alert-queue-eviction")),
     ("alert-round-trip-ms", Mutable("alert-round-trip-ms")),
     ("alert-disk-write-ms", Mutable("alert-disk-write-ms")),
-    ("bind", Immutable("bind")),
+    ("bind", Mutable("bind")),
+    ("availability-zone", Immutable("zone")),
     ("port", Immutable("resp-port")),
     ("memcached-port", Immutable("memcached-port")),
     ("http-port", Immutable("http-port")),
@@ -130,7 +136,11 @@ fn row(name: &str) -> Option<(&'static str, Parameter)> {
 /// first resolve the memory limit in `config` to bytes, because Redis clients expect a number.
 pub fn get(config: &Config, matches: &mut dyn FnMut(&str) -> bool) -> Vec<(&'static str, String)> {
     let matching = PARAMETERS.iter().filter(|(name, _)| matches(name));
-    matching.map(|(name, parameter)| (*name, show(config, name, parameter))).collect()
+    let mut found: Vec<_> =
+        matching.map(|(name, parameter)| (*name, show(config, name, parameter))).collect();
+    let inert = config.inert.iter().filter(|(name, _)| matches(name));
+    found.extend(inert.map(|(name, value)| (name, value.to_owned())));
+    found
 }
 
 /// Looks up a flag that is not also a Redis parameter name, and returns its value in the flag's
@@ -197,20 +207,27 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     };
     let mut next = config.clone();
     for (index, (name, value)) in pairs.iter().enumerate() {
+        if pairs[..index].iter().any(|(other, _)| other.eq_ignore_ascii_case(name)) {
+            return Err(failed(name, "duplicate parameter"));
+        }
+        if let Some(result) = next.inert.set(name, value) {
+            result.map_err(|reason| failed(name, &reason))?;
+            continue;
+        }
         let Some((known, parameter)) = row(name) else {
             return Err(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             ));
         };
-        if pairs[..index].iter().any(|(other, _)| other.eq_ignore_ascii_case(name)) {
-            return Err(failed(name, "duplicate parameter"));
-        }
         let result = match (known, parameter) {
             // The node decides on a minimum: test suites set a tiny limit to provoke OOM errors.
             ("maxmemory", _) => {
                 max_memory_without_minimum(value).map(|limit| next.max_memory = limit)
             }
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
+            ("bind", _) => {
+                address::parse_bind(&bind_list(value.split_whitespace())).map(|it| next.bind = it)
+            }
             // Their values may look like integers without being ones.
             ("colocate-databases" | "keep-databases" | "keep-memory-max", _) => {
                 (settings::named(known).set)(&mut next, value)
@@ -238,7 +255,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     // If `requirepass` was never set, the start-up check was satisfied by the ACL file.
     let has_password = next.requirepass.is_some() || config.requirepass.is_none();
     if let Some(reason) = rules::exposed_without_password(&next.bind, has_password, next.insecure) {
-        return Err(failed("requirepass", &reason));
+        return Err(failed(if next.bind == config.bind { "requirepass" } else { "bind" }, &reason));
     }
     if let Some(reason) = rules::missing_certificate(&next) {
         return Err(failed("tls-cert-file", &reason));
@@ -268,8 +285,18 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     Ok(())
 }
 
+/// The words of Redis's `bind` as a list for `--bind`. A `-` before an address means that it need not
+/// exist, and `::*` is all of IPv6.
+pub(crate) fn bind_list<'a>(words: impl Iterator<Item = &'a str>) -> String {
+    let addresses = words.map(|word| match word.trim_start_matches('-') {
+        "::*" => "::",
+        address => address,
+    });
+    addresses.collect::<Vec<_>>().join(",")
+}
+
 /// Redis's exact error text.
-const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
+pub(crate) const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 const LEVELS: [(&str, LogLevel); 5] = [
     ("debug", LogLevel::Trace),

@@ -224,7 +224,7 @@ const HTTP: [Setting; 4] = [
     ),
 ];
 
-const CLIENTS: [Setting; 22] = [
+const CLIENTS: [Setting; 25] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -241,9 +241,21 @@ const CLIENTS: [Setting; 22] = [
         field!(acl_file, path, show_path),
     ),
     Setting::new(
+        "acl-pubsub-default",
+        "RULE",
+        "The pub/sub channels of a new ACL user or selector: resetchannels (none) or allchannels",
+        field!(acl_pubsub_default, super::ChannelDefault::parse),
+    ),
+    Setting::new(
+        "acllog-max-len",
+        "N",
+        "Maximum number of entries in ACL LOG",
+        field!(acl_log_entries_max, |text| parse_integer(text, 0, 10_000)),
+    ),
+    Setting::new(
         "maxclients",
         "N",
-        "Maximum number of concurrent client connections",
+        "Maximum number of concurrent client connections, and again of HTTP connections",
         field!(maxclients, |text| parse_integer(text, 1, CLIENTS_MAX)),
     )
     .aliases(&[plain("max-clients")]),
@@ -349,6 +361,13 @@ const CLIENTS: [Setting; 22] = [
         field!(search_timeout_ms, |text| parse_integer(text, 0, DURATION_MS_MAX)),
     ),
     Setting::new(
+        "latency-tracking",
+        "yes|no",
+        "Report the latency of each command in INFO latencystats and LATENCY HISTOGRAM. The \
+         metrics always have it",
+        field!(latency_tracking, parse_bool, show_bool),
+    ),
+    Setting::new(
         "busy-reply-threshold",
         "MS",
         "Reject the commands of Redis clients with BUSY while a script has run for this many \
@@ -452,7 +471,7 @@ const MEMORY: [Setting; 11] = [
     Setting::new(
         "value-len-max",
         "SIZE",
-        "Maximum size of a value, up to 512mb",
+        "Maximum size of a value, up to 512mb. With a redis.conf the default is 512mb",
         field!(value_len_max, value_len, |len| size::show(len as u64)),
     )
     .aliases(&[plain("proto-max-bulk-len")]),
@@ -516,7 +535,7 @@ const CPU: [Setting; 5] = [
     ),
 ];
 
-const CLUSTER: [Setting; 20] = [
+const CLUSTER: [Setting; 21] = [
     Setting::new(
         "peers",
         "LIST",
@@ -596,6 +615,14 @@ const CLUSTER: [Setting; 20] = [
          before the client gets its reply: one, quorum (a majority) or all",
         field!(consistency, Consistency::parse),
     ),
+    Setting::new(
+        "min-replicas-to-write",
+        "N",
+        "Refuse writes with NOREPLICAS while some key has fewer than N live replicas beside its \
+         primary. A standalone node has none",
+        field!(min_replicas_to_write, |text| parse_integer(text, 0, 1000)),
+    )
+    .aliases(&[plain("min-slaves-to-write")]),
     Setting::new(
         "read-preference",
         "MODE",

@@ -28,8 +28,13 @@ impl Features {
     pub(crate) const PASSWORDS: Features = Features(1 << 41);
     /// A `Hello` may have a `Call`.
     pub(crate) const CALLS: Features = Features(1 << 42);
+    /// Links carry what makes the clients of all nodes seem to share one server: numbered pub/sub
+    /// messages, subscriber counts, barriers, `MONITOR` and redirected invalidations.
+    pub(crate) const SHARED_CLIENTS: Features = Features(1 << 43);
+    /// Function libraries and loaded scripts have a size limit each.
+    pub(crate) const PROGRAM_LIMITS: Features = Features(1 << 44);
     /// The features of this release: all of the above.
-    pub(crate) const SUPPORTED: Features = Features((1 << 43) - 1);
+    pub(crate) const SUPPORTED: Features = Features((1 << 45) - 1);
 
     /// Whether all `required` features are in this set.
     pub(crate) fn contains(self, required: Features) -> bool {

@@ -109,7 +109,12 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<O
 }
 
 /// Decodes the records in a file's content. Returns `None` if it is corrupt.
-pub(crate) fn records<T: for<'a> Deserialize<'a>>(mut rest: &[u8]) -> Option<Vec<T>> {
+pub(crate) fn records<T: for<'a> Deserialize<'a>>(content: &[u8]) -> Option<Vec<T>> {
+    encoded_records(content)?.into_iter().map(|record| postcard::from_bytes(record).ok()).collect()
+}
+
+/// The same, without decoding them.
+pub(crate) fn encoded_records(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
     let mut records = Vec::new();
     // An incomplete tail was never synced, so it was never acknowledged.
     while let Some((header, body)) = rest.split_at_checked(HEADER_BYTES)
@@ -118,8 +123,7 @@ pub(crate) fn records<T: for<'a> Deserialize<'a>>(mut rest: &[u8]) -> Option<Vec
         let (len, checksum) = header.split_at(4);
         let len = u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize;
         let Some((record, next)) = body.split_at_checked(len) else { break };
-        let record = Some(record).filter(|record| digest(record) == checksum)?;
-        records.push(postcard::from_bytes(record).ok()?);
+        records.push(Some(record).filter(|record| digest(record) == checksum)?);
         rest = next;
     }
     Some(records)

@@ -70,8 +70,8 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         Ok(Ok((stream, other @ Hello { purpose: Purpose::Control, .. }))) => {
             serve_requests(&local, &other, stream).await;
         }
-        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, .. }))) => {
-            links::pass_to_shard(&local, from, number, stream);
+        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
+            links::pass_to_shard(&local, (from, features), number, stream);
         }
         Ok(Err(error)) if error.is_permanent() => {
             tracing::warn!("rejected a node at {from}: {error}");

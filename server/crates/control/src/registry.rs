@@ -3,6 +3,9 @@
 //! A standalone node persists each [`Registry`] in a file of its data directory, so that backups of
 //! the snapshots include it. In a cluster they are replicated through Raft and persisted in
 //! `cluster.log`.
+//!
+//! The file has the contents as one record of a journal, and then a record for each later edit. It is
+//! rewritten by the first edit after a start, and once the edits are larger than the contents.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -26,7 +29,7 @@ pub type IndexRegistry = Registry<IndexDefinitions>;
 /// What a [`Registry`] has.
 pub trait Contents: Clone + Default + PartialEq + Serialize + DeserializeOwned {
     /// A change.
-    type Edit;
+    type Edit: Serialize + DeserializeOwned;
     /// The file in the data directory.
     const FILE: &str;
     /// What to do after a damaged file was removed.
@@ -66,8 +69,16 @@ pub struct Registry<T> {
     /// Incremented by each change.
     version: AtomicU64,
     file: Option<PathBuf>,
-    /// Held by a writer until its change is durable. Readers never take it.
-    writer: Mutex<()>,
+    /// Held by a writer until its change is durable. Readers never take it. `None` unless the file is
+    /// known to end with a complete record.
+    writer: Mutex<Option<OpenFile>>,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: File,
+    /// How much may be appended before it is rewritten.
+    free_bytes: usize,
 }
 
 impl<T: Contents> Registry<T> {
@@ -82,9 +93,7 @@ impl<T: Contents> Registry<T> {
         let shown = file.display();
         let damaged = || format!("{shown} is damaged: remove it, and {}", T::CURE);
         let contents = match std::fs::read(&file) {
-            Ok(content) => {
-                journal::records(&content).and_then(|mut it| it.pop()).ok_or_else(damaged)?
-            }
+            Ok(content) => replay(&content).ok_or_else(damaged)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => T::default(),
             Err(error) => return Err(format!("{shown}: {error}")),
         };
@@ -108,11 +117,16 @@ impl<T: Contents> Registry<T> {
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
     pub fn apply(&self, edit: T::Edit) -> Result<(), String> {
-        let _writer = lock(&self.writer);
+        let (mut writer, mut record) = (lock(&self.writer), Vec::new());
         let mut contents = T::clone(&self.get());
+        journal::frame(&mut record, &edit);
         contents.apply(edit)?;
         if let Some(path) = &self.file {
-            save(path, &contents).map_err(|error| format!("{}: {error}", path.display()))?;
+            let saved = match writer.take().filter(|it| it.free_bytes >= record.len()) {
+                Some(open) => append(open, &record),
+                None => save(path, &contents),
+            };
+            *writer = Some(saved.map_err(|error| format!("{}: {error}", path.display()))?);
         }
         self.put(contents);
         Ok(())
@@ -131,8 +145,25 @@ impl<T: Contents> Registry<T> {
     }
 }
 
+/// The contents that a file describes; `None` if it is damaged.
+fn replay<T: Contents>(file: &[u8]) -> Option<T> {
+    let records = journal::encoded_records(file)?;
+    let (first, edits) = records.split_first()?;
+    let mut contents: T = postcard::from_bytes(first).ok()?;
+    for edit in edits {
+        contents.apply(postcard::from_bytes(edit).ok()?).ok()?;
+    }
+    Some(contents)
+}
+
+fn append(OpenFile { mut file, free_bytes }: OpenFile, record: &[u8]) -> io::Result<OpenFile> {
+    file.write_all(record)?;
+    file.sync_data()?;
+    Ok(OpenFile { file, free_bytes: free_bytes - record.len() })
+}
+
 /// Replaces the file atomically.
-fn save(path: &Path, contents: &impl Serialize) -> io::Result<()> {
+fn save(path: &Path, contents: &impl Serialize) -> io::Result<OpenFile> {
     let mut content = Vec::new();
     journal::frame(&mut content, contents);
     let next = path.with_extension("new");
@@ -140,13 +171,12 @@ fn save(path: &Path, contents: &impl Serialize) -> io::Result<()> {
     file.write_all(&content)?;
     file.sync_all()?;
     std::fs::rename(&next, path)?;
-    journal::sync_parent_dir(path)
+    journal::sync_parent_dir(path)?;
+    Ok(OpenFile { file, free_bytes: content.len() })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use velodrome_ring::programs::Before;
 
     use super::*;
@@ -155,7 +185,7 @@ mod tests {
     fn changes_survive_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let store = ScriptStore::load(Some(directory.path())).unwrap();
-        let libraries = BTreeMap::from([("lib".to_owned(), b"text".to_vec())]);
+        let libraries = [("lib".to_owned(), vec![b'-'; 100])].into_iter().collect();
         let change = ProgramEdit::Load { libraries, before: Before::Stay };
         store.apply(change.clone()).unwrap();
         store.apply(change).unwrap_err();
@@ -166,6 +196,11 @@ mod tests {
         assert!(!again.get().libraries.is_empty() && again.get() == store.get());
         let path = directory.path().join(Programs::FILE);
         let mut bytes = std::fs::read(&path).unwrap();
+        assert_eq!(journal::encoded_records(&bytes).unwrap().len(), 2, "the script was appended");
+        std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+        let torn = ScriptStore::load(Some(directory.path())).unwrap().get();
+        assert!(torn.libraries == store.get().libraries && torn.scripts.is_empty());
+
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert!(ScriptStore::load(Some(directory.path())).unwrap_err().contains("is damaged"));

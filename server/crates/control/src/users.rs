@@ -175,6 +175,7 @@ impl Outcome {
             let has_password = |node: &NodeId| Record::of(cluster, *node, PASSWORD).is_some();
             let keeps_password = password.is_some() || cluster.nodes.keys().any(has_password);
             let mut loaded = users.clone();
+            settings.prepare(&mut loaded);
             match loaded.load(file, keeps_password) {
                 Ok(()) => users = loaded,
                 Err(error) => tracing::error!(error, "the ACL file cannot be applied"),
@@ -334,8 +335,11 @@ mod tests {
                 "off" => "user default off\n".to_owned(),
                 _ => format!("user {user} on >{user}\n"),
             };
-            let settings =
-                UserSettings { password, file: file.map(|it| it.split(',').map(line).collect()) };
+            let settings = UserSettings {
+                password,
+                file: file.map(|it| it.split(',').map(line).collect()),
+                grants_channels: false,
+            };
             let member = Member { node: NodeId::of_name(name), incarnation };
             cluster.apply(Change::Join(NodeInfo { member, cores: 1, ..NodeInfo::default() }));
             if cluster.users.revision == 0 {

@@ -54,6 +54,7 @@ pub(crate) struct Gateway {
 /// The RESP connections to the shards.
 struct Pool {
     backend: Arc<dyn Backend>,
+    is_clustered: bool,
     /// The shard that gets the next connection.
     next: AtomicU16,
     idle: Mutex<Vec<Connection>>,
@@ -212,9 +213,10 @@ pub(crate) fn text(value: Option<&Value<'_>>) -> String {
 }
 
 impl Gateway {
-    pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
+    pub(crate) fn new(backend: Arc<dyn Backend>, is_clustered: bool) -> Self {
         let pool = Pool {
             backend,
+            is_clustered,
             next: AtomicU16::new(0),
             idle: Mutex::default(),
             connection_permits: Semaphore::new(CONNECTIONS_MAX),
@@ -270,7 +272,8 @@ impl Gateway {
         read: impl Fn(&str, &Value<'_>) -> T,
     ) -> Result<Vec<T>, Problem> {
         let own = self.pool.backend.identity().name;
-        if node == own {
+        // In a cluster, `CLIENT` alone would cover all nodes.
+        if node == own && !(request[0] == b"CLIENT" && self.pool.is_clustered) {
             return Ok(vec![read(own, &self.call(request).await?.value())]);
         }
         let permission = spec_of(request).ok_or_else(Problem::bad_reply)?.full_name;

@@ -170,7 +170,7 @@ pub fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed)?;
     let (stop, stopping) = watch::channel(false);
-    let gateway = Gateway::new(backend.clone());
+    let gateway = Gateway::new(backend.clone(), config.is_clustered());
     let shared = Arc::new(Shared {
         backend,
         clock,

@@ -29,6 +29,10 @@ macro_rules! metrics {
             pub keys: Counters<DATABASES_MAX>,
             /// Items with a TTL in each database.
             pub expires: Counters<DATABASES_MAX>,
+            /// The estimated sum of their TTLs.
+            pub ttl_sum_ms: Counters<DATABASES_MAX>,
+            /// Hashes with a field that has a TTL in each database.
+            pub hashes_with_field_ttl: Counters<DATABASES_MAX>,
             /// Memory of each database, including replica slots.
             pub database_bytes: Counters<DATABASES_MAX>,
             /// Items evicted from each database.
@@ -65,6 +69,10 @@ macro_rules! metrics {
             pub keys: [u64; DATABASES_MAX],
             /// Items with a TTL in each database.
             pub expires: [u64; DATABASES_MAX],
+            /// The estimated sum of their TTLs.
+            pub ttl_sum_ms: [u64; DATABASES_MAX],
+            /// Hashes with a field that has a TTL in each database.
+            pub hashes_with_field_ttl: [u64; DATABASES_MAX],
             /// Memory of each database, including replica slots.
             pub database_bytes: [u64; DATABASES_MAX],
             /// Items evicted from each database.
@@ -86,6 +94,8 @@ macro_rules! metrics {
                 $(self.$max.store(metrics.$max, Ordering::Relaxed);)+
                 self.keys.publish(metrics.keys);
                 self.expires.publish(metrics.expires);
+                self.ttl_sum_ms.publish(metrics.ttl_sum_ms);
+                self.hashes_with_field_ttl.publish(metrics.hashes_with_field_ttl);
                 self.database_bytes.publish(metrics.database_bytes);
                 self.database_evicted.publish(metrics.database_evicted);
                 self.total.publish(metrics.total.0);
@@ -100,6 +110,8 @@ macro_rules! metrics {
                     $($max: self.$max.load(Ordering::Relaxed),)+
                     keys: self.keys.read(),
                     expires: self.expires.read(),
+                    ttl_sum_ms: self.ttl_sum_ms.read(),
+                    hashes_with_field_ttl: self.hashes_with_field_ttl.read(),
                     database_bytes: self.database_bytes.read(),
                     database_evicted: self.database_evicted.read(),
                     total: Buckets(self.total.read()),
@@ -118,6 +130,8 @@ macro_rules! metrics {
                 for db in 0..DATABASES_MAX {
                     self.keys[db] += other.keys[db];
                     self.expires[db] += other.expires[db];
+                    self.ttl_sum_ms[db] = self.ttl_sum_ms[db].saturating_add(other.ttl_sum_ms[db]);
+                    self.hashes_with_field_ttl[db] += other.hashes_with_field_ttl[db];
                     self.database_bytes[db] += other.database_bytes[db];
                     self.database_evicted[db] += other.database_evicted[db];
                 }
@@ -150,6 +164,12 @@ metrics! {
     subscribers,
     /// Connections closed because of `client-memory-max`.
     evicted_clients,
+    /// Subscribers that were disconnected because messages for them may have been lost.
+    lost_subscribers,
+    /// Memory of the Lua interpreter.
+    lua_bytes,
+    /// Of that, what function libraries take.
+    lua_functions_bytes,
     /// Bytes received from the open connections in the last second.
     input_bytes_per_s,
     /// Bytes sent to them in the last second.

@@ -19,6 +19,6 @@ pub use key_filter::KeyFilter;
 pub use locks::{LockSet, Locks, Mode};
 pub use position::Position;
 pub use reply::Reply;
-pub use script::{Interpreter, NOT_FROM_SCRIPTS, run_script};
+pub use script::{Interpreter, NO_REPLICAS, NOT_FROM_SCRIPTS, run_script};
 pub use transaction::{CallError, Resume, Transaction};
 pub use undo::Undo;

@@ -12,6 +12,8 @@ use crate::transaction::{CallError, Resume, Transaction};
 
 /// The reply to a command that scripts may not call.
 pub const NOT_FROM_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
+/// The error for a write that `min-replicas-to-write` refuses.
+pub const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const DECLARES_WRITES: &str = "ERR Can not execute a script with write flag using *_ro command.";
 const TIMED_OUT: &str =
@@ -89,6 +91,9 @@ impl Interpreter {
             && let Some(text) = transaction.memory_error(call.spec, call.args)
         {
             return Err(text.into());
+        }
+        if script.declares_writes && transaction.lacks_replicas() {
+            return Err(NO_REPLICAS.into());
         }
         if script.declares_writes && is_read_only_command {
             return Err(DECLARES_WRITES.into());
@@ -195,6 +200,9 @@ impl Interpreter {
             return Err((CallError::Denied(spec, denial), text));
         }
         let is_admitted = self.has_written || self.script().declares_writes;
+        if !is_admitted && spec.flags.contains(flags::WRITE) && transaction.lacks_replicas() {
+            return Err(reject(NO_REPLICAS));
+        }
         if !is_admitted
             && may_need_memory(spec)
             && let Some(text) = transaction.memory_error(spec, args)

@@ -28,6 +28,9 @@ pub trait Transaction: FastPaths {
     /// The user whose permissions apply; `None` if the client may do everything.
     fn user(&self) -> Option<&User>;
 
+    /// Whether `min-replicas-to-write` refuses writes.
+    fn lacks_replicas(&self) -> bool;
+
     /// The error for a command with these arguments if its database, or a shard of its keys, is full.
     fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str>;
 

@@ -2,7 +2,7 @@
 
 use velodrome_commands::{ExecContext, hash_key, wait_conditions};
 use velodrome_config::Consistency;
-use velodrome_protocol::command::Topic;
+use velodrome_protocol::command::{Command, Topic};
 
 use crate::mail::batch::{BlockRequest, Caller, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
@@ -65,6 +65,29 @@ impl Store {
         conditions.map(move |it| it.available(&self.engine, &hashed, ctx))
     }
 
+    /// Whether all that a blocking pop would find is promised to earlier clients.
+    pub(crate) fn is_promised(
+        &self,
+        caller: &Caller,
+        command: &Command<'_>,
+        ctx: &ExecContext,
+    ) -> bool {
+        let (waiters, mut is_promised) = (&self.engine.effects().waiters, false);
+        if waiters.is_empty()
+            || matches!(command, Command::ReadStreams(_))
+            || command.block_ms().is_none()
+        {
+            return false;
+        }
+        let leaves_nothing = wait_conditions(command).iter().all(|awaited| {
+            let key = hash_key(&self.engine, caller.db, awaited.0);
+            let available = awaited.1.available(&self.engine, &key, ctx);
+            is_promised |= available > 0;
+            available <= waiters.promised(caller, awaited, ctx.now_ms)
+        });
+        leaves_nothing && is_promised
+    }
+
     /// Finds the clients that a key can serve, and wakes those of other nodes.
     pub(crate) fn find_ready(
         &mut self,
@@ -74,7 +97,7 @@ impl Store {
         now_ms: u64,
     ) -> OpResult {
         let available: Vec<u64> = self.available(key, &ExecContext { now_ms, ..env.ctx }).collect();
-        let ready = self.engine.effects_mut().waiters.find_ready(key, &available, skipped);
+        let ready = self.engine.effects_mut().waiters.find_ready(key, &available, skipped, now_ms);
         for RemoteWaiter { shard, conn, client } in ready.remote {
             env.send(shard, Message::KeyReady { conn, client, key: SharedBytes(key.1[..].into()) });
         }
@@ -141,13 +164,19 @@ impl Store {
         env.broadcast_publication(publication, origin, awaits_quorum);
     }
 
-    /// Replaces the BCAST prefixes registered for a shard's clients.
-    pub(crate) fn listen(&mut self, env: &mut Env, shard: u16, prefixes: Vec<SharedBytes>) {
+    /// Replaces the BCAST prefixes registered for a shard's clients, and flushes their caches if that
+    /// `is_late`. The previous release does not say so, and sends its first ones late.
+    pub(crate) fn listen(
+        &mut self,
+        env: &mut Env,
+        shard: u16,
+        prefixes: Vec<SharedBytes>,
+        is_late: Option<bool>,
+    ) {
         let prefixes = prefixes.into_iter().map(|prefix| prefix.0).collect();
         let is_new = self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
         self.engine.effects_mut().refresh_listeners();
-        // Local shards send their prefixes before any read by their clients.
-        if is_new && !env.routes.is_local(shard) {
+        if is_late.unwrap_or(is_new) {
             env.send_invalidation(shard, Invalidation::All);
         }
     }

@@ -312,29 +312,31 @@ impl Store {
             effects.events.begin(spec, command);
         }
         effects.readers.set_writer(caller.no_loop.then_some(reader));
-        if effects.events.classes.is_enabled() && effects.events.needs_absent_keys() {
-            self.observe_absent(env, caller.db, spec, keys);
+        if effects.events.classes.is_enabled() && effects.events.needs_tags_before() {
+            self.observe_types(env, caller.db, (spec, command), keys);
         }
     }
 
-    /// Finds the keys for the keyspace notifications `keymiss` and `new`.
+    /// Looks up the keys for the notifications `keymiss`, `new`, `overwritten` and `type_changed`.
     #[cold]
-    fn observe_absent<'a>(
+    fn observe_types<'a>(
         &mut self,
         env: &Env,
         db: u8,
-        spec: &Spec,
+        (spec, command): (&Spec, Option<&Command<'_>>),
         keys: impl Iterator<Item = &'a [u8]>,
     ) {
         let reads = spec.flags.contains(flags::READONLY)
             || matches!(spec.name, "getex" | "getdel" | "getset");
         for key in keys {
             let hashed = commands::hash_key(&self.engine, db, key);
-            if self.engine.peek(&hashed, env.ctx.now_ms).is_none() {
-                self.engine.effects_mut().events.add_absent(key);
-                if reads {
-                    self.engine.effects_mut().notify(db, "keymiss", key);
-                }
+            let tag = self.engine.peek(&hashed, env.ctx.now_ms).map(|item| item.tag);
+            // These write their destination in another database.
+            if !matches!(command, Some(Command::Move { .. } | Command::Copy { db: Some(_), .. })) {
+                self.engine.effects_mut().events.add_tag_before(key, tag);
+            }
+            if reads && tag.is_none() {
+                self.engine.effects_mut().notify(db, "keymiss", key);
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::mail::waiting::{Reason, Waiter};
 use crate::session::input::Inbound;
-use crate::session::output::flush_replies;
+use crate::session::output::{flush_replies, send_pushes};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Profile, SentinelUse, Session};
 use crate::shard::env::Env;
@@ -49,6 +49,10 @@ pub(crate) struct Sessions {
     pub(crate) rejected: u64,
     /// Connections closed because of `client-memory-max`.
     pub(crate) evicted: u64,
+    /// Subscribers closed because they may have missed messages.
+    pub(crate) lost_subscribers: u64,
+    /// The connections with messages or invalidations that wait behind a reply.
+    pub(crate) with_queued_pushes: Vec<ConnId>,
     /// Until this time, receives are throttled because large requests are being assembled.
     pub(crate) large_request_until_ms: u64,
     /// Commands recorded for MONITOR clients.
@@ -179,6 +183,31 @@ impl Worker {
                 }
             }
         }
+    }
+
+    /// Remembers a connection whose latest invalidation waits behind a reply.
+    pub(super) fn note_queued(&mut self, conn: ConnId) {
+        let is_queued = self.session(conn).is_some_and(|session| !session.replies().is_empty());
+        if is_queued && self.sessions.with_queued_pushes.last() != Some(&conn) {
+            self.sessions.with_queued_pushes.push(conn);
+        }
+    }
+
+    /// Sends the messages and invalidations that wait only for the reply to a blocked command.
+    #[cold]
+    pub(crate) fn overtake_blocked(&mut self, wire: &mut impl Wire) {
+        let mut conns = std::mem::take(&mut self.sessions.with_queued_pushes);
+        conns.sort_unstable();
+        conns.dedup();
+        conns.retain(|conn| {
+            let id = self.session(*conn).and_then(|session| session.transaction());
+            let is_blocked =
+                id.and_then(|id| self.transactions.get(id)).is_some_and(|it| it.is_blocked());
+            let Some(session) = self.session(*conn) else { return false };
+            let has_sent = is_blocked && send_pushes(session, wire);
+            !has_sent && session.replies().ready_bytes() > 0
+        });
+        self.sessions.with_queued_pushes = conns;
     }
 
     /// Lets a connection's request try again, if it is parked.

@@ -8,9 +8,11 @@
 //! | `slow_clients` | clients that are idle, or do not read |
 //! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
+//! | `subscriber_counts`, `barriers` | what other nodes must know of those clients, and the replies that wait until they do |
 //! | `sentinel` | clients that must move to a new master |
 
 pub(crate) mod backlog;
+pub(crate) mod barriers;
 pub(crate) mod clients;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
@@ -19,6 +21,7 @@ mod pubsub;
 mod scripts;
 mod sentinel;
 pub(crate) mod slow_clients;
+pub(crate) mod subscriber_counts;
 mod tracking;
 pub(crate) mod users;
 mod waits;
@@ -33,6 +36,7 @@ use crate::mail::batch::Ticket;
 use crate::sentinel::topology::Topology;
 use crate::shard::env::Env;
 use crate::shard::host::ShardHost;
+use crate::shard::worker::barriers::Barriers;
 use crate::shard::worker::clients::Sessions;
 use crate::shard::worker::forwarding::Forwarding;
 use crate::shard::worker::pubsub::PubSub;
@@ -51,6 +55,7 @@ pub(crate) struct Worker {
     transactions: Transactions,
     host: Rc<ShardHost>,
     pubsub: PubSub,
+    barriers: Barriers,
     tracking: TrackingClients,
     /// What the subscribers of Sentinel's events know.
     announced_topology: Option<Arc<Topology>>,
@@ -66,6 +71,7 @@ impl Worker {
             transactions: Transactions::default(),
             host: Rc::new(ShardHost::new(env.node_state.clone())),
             pubsub: PubSub::default(),
+            barriers: Barriers::default(),
             tracking: TrackingClients::default(),
             announced_topology: None,
         }
@@ -76,6 +82,7 @@ impl Worker {
         let Sessions { accepted, rejected, evicted, input_bytes, output_bytes, .. } =
             &mut self.sessions;
         (*accepted, *rejected, *evicted, *input_bytes, *output_bytes) = (0, 0, 0, 0, 0);
+        self.sessions.lost_subscribers = 0;
         self.access.denials.counts = Default::default();
     }
 

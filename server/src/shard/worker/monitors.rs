@@ -1,8 +1,9 @@
 //! MONITOR: streams every command to the monitoring clients.
 //!
 //! While the node has a monitor, each shard records the commands of its own clients and sends them
-//! once per turn to the shards with monitors. The amount recorded, in transit or unread is bounded;
-//! a monitor that misses commands receives their number.
+//! once per turn to the shards with monitors. A monitor on a cluster's ordinary port counts as one of
+//! every node, which its shard renews with each tick. The amount recorded, in transit or unread is
+//! bounded; a monitor that misses commands receives their number.
 
 use std::fmt::Write as _;
 
@@ -10,10 +11,12 @@ use velodrome_acl::audit::first_secret_arg;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
+use crate::cluster::links::Link;
 use crate::limits::{MONITOR_ARG_BYTES_MAX, MONITOR_BYTES_MAX};
-use crate::mail::batch::Message;
+use crate::mail::batch::{Message, Scope};
 use crate::mail::records::Record;
 use crate::session::Session;
+use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -25,6 +28,8 @@ pub(crate) struct MonitorBuffer {
     lines: String,
     /// Commands that did not fit.
     dropped: usize,
+    /// Commands that some other node's link had no room for.
+    dropped_for_nodes: usize,
 }
 
 impl MonitorBuffer {
@@ -36,7 +41,7 @@ impl MonitorBuffer {
         if spec.flags.contains(flags::ADMIN) {
             return;
         }
-        let Self { lines, dropped } = self;
+        let Self { lines, dropped, .. } = self;
         let start = lines.len();
         begin_line(lines, env.ctx.wall_ms(), db, peer);
         let secret = first_secret_arg(spec, args);
@@ -62,7 +67,7 @@ impl MonitorBuffer {
         peer: &str,
         exec: Option<([u8; 4], u8)>,
     ) -> Record {
-        let (mut buffer, mut selected) = (Self { lines: String::new(), dropped }, None);
+        let (mut buffer, mut selected) = (Self { dropped, ..Self::default() }, None);
         for Monitored { spec, args, db, is_from_script } in commands {
             let mut db = *db;
             if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
@@ -95,6 +100,27 @@ impl Worker {
         env.node_state.add_monitor(env.id);
     }
 
+    /// Asks the other nodes for their commands, and returns the shards that were asked.
+    pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<u16> {
+        let firsts = env.routes.members().iter().map(|peer| peer.addresses.start);
+        let shards: Vec<u16> = firsts.filter(|shard| env.shares_clients(*shard)).collect();
+        shards.iter().for_each(|shard| env.send(*shard, Message::Monitoring));
+        shards
+    }
+
+    /// Once a tick: renews that, and forgets the monitors of other nodes that have not.
+    pub(crate) fn review_monitors(&self, env: &mut Env) {
+        if env.thresholds.is_monitored {
+            env.node_state.remote_monitors(env.ctx.now_ms);
+            if self
+                .sessions()
+                .any(|it| it.profile().is_monitor && it.options().scope == Scope::Cluster)
+            {
+                Self::monitor_nodes(env);
+            }
+        }
+    }
+
     /// Ends MONITOR, if the client runs it.
     pub(crate) fn end_monitoring(&mut self, env: &Env, session: &mut Session) {
         if std::mem::take(&mut session.profile_mut().is_monitor) {
@@ -119,9 +145,20 @@ impl Worker {
         let buffer = &mut self.sessions.monitor_buffer;
         let mut lines = std::mem::take(&mut buffer.lines);
         append_dropped_notice(&mut lines, &mut buffer.dropped, env.ctx.wall_ms());
+        for address in env.node_state.remote_monitors(env.ctx.now_ms) {
+            // Monitors must not delay the requests on a link.
+            let has_room = |link: &Link| wire.unsent_bytes(link.conn) <= MONITOR_BYTES_MAX;
+            if env.routes.peer(address).is_some_and(|it| env.links.to(it.member).any(has_room)) {
+                let mut text = String::new();
+                append_dropped_notice(&mut text, &mut buffer.dropped_for_nodes, env.ctx.wall_ms());
+                env.send(address, Message::Monitor(text + &lines));
+            } else {
+                buffer.dropped_for_nodes += lines.matches('\n').count();
+            }
+        }
         for shard in to {
             if shard == env.id {
-                self.write_to_monitors(env, &lines, wire);
+                self.write_to_monitors(env, shard, &lines, wire);
             } else {
                 env.node_state.monitor_bytes.add(shard, lines.len());
                 env.send(shard, Message::Monitor(lines.clone()));
@@ -130,24 +167,36 @@ impl Worker {
     }
 
     /// Receives commands that ran on another shard.
-    pub(crate) fn receive_monitor_lines(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
-        env.node_state.monitor_bytes.sub(env.id, lines.len());
-        self.write_to_monitors(env, lines, wire);
+    pub(crate) fn receive_monitor_lines(
+        &mut self,
+        env: &Env,
+        from: u16,
+        lines: &str,
+        wire: &mut impl Wire,
+    ) {
+        if env.routes.is_local(from) {
+            env.node_state.monitor_bytes.sub(env.id, lines.len());
+        }
+        self.write_to_monitors(env, from, lines, wire);
     }
 
-    /// Writes lines to the monitors that have read most of the earlier ones.
-    fn write_to_monitors(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
-        let wall_ms = env.ctx.wall_ms();
-        for session in self.sessions_mut().filter(|session| session.profile().is_monitor) {
-            if wire.unsent_bytes(session.conn()) > MONITOR_BYTES_MAX {
+    /// Writes the lines of shard `from` to the monitors that see it, and have read most of the earlier ones.
+    fn write_to_monitors(&mut self, env: &Env, from: u16, lines: &str, wire: &mut impl Wire) {
+        let sees_shard =
+            |it: &Session| env.routes.is_local(from) || it.options().scope == Scope::Cluster;
+        for session in self.sessions_mut().filter(|it| it.profile().is_monitor && sees_shard(it)) {
+            if wire.unsent_bytes(session.conn()) + session.replies().ready_bytes()
+                > MONITOR_BYTES_MAX
+            {
                 session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;
             }
-            let Some(out) = wire.output(session.conn()) else { continue };
-            let mut notice = String::new();
-            append_dropped_notice(&mut notice, &mut session.profile_mut().monitor_dropped, wall_ms);
-            out.extend_from_slice(notice.as_bytes());
-            out.extend_from_slice(lines.as_bytes());
+            let (mut notice, dropped) = (String::new(), &mut session.profile_mut().monitor_dropped);
+            append_dropped_notice(&mut notice, dropped, env.ctx.wall_ms());
+            push(session, wire, |out| {
+                out.encoded(notice.as_bytes());
+                out.encoded(lines.as_bytes());
+            });
         }
     }
 }

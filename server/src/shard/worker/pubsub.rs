@@ -5,20 +5,26 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 
-use crate::limits::{PUBLISHED_BYTES_MAX, SENTINEL_SUBSCRIPTION_BYTES_MAX};
+use crate::limits::{MESSAGES_ACKNOWLEDGED_BYTES, SENTINEL_SUBSCRIPTION_BYTES_MAX};
 use crate::mail::batch::{Message, Scope, Ticket};
+use crate::pubsub::counts::{CountChange, SubscriberCounts};
 use crate::pubsub::deferred::Audience;
-use crate::pubsub::{MessageOrigin, Publication, Subscriptions};
+use crate::pubsub::streams::MessageRun;
+use crate::pubsub::{Loss, MessageOrigin, Publication, Subscriptions, Topics};
 use crate::sentinel::events::is_reserved;
 use crate::session::Session;
-use crate::session::output::push;
+use crate::session::output::{flush_replies, push};
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
+use crate::shard::publishing::Broadcast;
 use crate::shard::worker::Worker;
 use crate::shard::worker::slow_clients::enforce_push_limit;
 
 const TOO_MANY_SUBSCRIPTIONS: &str =
     "ERR too many subscriptions: unsubscribe, or raise client-memory-max";
+
+/// About what the encoding adds to a message.
+const MESSAGE_HEAD_BYTES: usize = 32;
 
 /// One shard's subscriptions, and the PUBLISH commands whose receivers it is counting.
 #[derive(Debug, Default)]
@@ -28,6 +34,8 @@ pub(crate) struct PubSub {
     pub(crate) on_sentinel_port: Subscriptions,
     counts: HashMap<u32, ReceiverCount>,
     next_count: u32,
+    /// On shard 0 of a cluster's node: the subscribers of all its shards.
+    pub(super) node_counts: SubscriberCounts,
 }
 
 /// How many clients have received a message so far, and who gets the total.
@@ -75,7 +83,10 @@ impl Worker {
         if session.topics().is_none() {
             env.node_state.subscribers.add(env.id, 1);
         }
-        let (conn, topics) = (session.conn(), session.topics_mut().get_or_insert_default());
+        let (conn, topics) = (
+            session.conn(),
+            session.topics_mut().get_or_insert_with(|| Topics::new(env.ctx.now_ms).into()),
+        );
         let kind = ["subscribe", "psubscribe", "ssubscribe"][topic as usize];
         for name in names.iter() {
             subscriptions.add(conn, topics, topic, name);
@@ -112,7 +123,7 @@ impl Worker {
     }
 
     /// Removes all subscriptions of a client that disconnects or sends RESET.
-    pub(crate) fn forget_subscriptions(&mut self, env: &Env, session: &mut Session) {
+    pub(crate) fn forget_subscriptions(&mut self, env: &mut Env, session: &mut Session) {
         let Some(mut topics) = session.topics_mut().take() else { return };
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
             for name in topics.names(topic) {
@@ -120,23 +131,62 @@ impl Worker {
             }
         }
         env.node_state.subscribers.sub(env.id, 1);
+        let changes = self.take_subscription_changes(env);
+        if !changes.is_empty() {
+            env.send(0, Message::SubscriptionsChanged { changes, reply: None });
+        }
     }
 
-    /// PUBLISH and SPUBLISH. The reply to `ticket` is the number of receivers on this node.
+    /// The changes that other nodes must learn of.
+    pub(crate) fn take_subscription_changes(&mut self, env: &Env) -> Vec<CountChange> {
+        self.pubsub.on_sentinel_port.take_changes();
+        let mut changes = self.pubsub.subscriptions.take_changes();
+        changes.retain(|(_, name, _)| env.routes.is_clustered() && !is_reserved(name));
+        changes
+    }
+
+    /// PUBLISH and SPUBLISH. The reply to `ticket` is the number of receivers that the client sees.
     pub(crate) fn send_message(
         &mut self,
         env: &mut Env,
-        ticket: Ticket,
-        publication: &Publication,
+        (ticket, scope): (Ticket, Scope),
+        publication: Publication,
     ) {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
         let origin = MessageOrigin::Client { count: number };
-        let pending_shards = env.broadcast_publication(publication.clone(), origin, false);
+        let is_counted = scope == Scope::Cluster && !is_reserved(&publication.channel);
+        let Broadcast { shards: pending_shards, remote_receivers } =
+            env.broadcast_publication(publication, origin, false);
+        let receivers = if is_counted { remote_receivers } else { 0 };
         if pending_shards == 0 {
-            return env.answer(env.id, ticket, Proto::Resp2, |out| out.integer(0));
+            return env.answer(env.id, ticket, Proto::Resp2, |out| out.integer(receivers.into()));
         }
-        self.pubsub.counts.insert(number, ReceiverCount { ticket, receivers: 0, pending_shards });
+        self.pubsub.counts.insert(number, ReceiverCount { ticket, receivers, pending_shards });
+    }
+
+    /// Handles the messages of another node's shard. Returns false if some are left for another turn.
+    pub(crate) fn take_messages(
+        &mut self,
+        env: &mut Env,
+        from: u16,
+        run: &mut MessageRun,
+        wire: &mut impl Wire,
+    ) -> bool {
+        let Some(member) = env.routes.peer(from).map(|peer| peer.member) else { return true };
+        if env.streams.of(member).incoming(from).skip_gap(run) {
+            env.lose_messages(env.ctx.now_ms, Loss::Gap);
+            // Before the messages behind the gap.
+            self.disconnect_subscribers(env, env.ctx.now_ms, Loss::Gap, wire);
+        }
+        while !env.budget.is_exhausted() {
+            let Some(publication) = env.streams.of(member).incoming(from).next_message(run) else {
+                env.acknowledge_messages(member, MESSAGES_ACKNOWLEDGED_BYTES);
+                return true;
+            };
+            self.take_publication(env, from, publication, None, wire);
+        }
+        false
     }
 
     /// Handles a published message. `count` is the id under which its receivers are counted, if
@@ -145,23 +195,22 @@ impl Worker {
         &mut self,
         env: &mut Env,
         from: u16,
-        publication: Publication,
+        mut publication: Publication,
         count: Option<u32>,
         wire: &mut impl Wire,
     ) {
         if env.routes.is_local(from) {
-            env.node_state.cross_shard_bytes.sub(from, publication.len());
-        } else if env.node_state.cross_shard_bytes.of(env.id) <= PUBLISHED_BYTES_MAX {
-            let others = env.node_state.subscribers.nonzero().filter(|shard| *shard != env.id);
-            for shard in others.collect::<Vec<_>>() {
-                env.send_publication(shard, publication.clone(), None);
-            }
+            let weight = publication.weight(env.node_state.shard_count());
+            env.node_state.cross_shard_bytes.sub(from, weight);
+        } else {
+            env.relay_publication(&mut publication);
         }
         let audience = Audience::Subscribers { from, count };
         match env.deferred_messages.defer(env.ctx.now_ms, audience, publication) {
             Some(publication) => self.deliver_publication(env, (from, count), &publication, wire),
             None => self.release_messages(env, wire),
         }
+        env.budget.check_time(wire.now_ns());
     }
 
     /// Sends the deferred messages that are due, as far as the turn's budget for output allows.
@@ -187,13 +236,7 @@ impl Worker {
         publication: &Publication,
         wire: &mut impl Wire,
     ) {
-        let counted =
-            count.filter(|_| from == env.id).and_then(|number| self.pubsub.counts.get(&number));
-        let publisher = match counted {
-            Some(ReceiverCount { ticket: Ticket::Reply { conn, .. }, .. }) => Some(*conn),
-            _ => None,
-        };
-        let receivers = self.write_to_subscribers(env, publication, publisher, wire);
+        let receivers = self.write_to_subscribers(env, publication, wire);
         if let Some(number) = count {
             env.send(from, Message::Published { number, receivers });
         }
@@ -202,7 +245,7 @@ impl Worker {
     /// Adds one shard's number of receivers for a message.
     pub(crate) fn count_receivers(&mut self, env: &mut Env, number: u32, receivers: u32) {
         let Some(count) = self.pubsub.counts.get_mut(&number) else { return };
-        count.receivers += receivers;
+        count.receivers = count.receivers.saturating_add(receivers);
         count.pending_shards -= 1;
         if count.pending_shards == 0 {
             env.answer(env.id, count.ticket, Proto::Resp2, |out| {
@@ -221,21 +264,19 @@ impl Worker {
         }
     }
 
-    /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
-    /// a session's output ends on a reply boundary, so the message never lands inside a reply.
-    /// The publisher gets its own message after the reply to its PUBLISH.
+    /// Writes a message to this shard's subscribers, and returns how many there are. It follows the
+    /// replies to their earlier requests, such as their own PUBLISH or EXEC.
     fn write_to_subscribers(
         &mut self,
         env: &mut Env,
         publication: &Publication,
-        publisher: Option<ConnId>,
         wire: &mut impl Wire,
     ) -> u32 {
         if is_reserved(&publication.channel) {
             return 0;
         }
         let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
-        let mut receivers = 0;
+        let (mut receivers, mut in_doubt) = (0, Vec::new());
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
         {
@@ -244,22 +285,70 @@ impl Worker {
             if publication.is_foreign_event && session.options().scope != Scope::Cluster {
                 continue;
             }
-            if publisher == Some(conn) {
-                push(session, wire, |out| publication.write(pattern, out));
-                env.budget.add_output(publication.len());
-            } else {
-                let start = out.len();
-                publication.write(pattern, &mut Encoder::new(out, session.proto()));
-                env.budget.add_output(out.len() - start);
+            let out = &mut Encoder::new(out, session.proto());
+            match &publication.shared {
+                _ if publication.is_in_doubt() => in_doubt.push(conn),
+                _ if !session.replies().is_empty() => {
+                    push(session, wire, |out| publication.write(pattern, out));
+                    sessions.with_queued_pushes.push(conn);
+                }
+                Some(text) => {
+                    publication.write_head(pattern, out);
+                    out.encoded(format!("${}\r\n", publication.text.len()).as_bytes());
+                    wire.send_shared(conn, text.clone());
+                    wire.output(conn).into_iter().for_each(|out| out.extend_from_slice(b"\r\n"));
+                }
+                None => publication.write(pattern, out),
             }
+            env.budget.add_output(MESSAGE_HEAD_BYTES + publication.len());
             receivers += 1;
-            if !session.replies().is_empty() {
-                // Output that is corked for a later reply would delay the message.
-                wire.uncork(conn);
-            }
             enforce_push_limit(env, session, wire);
         }
+        if !in_doubt.is_empty() {
+            self.disconnect(env, in_doubt, Loss::Failover, wire);
+        }
         receivers
+    }
+
+    /// Disconnects the clients that have subscribed by this time. Sentinel's events are never lost.
+    #[cold]
+    pub(crate) fn disconnect_subscribers(
+        &mut self,
+        env: &mut Env,
+        until_ms: u64,
+        loss: Loss,
+        wire: &mut impl Wire,
+    ) {
+        let is_affected =
+            |it: &Topics| it.since_ms <= until_ms && !it.has_only_channels(is_reserved);
+        let conns = self
+            .conns(|it| !it.profile().is_on_sentinel_port && it.topics().is_some_and(is_affected));
+        self.disconnect(env, conns, loss, wire);
+    }
+
+    /// Closes subscribers after the messages that they already have.
+    fn disconnect(
+        &mut self,
+        env: &mut Env,
+        mut conns: Vec<ConnId>,
+        loss: Loss,
+        wire: &mut impl Wire,
+    ) {
+        conns.sort_unstable();
+        conns.dedup();
+        for conn in &conns {
+            let Some(mut session) = self.take_session(*conn) else { continue };
+            self.forget_subscriptions(env, &mut session);
+            session.close();
+            flush_replies(&mut session, wire);
+            session.transaction().into_iter().for_each(|id| self.end_wait(id, None));
+            self.put_session(session);
+        }
+        if !conns.is_empty() {
+            self.sessions.lost_subscribers += conns.len() as u64;
+            let (subscribers, reason) = (conns.len(), loss.reason());
+            tracing::warn!(subscribers, reason, "closed subscribers that may have missed messages");
+        }
     }
 }
 

@@ -42,7 +42,10 @@ pub(crate) fn enforce_output_limit(env: &Env, session: &Session, wire: &mut impl
 /// The same after a pub/sub message or an invalidation. Backpressure cannot stop these, so they
 /// are bounded even without a limit.
 pub(super) fn enforce_push_limit(env: &Env, session: &Session, wire: &mut impl Wire) {
-    let bytes = wire.buffered_bytes(session.conn()) + session.replies().ready_bytes();
+    let bytes = match session.topics() {
+        Some(_) => unread_bytes(session, wire),
+        None => wire.buffered_bytes(session.conn()) + session.replies().ready_bytes(),
+    };
     let hard_bytes = env.config.output_limits.pubsub.hard_bytes;
     if hard_bytes > 0 && bytes as u64 >= hard_bytes || env.is_flood(bytes) {
         close_for_output(env, session, wire);

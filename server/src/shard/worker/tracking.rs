@@ -1,20 +1,22 @@
 //! CLIENT TRACKING on a shard: registers reads and prefixes, and delivers invalidations (see
 //! `tracking/`).
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use crate::mail::batch::Message;
+use crate::mail::batch::{Message, Scope};
+use crate::mail::remote::{address_of_client, is_local_client, local_client_id};
 use crate::session::Session;
-use crate::session::output::{push, send_pushes};
+use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::shard::worker::slow_clients::enforce_push_limit;
-use crate::tracking::{Invalidation, SharedBytes, Tracking, validate_options};
+use crate::tracking::{Invalidation, NO_REDIRECT_TARGET, SharedBytes, Tracking, validate_options};
 
 impl Worker {
     /// CLIENT TRACKING
@@ -25,8 +27,10 @@ impl Worker {
         options: &TrackingOptions<'_>,
         out: &mut Encoder<'_>,
     ) {
-        if options.redirect.is_some_and(|id| !env.node_state.may_have_client(id)) {
-            return out.error("ERR The client ID you want redirect to does not exist");
+        // In a cluster, `transaction/clients.rs` has looked for it.
+        let was_found = env.routes.is_clustered() && session.options().scope == Scope::Cluster;
+        if options.redirect.is_some_and(|id| !(was_found || env.node_state.may_have_client(id))) {
+            return out.error(NO_REDIRECT_TARGET);
         }
         if !options.on {
             self.end_tracking(env, session);
@@ -69,6 +73,9 @@ impl Worker {
         if is_new {
             self.send_prefixes(env);
         }
+        if let Some(to) = redirect.filter(|to| !is_local_client(*to)) {
+            send_redirected(env, session.id(), to, Some(&[]));
+        }
         *session.tracking_mut() = Some(Box::new(tracking));
         out.ok();
     }
@@ -97,19 +104,26 @@ impl Worker {
     }
 
     /// Sends all shards the BCAST prefixes of this shard's clients.
-    fn send_prefixes(&mut self, env: &mut Env) {
-        let mut prefixes: Vec<_> =
-            self.tracking.prefixes.keys().cloned().map(SharedBytes).collect();
-        prefixes.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        for shard in env.linked_shards() {
-            env.send(shard, Message::TrackPrefixes(prefixes.clone()));
+    fn send_prefixes(&self, env: &mut Env) {
+        env.linked_shards().into_iter().for_each(|shard| self.send_prefixes_to(env, shard, false));
+    }
+
+    /// Sends them again to shards of other nodes, which may have missed changes without them.
+    pub(crate) fn repeat_prefixes(&self, env: &mut Env, shards: impl Iterator<Item = u16>) {
+        for shard in shards.filter(|_| !self.tracking.prefixes.is_empty()) {
+            if env.has_link(shard) {
+                self.send_prefixes_to(env, shard, true);
+            }
         }
     }
 
-    /// Resends this shard's BCAST prefixes, which other nodes may not have yet.
-    pub(crate) fn repeat_prefixes(&mut self, env: &mut Env) {
-        if !self.tracking.prefixes.is_empty() {
-            self.send_prefixes(env);
+    fn send_prefixes_to(&self, env: &mut Env, shard: u16, is_late: bool) {
+        let mut prefixes: Vec<_> =
+            self.tracking.prefixes.keys().cloned().map(SharedBytes).collect();
+        prefixes.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        match env.routes.is_local(shard) || env.shares_clients(shard) {
+            true => env.send(shard, Message::Prefixes { prefixes, is_late }),
+            false => env.send(shard, Message::TrackPrefixes(prefixes)),
         }
     }
 
@@ -160,6 +174,23 @@ impl Worker {
         conns.into_iter().for_each(|conn| self.invalidate_at(env, conn, None, wire));
     }
 
+    /// Flushes the caches that clients of other nodes keep by redirection to this shard.
+    pub(crate) fn flush_own_targets(&mut self, env: &Env, wire: &mut impl Wire) {
+        for conn in self.conns(|it| it.profile().is_remote_redirect_target) {
+            self.write_redirected(env, conn, None, wire);
+        }
+    }
+
+    /// Flushes those that clients of this shard keep by redirection to these shards.
+    pub(crate) fn flush_remote_targets(&self, env: &mut Env, shards: &Range<u16>) {
+        let is_there = |to: &u64| address_of_client(*to).is_some_and(|it| shards.contains(&it));
+        for session in self.sessions() {
+            if let Some(to) = session.tracking().and_then(|it| it.redirect).filter(is_there) {
+                send_redirected(env, session.id(), to, None);
+            }
+        }
+    }
+
     /// Writes an invalidation for one client, or passes it on to where it is redirected.
     fn invalidate_at(
         &mut self,
@@ -171,8 +202,7 @@ impl Worker {
         let Some(session) = self.session(conn) else { return };
         let (from, redirect) = (session.id(), session.tracking().and_then(|it| it.redirect));
         if let Some(to) = redirect {
-            let message = Message::RedirectInvalidation { from, to, keys: keys.map(<[_]>::to_vec) };
-            return env.send(env.node_state.shard_of_client(to), message);
+            return send_redirected(env, from, to, keys);
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto() == Proto::Resp3 {
@@ -181,25 +211,37 @@ impl Worker {
         }
     }
 
-    /// Writes an invalidation to a REDIRECT target. In RESP2 the target must have a subscription.
+    /// Takes an invalidation that a client of `shard` redirects to one of this shard.
     pub(crate) fn redirected(
         &mut self,
         env: &mut Env,
-        (from, to): (u64, u64),
+        (shard, from, to): (u16, u64, u64),
+        keys: Option<Vec<SharedBytes>>,
+        wire: &mut impl Wire,
+    ) {
+        let Some(session) = self.sessions_mut().find(|it| it.id() == to && !it.is_closing()) else {
+            return env.send(shard, Message::RedirectBroken { from, to });
+        };
+        session.profile_mut().is_remote_redirect_target |= !env.routes.is_local(shard);
+        let keys: Option<Vec<_>> = keys.map(|keys| keys.into_iter().map(|key| key.0).collect());
+        let conn = session.conn();
+        if keys.as_ref().is_none_or(|keys| !keys.is_empty()) {
+            self.write_redirected(env, conn, keys.as_deref(), wire);
+        }
+    }
+
+    /// Writes an invalidation to a REDIRECT target. In RESP2 the target must have a subscription.
+    fn write_redirected(
+        &mut self,
+        env: &Env,
+        conn: ConnId,
         keys: Option<&[Arc<[u8]>]>,
         wire: &mut impl Wire,
     ) {
-        let target = self.sessions_mut().find(|it| it.id() == to && !it.is_closing());
-        match target {
-            Some(session) if session.proto() == Proto::Resp2 && session.topics().is_none() => {}
-            Some(session) => {
-                let conn = session.conn();
-                write_invalidation(env, session, keys, wire);
-                self.note_queued(conn);
-            }
-            None => {
-                env.send(env.node_state.shard_of_client(from), Message::RedirectBroken { from, to })
-            }
+        let listens = |it: &&mut Session| it.proto() != Proto::Resp2 || it.topics().is_some();
+        if let Some(session) = self.session(conn).filter(listens) {
+            write_invalidation(env, session, keys, wire);
+            self.note_queued(conn);
         }
     }
 
@@ -219,30 +261,18 @@ impl Worker {
             self.note_queued(conn);
         }
     }
+}
 
-    /// Remembers a connection whose latest invalidation waits behind a reply.
-    fn note_queued(&mut self, conn: ConnId) {
-        let is_queued = self.session(conn).is_some_and(|session| !session.replies().is_empty());
-        if is_queued && self.tracking.queued.last() != Some(&conn) {
-            self.tracking.queued.push(conn);
-        }
-    }
-
-    /// Sends the invalidations that wait only for the reply to a blocked command.
-    #[cold]
-    pub(crate) fn overtake_blocked(&mut self, wire: &mut impl Wire) {
-        let mut conns = std::mem::take(&mut self.tracking.queued);
-        conns.sort_unstable();
-        conns.dedup();
-        conns.retain(|conn| {
-            let id = self.session(*conn).and_then(|session| session.transaction());
-            let is_blocked =
-                id.and_then(|id| self.transactions.get(id)).is_some_and(|it| it.is_blocked());
-            let Some(session) = self.session(*conn) else { return false };
-            let has_sent = is_blocked && send_pushes(session, wire);
-            !has_sent && session.replies().ready_bytes() > 0
-        });
-        self.tracking.queued = conns;
+/// Sends the invalidation of client `from` to the shard of client `to`. Without a link to its node it is
+/// dropped, because the next link begins with a flush.
+fn send_redirected(env: &mut Env, from: u64, to: u64, keys: Option<&[Arc<[u8]>]>) {
+    let shard = address_of_client(to).unwrap_or_else(|| env.node_state.shard_of_client(to));
+    let to = local_client_id(to);
+    if env.routes.is_local(shard) || env.shares_clients(shard) {
+        let keys = keys.map(|keys| keys.iter().cloned().map(SharedBytes).collect());
+        env.send(shard, Message::RedirectInvalidation { from, to, keys });
+    } else if env.has_link(shard) || !env.routes.all_shards().contains(&shard) {
+        env.send(env.id, Message::RedirectBroken { from, to });
     }
 }
 

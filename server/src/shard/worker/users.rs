@@ -98,7 +98,8 @@ impl Worker {
 
     fn log_denial(&mut self, env: &Env, denial: &Denial, client: (&str, String)) {
         let sequence = env.node_state.users.next_denial_sequence();
-        self.access.denials.add(denial, sequence, client, env.ctx.now_ms);
+        let entries_max = env.config.acl_log_entries_max;
+        self.access.denials.add(denial, (sequence, entries_max), client, env.ctx.now_ms);
     }
 
     /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is

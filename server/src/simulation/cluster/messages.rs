@@ -55,7 +55,7 @@ fn messages_wait_for_the_quorum_and_keep_their_order() {
             send_in_vain(&mut sim, publisher, "PUBLISH news later");
             assert_eq!(received(&mut sim, local), "", "{write}, seed {seed}");
             sim.partitions.clear();
-            assert_eq!(sim.replies(publisher), ":1");
+            assert_eq!(sim.replies(publisher), ":2");
             sim.advance_time(CONTROL_MS);
             assert_eq!(received(&mut sim, local), format!("{payloads} later"));
             // Between nodes, only the messages of one publisher have an order.
@@ -67,7 +67,7 @@ fn messages_wait_for_the_quorum_and_keep_their_order() {
 }
 
 #[test]
-fn a_write_that_a_failover_loses_has_no_messages() {
+fn a_write_that_a_failover_loses_disconnects_the_receivers_of_its_messages() {
     for (seed, (write, _)) in (0..).zip(WRITES) {
         let (mut sim, primary, subscribers) = subscribed(seed, 2);
         let [writer, reader] = [(); 2].map(|()| sim.connect_to(primary));
@@ -75,9 +75,9 @@ fn a_write_that_a_failover_loses_has_no_messages() {
         send_in_vain(&mut sim, writer, write);
         depose(&mut sim, primary);
         sim.recover_and_check_replicas();
-        assert_eq!(sim.request(reader, "EXISTS a\nPUBLISH news later"), ":0 :1");
+        assert_eq!(sim.request(reader, "EXISTS a\nPUBLISH news later"), ":0 :0");
         sim.advance_time(CONTROL_MS);
-        assert_eq!(subscribers.map(|it| received(&mut sim, it)), ["later"; 2], "{write}");
+        assert_eq!(subscribers.map(|it| received(&mut sim, it)), [""; 2], "{write}");
     }
 }
 
@@ -89,7 +89,7 @@ fn publish_works_without_a_quorum_and_a_write_that_lasts_is_announced_late() {
         sim.nodes[at].as_mut().unwrap().paused_until_ms = sim.now_ms + 2 * WAIT_MS_MAX;
     }
     send_in_vain(&mut sim, writer, "SET a 1");
-    assert_eq!(sim.request(publisher, "PUBLISH news later"), ":1");
+    assert_eq!(sim.request(publisher, "PUBLISH news later"), ":2");
     assert_eq!(received(&mut sim, local), "later");
     sim.recover_and_check_replicas();
     assert_eq!(received(&mut sim, local), "set");

@@ -8,9 +8,10 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 use velodrome_commands::{CommandEffects as _, Event, PairLimits};
 use velodrome_control::Operation;
+use velodrome_metrics::merge;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
-    Command, ConfigCommand, LatencyCommand, MemcachedCommand, Spec, flags,
+    AclCommand, Command, ConfigCommand, LatencyCommand, MemcachedCommand, Spec, flags,
 };
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
@@ -202,6 +203,7 @@ impl Shard {
             kept_databases: self.store.engine().kept_databases(),
             full_databases: full_databases(self.store.engine()),
             is_starved: self.store.is_starved(&self.env),
+            lacks_replicas: self.env.lacks_replicas,
             thresholds: *self.env.thresholds_of(client_shard),
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
@@ -679,6 +681,10 @@ impl Shard {
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
                 let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();
                 admin::histograms(self, &names, out);
+            }
+            (_, Command::Acl(AclCommand::Log { count })) => {
+                let count = self.env.config.acl_log_entries_max.min(count as usize);
+                merge::newest_unwrapped(parts, count, out);
             }
             (_, Command::Memory(command)) => admin::memory(self, command, out),
             (_, Command::Cluster(_)) => admin::cluster_stats(self, parts, out),

@@ -653,6 +653,10 @@ impl<W: Wire> Transaction for Direct<'_, W> {
         self.origin.client?.restricted_user()
     }
 
+    fn lacks_replicas(&self) -> bool {
+        self.shard.env.lacks_replicas
+    }
+
     /// It writes to no store that is short of memory, but a script may turn to another database.
     fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {
         writes_to(full_databases(self.shard.store.engine()), self.caller.db, spec, args)

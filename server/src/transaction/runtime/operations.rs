@@ -322,6 +322,15 @@ pub(super) fn run_data_command(
     out: &mut Encoder<'_>,
 ) -> Result<Option<Option<commands::ZeroCopyValue>>, Stop> {
     admit_data_command((env, store), participant, op, (spec, command), minds_eviction)?;
+    // What a transaction has pushed itself is promised to nobody.
+    if store.is_promised(&op.request.caller, command, ctx) && !participant.journal().has_written() {
+        if matches!(command, Command::ListMove { batch: None, .. }) {
+            out.null()
+        } else {
+            out.null_array()
+        }
+        return Ok(Some(None));
+    }
     let (db, lookups_before) = (op.request.caller.db, participant.lookups);
     let step = Step { spec, command, key: None, db, ctx, is_admitted: true };
     let ran = step.run_journaled(env, (store, participant), out);

@@ -428,7 +428,7 @@ fn all_nodes_have_the_same_users() {
 fn with_password(name: &str, password: Option<&str>, join: &[&Node]) -> Node {
     Node::start(name, 0, |setup| {
         setup.secrets = ClusterSecrets::of("");
-        setup.users = Arc::new(LatestUsers::load(password, None).expect("there is no file"));
+        setup.users = Arc::new(LatestUsers::load(password, None, false).expect("there is no file"));
         setup.join = join.iter().map(|node| node.address()).collect();
     })
 }
@@ -463,7 +463,7 @@ fn without_a_secret_only_a_password_admits_a_node() {
 
 #[test]
 fn all_nodes_have_the_same_functions() {
-    let libraries = |text: &str| BTreeMap::from([("lib".to_owned(), text.into())]);
+    let libraries = |text: &str| [("lib".to_owned(), text.into())].into_iter().collect();
     let initial = ProgramEdit::Load { libraries: libraries("old"), before: Before::Stay };
     let founder =
         Node::start("a", 0, |setup| setup.scripts.apply(initial).expect("it is standalone"));

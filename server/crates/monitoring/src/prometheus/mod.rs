@@ -279,6 +279,9 @@ fn add_shards(all: &mut Families, shards: &[Snapshot]) {
         .each(shards, |it| it.evicted as f64);
     all.counter("velodrome_expired_items_total", "Items removed because they expired")
         .each(shards, |it| it.expired as f64);
+    let help = "Subscribers that were disconnected because a pub/sub message may have been lost";
+    all.counter("velodrome_pubsub_loss_disconnections_total", help)
+        .each(shards, |it| it.lost_subscribers as f64);
     all.counter("velodrome_received_bytes_total", "Bytes received from clients")
         .each(shards, |it| it.input_bytes as f64);
     all.counter("velodrome_sent_bytes_total", "Bytes sent to clients")
