@@ -23,6 +23,7 @@ from cluster import (
     kept_databases,
     kept_limit,
     long_work,
+    messages,
     object_stores,
     one_primary,
     operating,
@@ -129,7 +130,7 @@ def pubsub_across_nodes(cluster):
                 equal(parsed(conn.call("PUBSUB", "NUMSUB", "news")), [b"news", 1])
                 equal(parsed(conn.call("PUBSUB", "CHANNELS", "ne*")), [b"news"])
         for i in range(100):
-            equal(publisher.call("PUBLISH", "news", i), b":0\r\n", "receivers on the same node")
+            equal(publisher.call("PUBLISH", "news", i), b":1\r\n")
         received = [int(parsed(subscriber.reply())[2]) for _ in range(100)]
         equal(received, list(range(100)))
         subscriber.call("SUBSCRIBE", "__keyevent@0__:set")
@@ -147,7 +148,7 @@ def invalidations_across_nodes(cluster):
 
     def get(key):
         reader.send(encode("GET", key))
-        # With BCAST, each node sends a full invalidation when it first registers the client.
+        # The invalidations of the previous mode may still arrive.
         while (reply := reader.reply()).startswith(b">"):
             pass
         return reply
@@ -374,6 +375,7 @@ ISOLATED_CHECKS = {
     "kept limit: a shard full of replicas": kept_limit.a_shard_that_is_full_of_replicas_takes_writes,
     "long JSON commands and searches": everywhere(long_work.run),
     **{f"growth: {name}": check for name, check in growth.CHECKS.items()},
+    **{f"one server: {name}": check for name, check in messages.CHECKS.items()},
     "several databases": databases.behave_like_valkey,
     "scripts, Bull and BullMQ through another node": scripts.have_one_cache,
     "unclean failover: takeover": unclean_failover.only_a_pure_cache_takes_over,

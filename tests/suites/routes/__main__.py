@@ -10,6 +10,7 @@ import sys
 import time
 
 from matrix.topologies import Programs
+from routes.connections import compare_connections
 from routes.sections import MATRIX, SECTIONS, SESSIONS, Failure, Run, compare, run_cluster_commands
 from routes.servers import ENTRANCES, SETUPS
 
@@ -22,7 +23,7 @@ def parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="routes", description=__doc__)
     add = parser.add_argument
     add("--velodrome", required=True, help="path of the binary")
-    names = [*(it.name for it in (MATRIX, SESSIONS, *SECTIONS)), "cluster"]
+    names = [*(it.name for it in (MATRIX, SESSIONS, *SECTIONS)), "cluster", "connections"]
     add("--only", action="append", choices=names, help="only this section; repeatable")
     add("--setup", action="append", choices=[it.name for it in SETUPS], help="only this setup; repeatable")
     entrances = ["standalone", *(it.name for it in ENTRANCES)]
@@ -46,6 +47,8 @@ def plan(options: argparse.Namespace) -> list[Run]:
         replica, of_four = (rng.choice([it for it in ENTRANCES[1:] if it.nodes == nodes]) for nodes in (3, 4))
         in_clusters = [Run(setups[0], replica, without_matrix), Run(rng.choice(setups), of_four, without_matrix)]
         with_matrix = [rng.choice(with_matrix)]
+    if set(options.only) <= {"cluster", "connections"}:
+        return []
     runs = [Run(it, None, options.only if it in with_matrix else without_matrix) for it in setups] + in_clusters
     return [it for it in runs if not options.through or str(it).endswith(tuple(options.through))]
 
@@ -74,6 +77,8 @@ def main() -> int:
         runs = {pool.submit(compare, programs, it, options.case, seed): str(it) for it in plan(options)}
         if "cluster" in options.only:
             runs[pool.submit(run_cluster_commands, programs.velodrome, options.case)] = "cluster"
+        if "connections" in options.only:
+            runs[pool.submit(compare_connections, programs, options.case)] = "connections"
         for run in concurrent.futures.as_completed(runs):
             result = run.result()
             failures += result.failures

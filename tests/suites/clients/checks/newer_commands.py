@@ -1,12 +1,14 @@
 """What Redis 8 and Valkey 9 have added, where a line in the matrix cannot show it."""
 
 import random
+import socket
 import threading
+import time
 
 import redis
 
 from clients.checks.migration import redis_8
-from harness import Skipped, check, equal, eventually
+from harness import Skipped, check, equal, eventually, raises
 from node import Cluster, Node
 from raw_client import RawClient, encode, parsed
 
@@ -232,3 +234,90 @@ def maxcount_and_maxsize_limit_all_streams_together(node, protocol):
                 for key in "abc":
                     conn.call("XGROUP", "DESTROY", key, "g")
                     conn.call("XGROUP", "CREATE", key, "g", 0)
+
+
+@check(needs="own")
+def newer_settings_and_events_equal_redis_8(node):
+    lines = """
+        CONFIG SET hash-max-ziplist-entries 7 lazyfree-lazy-user-del yes ; CONFIG GET hash-max-listpack-entries
+        CONFIG SET acl-pubsub-default allchannels ; ACL SETUSER b +@all
+        ACL DRYRUN b PUBLISH news 1
+        CONFIG SET acllog-max-len 0 ; CONFIG GET acllog-max-len
+        CONFIG SET min-replicas-to-write 1 ; SET k 1 ; GET k ; EVAL return(1) 0 ; CONFIG SET min-replicas-to-write 0
+        XADD i IDMP p m 5-1 f v ; XADD i IDMPAUTO p 5-* f v ; XLEN i
+        CONFIG SET notify-keyspace-events Eoc ; SET k 1 ; SET k 2 ; APPEND k 3 ; RPUSH l a ; SET l 1 ; SADD s a
+        SUNIONSTORE k s ; RENAME l k ; PUBLISH __keyevent@0__:end end
+    """
+
+    def run(server):
+        with RawClient(server) as subscriber:
+            subscriber.call("PSUBSCRIBE", "__keyevent@0__:*")
+            send = raw(server)
+            seen = [(line, send(line)) for line in lines.strip().replace("\n", ";").split(";")]
+            while (event := parsed(subscriber.reply())[2:])[1] != b"end":
+                seen.append(event)
+            return seen
+
+    with redis_8(node) as reference:
+        for found, expected in zip(run(node), run(reference), strict=True):
+            equal(found, expected)
+
+
+@check
+def newer_fields_and_forms(node):
+    only_velodrome(node)
+    client, send = node.client(), raw(node)
+    client.set("bits", "foobar", ex=1000)
+    equal([send("BITCOUNT bits 1"), send("BITCOUNT bits -1")], [22, 4])
+    send("HSETEX hash EX 1000 FIELDS 1 a 1")
+    eventually(lambda: client.info("keyspace")["db0"]["subexpiry"] == 1, WAIT_MAX_S, "the hash is counted")
+    assert 990_000 < client.info("keyspace")["db0"]["avg_ttl"] <= 1_000_000
+    equal(len({send("XADD stream IDMP producer message * f v") for _ in range(3)}), 1)
+    words = send("XINFO STREAM stream")
+    fields = dict(zip(words[::2], words[1::2], strict=True))
+    equal([fields[it] for it in (b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")], [1, 1, 1, 2])
+
+
+@check(needs="own")
+def bind_adds_and_removes_an_address(node):
+    only_velodrome(node)
+    client = node.client()
+    client.config_set("bind", f"{node.host} 127.0.0.2")
+    equal(redis.Redis("127.0.0.2", node.port).ping(), True)
+    client.config_set("bind", node.host)
+    raises(ConnectionRefusedError, "refused", socket.create_connection, ("127.0.0.2", node.port))
+    raises(redis.ResponseError, "restart", client.config_set, "bind", "127.0.0.2")
+    raises(redis.ResponseError, "password", client.config_set, "bind", f"{node.host} 192.0.2.1")
+
+
+@check(needs="own")
+def each_run_of_a_script_has_its_own_random_numbers(node):
+    only_velodrome(node)
+    client = node.client()
+    numbers = "math.random(1000), redis.call('DBSIZE'), math.random(1000), math.random(5, 10), tostring(math.random())"
+    for _ in range(2):
+        equal(client.eval(f"math.randomseed(7) return {{{numbers}}}", 0), [267, 0, 683, 6, b"0.12911084859125"])
+    equal(len({client.eval("return tostring(math.random())", 0) for _ in range(20)}), 20)
+
+
+@check(needs="own")
+def loaded_scripts_leave_room_for_functions(node):
+    only_velodrome(node)
+    client = node.client()
+    sha1s = [client.script_load(f"return {number} -- {'x' * 500_000}") for number in range(10)]
+    client.function_load(f"#!lua name=lib\nredis.register_function('one', function() return 1 end) -- {'x' * 500_000}")
+    equal([client.evalsha(it, 0) for it in sha1s], list(range(10)))
+    node.restart()
+    equal((node.client().fcall("one", 0), node.client().evalsha(sha1s[0], 0)), (1, 0))
+
+
+@check(needs="own")
+def a_limit_of_one_byte_refuses_writes_and_costs_no_key(node):
+    client = node.client()
+    for number in range(200):
+        client.pipeline().set(f"key{number}", random.randbytes(50_000)).rpush(f"list{number}", "job").execute()
+    client.config_set("maxmemory", 1)
+    raises(redis.OutOfMemoryError, "maxmemory", client.set, "other", 1)
+    time.sleep(0.5)
+    client.config_set("maxmemory", "100mb")
+    equal((client.dbsize(), client.set("other", 1)), (400, True))
