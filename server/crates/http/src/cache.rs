@@ -320,16 +320,50 @@ fn precondition_failed(key: &str, version: Option<String>) -> Problem {
     Problem::new(StatusCode::PRECONDITION_FAILED, text).with_key(key).with_version(version)
 }
 
-impl KeyRequest {
-    /// Writes a value unconditionally. Without `ttl_ms` it gets the node's default TTL.
-    pub(crate) async fn set(
-        &self,
-        stored: &StoredValue,
-        ttl_ms: Option<i64>,
-    ) -> Result<(), Problem> {
-        self.write(stored, ttl_ms.or(Some(0)), Condition::Always, None).await.map(drop)
+/// Adds a SET that replies with whether it has written, and the key's version.
+fn add_write(
+    batch: &mut Batch,
+    key: &str,
+    stored: &StoredValue,
+    ttl_ms: Option<i64>,
+    condition: &Condition,
+) -> Result<(), Problem> {
+    let (flags, ttl_text) = (stored.flags.to_string(), ttl_ms.unwrap_or(0).to_string());
+    let mut args: Vec<&[u8]> = vec![b"SET", key.as_bytes(), &stored.bytes, b"WITHVERSION"];
+    if stored.flags != 0 {
+        args.extend([b"FLAGS", flags.as_bytes()]);
     }
+    match ttl_ms {
+        None => args.push(b"KEEPTTL"),
+        Some(0) => {}
+        Some(-1) => args.push(b"NOTTL"),
+        Some(1..) => args.extend([b"PX", ttl_text.as_bytes()]),
+        _ => return Err(Problem::bad_request("ttl must not be negative").with_key(key)),
+    }
+    match condition {
+        Condition::Always => {}
+        Condition::Absent => args.push(b"NX"),
+        Condition::Present => args.push(b"XX"),
+        Condition::Version(version) => args.extend([b"IFVERSION", version.as_bytes()]),
+    }
+    batch.add(&args);
+    Ok(())
+}
 
+/// Writes values unconditionally, in one pipeline. Without `ttl_ms` they get the node's default TTL.
+pub(crate) async fn set_all(
+    app: &AppState,
+    entries: impl IntoIterator<Item = (&str, StoredValue)>,
+    ttl_ms: Option<i64>,
+) -> Result<(), Problem> {
+    let mut batch = Batch::default();
+    for (key, stored) in entries {
+        add_write(&mut batch, key, &stored, ttl_ms.or(Some(0)), &Condition::Always)?;
+    }
+    app.gateway.run(batch).await?.iter().try_for_each(|reply| reply.checked().map(drop))
+}
+
+impl KeyRequest {
     /// Writes a value. Returns its new version, or a 412 problem if the precondition fails. Without
     /// `ttl_ms` the key keeps its TTL. `existed` is set to whether the key existed before.
     async fn write(
@@ -339,30 +373,11 @@ impl KeyRequest {
         condition: Condition,
         existed: Option<&mut bool>,
     ) -> Result<String, Problem> {
-        let key = self.key.as_bytes();
-        let (flags, ttl_text) = (stored.flags.to_string(), ttl_ms.unwrap_or(0).to_string());
-        let mut args: Vec<&[u8]> = vec![b"SET", key, &stored.bytes, b"WITHVERSION"];
-        if stored.flags != 0 {
-            args.extend([b"FLAGS", flags.as_bytes()]);
-        }
-        match ttl_ms {
-            None => args.push(b"KEEPTTL"),
-            Some(0) => {}
-            Some(-1) => args.push(b"NOTTL"),
-            Some(1..) => args.extend([b"PX", ttl_text.as_bytes()]),
-            _ => return Err(self.bad_request("ttl must not be negative")),
-        }
-        match &condition {
-            Condition::Always => {}
-            Condition::Absent => args.push(b"NX"),
-            Condition::Present => args.push(b"XX"),
-            Condition::Version(version) => args.extend([b"IFVERSION", version.as_bytes()]),
-        }
         let mut batch = Batch::default();
         if existed.is_some() {
-            batch.add(&[b"EXISTS", key]);
+            batch.add(&[b"EXISTS", self.key.as_bytes()]);
         }
-        batch.add(&args);
+        add_write(&mut batch, &self.key, stored, ttl_ms, &condition)?;
         let replies = self.app.gateway.run(batch).await?;
         if let (Some(existed), Some(first)) = (existed, replies.first()) {
             *existed = first.value() == Value::Integer(1);
@@ -608,7 +623,7 @@ async fn set_by_query(
 ) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
     let stored = StoredValue::text(value);
-    KeyRequest { app, key }.set(&stored, requested_ttl_ms(ttl, ttl_ms)?).await?;
+    set_all(&app, [(&*key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
     Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 
@@ -633,7 +648,7 @@ async fn set_by_body(
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
     let stored = StoredValue::from_json(&value);
-    KeyRequest { app, key }.set(&stored, requested_ttl_ms(ttl, ttl_ms)?).await?;
+    set_all(&app, [(&*key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
     Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 

@@ -14,7 +14,7 @@ use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{AnyJson, JsonBody, PathParams, QueryParams, StoredValue};
-use crate::cache::{FetchedItem, KeyRequest};
+use crate::cache::{FetchedItem, set_all};
 use crate::gateway::{Batch, Reply, integer, text};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
@@ -430,9 +430,8 @@ async fn mset(
     check_key_count(entries.len())?;
     let ttl_ms = requested_ttl_ms(ttl, ttl_ms)?;
     let message = format!("{} values set successfully", entries.len());
-    for (key, value) in entries {
-        KeyRequest { app: app.clone(), key }.set(&StoredValue::from_json(&value), ttl_ms).await?;
-    }
+    let stored = entries.iter().map(|(key, value)| (&**key, StoredValue::from_json(value)));
+    set_all(&app, stored.collect::<Vec<_>>(), ttl_ms).await?;
     Ok(Json(Message { message }))
 }
 
