@@ -611,6 +611,18 @@ fn incomplete_request_times_out() {
 }
 
 #[test]
+fn connections_beyond_maxclients_are_told_so() {
+    let http = HttpNode::start(&["--maxclients=20"]);
+    let idle: Vec<_> = (0..20).map(|_| http.connect()).collect();
+    let refused = http.request("GET", "/health", "");
+    assert_eq!(refused.status, 503);
+    assert!(refused.body.contains("--maxclients"), "{}", refused.body);
+    assert_eq!(send_command(&mut http.node.connect(), "CONFIG SET maxclients 22"), "+OK");
+    assert_eq!(http.request("GET", "/health", "").status, 200);
+    drop(idle);
+}
+
+#[test]
 fn rate_limit_returns_429() {
     let http = HttpNode::start(&["--http-rate-max=5"]);
     let rejected = (0..50).map(|_| http.request("GET", "/health", "")).find(|it| it.status == 429);

@@ -7,24 +7,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use hyper::body::Incoming;
+use axum::http::header::CONNECTION;
+use axum::middleware::from_fn_with_state;
+use futures_util::future::OptionFuture;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
+use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use crate::{AppState, stopped};
+use crate::problem::Problem;
+use crate::{AppState, guard, stopped};
 
-/// Maximum concurrent connections. Further ones wait in the accept backlog.
-const CONNECTIONS_MAX: usize = 1024;
+/// Requests that may hold a body in memory. Further ones wait before theirs is read.
+const BODIES_MAX: usize = 1024;
+/// Connections beyond `--maxclients` that are being told so. Further ones are closed at once.
+const REFUSALS_MAX: usize = 32;
 /// Timeout for reading request headers, which is also the idle timeout.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may leave a response unread.
@@ -54,19 +61,24 @@ pub(crate) async fn serve(
     sockets: Vec<(OwnedFd, bool)>,
     router: Router,
 ) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (connections, bodies) = (TaskTracker::new(), Arc::new(Semaphore::new(BODIES_MAX)));
     let mut accepting = JoinSet::new();
     for (socket, is_encrypted) in sockets {
         let socket = std::net::TcpListener::from(socket);
         socket.set_nonblocking(true)?;
         let socket = TcpListener::from_std(socket)?;
-        let server = Server { app: app.clone(), router: router.clone(), is_encrypted };
-        accepting.spawn(server.accept(socket, permits.clone()));
+        let server = Server {
+            app: app.clone(),
+            router: router.clone(),
+            bodies: bodies.clone(),
+            is_encrypted,
+        };
+        accepting.spawn(server.accept(socket, connections.clone()));
     }
     stopped(app.stop.clone()).await;
     accepting.shutdown().await;
-    let drained = permits.acquire_many(CONNECTIONS_MAX as u32);
-    if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+    connections.close();
+    if timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
         tracing::info!("HTTP requests were still in flight at shutdown");
     }
     Ok(())
@@ -77,6 +89,7 @@ pub(crate) async fn serve(
 struct Server {
     app: AppState,
     router: Router,
+    bodies: Arc<Semaphore>,
     is_encrypted: bool,
 }
 
@@ -84,12 +97,22 @@ struct Server {
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 impl Server {
-    async fn accept(self, socket: TcpListener, permits: Arc<Semaphore>) {
-        // The semaphore is never closed.
-        while let Ok(permit) = permits.clone().acquire_owned().await {
+    async fn accept(self, socket: TcpListener, connections: TaskTracker) {
+        let refusal = Router::new().fallback(async || {
+            let problem = Problem::unavailable("Too many HTTP connections: raise --maxclients");
+            ([(CONNECTION, "close")], problem)
+        });
+        let refusal = refusal.layer(from_fn_with_state(self.app.clone(), guard::wrap_request));
+        loop {
             match socket.accept().await {
                 Ok((stream, address)) => {
-                    _ = tokio::spawn(self.clone().serve(stream, address, permit))
+                    let router =
+                        match connections.len().checked_sub(self.app.backend.config().maxclients) {
+                            None => self.router.clone(),
+                            Some(..REFUSALS_MAX) => refusal.clone(),
+                            Some(_) => continue,
+                        };
+                    connections.spawn(Self { router, ..self.clone() }.serve(stream, address));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
@@ -100,14 +123,14 @@ impl Server {
     }
 
     /// Serves the requests on one connection.
-    async fn serve(self, stream: TcpStream, address: SocketAddr, _permit: OwnedSemaphorePermit) {
+    async fn serve(self, stream: TcpStream, address: SocketAddr) {
         let stream = match self.encrypt(stream).await {
             Ok(stream) => stream,
             Err(error) => {
                 return tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port");
             }
         };
-        let Self { app, router, is_encrypted } = self;
+        let Self { app, router, bodies, is_encrypted } = self;
         let certificate = match &stream {
             Either::Left(_) => None,
             Either::Right(stream) => stream.get_ref().1.peer_certificates().and_then(<[_]>::first),
@@ -120,7 +143,12 @@ impl Server {
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(names.clone());
-            router.clone().oneshot(request)
+            let (router, bodies) =
+                (router.clone(), (!request.body().is_end_stream()).then(|| bodies.clone()));
+            async move {
+                let _permit = OptionFuture::from(bodies.map(Semaphore::acquire_owned)).await;
+                router.oneshot(request).await
+            }
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())

@@ -65,13 +65,15 @@ pub fn check(
     Ok(())
 }
 
-/// Raises the limit on file descriptors to what `clients` connections need.
+/// Raises the limit on file descriptors to what `clients` connections need, and if possible as many again
+/// for HTTP, which counts its own.
 ///
 /// # Errors
 /// Returns the number of available descriptors if it is too low.
 pub fn raise_descriptors(clients: usize) -> Result<(), u64> {
     let needed_descriptors = clients as u64 + RESERVED_DESCRIPTORS;
     let descriptors = tuning::raise_nofile(needed_descriptors).unwrap_or(0);
+    _ = tuning::raise_nofile(needed_descriptors.saturating_add(clients as u64));
     if descriptors < needed_descriptors { Err(descriptors) } else { Ok(()) }
 }
 
