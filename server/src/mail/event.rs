@@ -13,6 +13,8 @@ use crate::mail::listener_kind::ListenerKind;
 pub(crate) enum ShardEvent {
     /// From the control thread.
     Control(velodrome_control::ControlEvent),
+    /// A node has reported its memory limit for the first time, or has changed it.
+    MemoryLimits,
     /// A new connection to an address that CONFIG SET has added.
     Accepted(OwnedFd, ListenerKind),
     /// A new connection from the HTTP thread or an export, which speak RESP on it.

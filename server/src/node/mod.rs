@@ -355,7 +355,12 @@ impl control::Shards for NodeContext {
     }
 
     fn set_vitals(&self, vitals: Arc<ClusterVitals>) {
-        self.node_state.set_vitals(vitals);
+        if self.node_state.set_vitals(vitals) {
+            // A shard whose queue is full learns of it at its next tick.
+            let shards = 0..self.node_state.shard_count() as u16;
+            shards.for_each(|shard| _ = self.mailboxes.notify(shard, ShardEvent::MemoryLimits));
+        }
+        self.node_state.review_readiness();
     }
 
     /// The time spent on each replication group, in microseconds.

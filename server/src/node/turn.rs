@@ -354,6 +354,7 @@ impl<W: Wire> Turn<W> {
                     self.shard.adopt_cluster(cluster, me);
                     self.shard.follow_colocation();
                     self.shard.worker.announce_topology(&self.shard.env, &mut self.wire);
+                    self.shard.store.limit_writes(&self.shard.env);
                 }
                 ShardEvent::Control(ControlEvent::Contact { at_ns, seals }) => {
                     self.shard.env.record_contact(self.clock.ms_at(at_ns), seals);
@@ -376,6 +377,7 @@ impl<W: Wire> Turn<W> {
                         self.shard.env.control_requests.push(lost);
                     }
                 },
+                ShardEvent::MemoryLimits => self.shard.store.limit_writes(&self.shard.env),
                 ShardEvent::Accepted(socket, listener) => self.accepted(socket, listener.number()),
                 ShardEvent::Client(socket) => self.adopt_from_thread(socket, false),
                 ShardEvent::Importer(socket) => self.adopt_from_thread(socket, true),

@@ -338,8 +338,10 @@ impl NodeState {
         self.vitals.lock().clone()
     }
 
-    pub(crate) fn set_vitals(&self, vitals: Arc<ClusterVitals>) {
-        *self.vitals.lock() = vitals;
+    /// Returns whether that tells of other memory limits.
+    pub(crate) fn set_vitals(&self, vitals: Arc<ClusterVitals>) -> bool {
+        let limits = vitals.with_less_memory(u64::MAX);
+        std::mem::replace(&mut *self.vitals.lock(), vitals).with_less_memory(u64::MAX) != limits
     }
 
     /// The lag of each replica that follows this node, as of its shards' last ticks.
@@ -402,12 +404,21 @@ impl NodeState {
 
     /// Stores a new cluster state from the control thread. `me` is this node.
     pub(crate) fn set_cluster(&self, cluster: &Arc<Cluster>, me: Member) {
-        if !self.has_synced.load(Ordering::Relaxed) && is_settled(cluster, me) {
-            self.has_synced.store(true, Ordering::Relaxed);
-        }
         let mut view = self.cluster.lock();
+        view.has_settled = view.has_settled || is_settled(cluster, me);
         view.committed = Some(cluster.clone());
         view.refresh();
+        drop(view);
+        self.review_readiness();
+    }
+
+    /// A node becomes ready only once it knows the memory of the others, which limits its writes.
+    pub(crate) fn review_readiness(&self) {
+        let (vitals, view) = (self.vitals(), self.cluster.lock());
+        let mut nodes = view.reported.iter().flat_map(|cluster| cluster.nodes.values());
+        if view.has_settled && nodes.all(|it| it.is_down || vitals.of(it.info.member).is_some()) {
+            self.has_synced.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Records the nodes that are unreachable while there is no quorum to mark them down.
@@ -553,6 +564,8 @@ impl SnapshotHost for NodeState {
 #[derive(Default)]
 struct ClusterView {
     committed: Option<Arc<Cluster>>,
+    /// This node has been in sync with its groups.
+    has_settled: bool,
     unreachable: BTreeSet<NodeId>,
     /// `committed` with the `unreachable` nodes marked as down.
     reported: Option<Arc<Cluster>>,

@@ -392,6 +392,7 @@ ISOLATED_CHECKS = {
     "replicas: WAITAOF": replicas.waitaof_counts_fsyncs,
     "replicas: offsets": replicas.offsets_follow_the_writes,
     "replicas: small followers": replicas.small_followers_keep_their_quorum,
+    "replicas: small followers of a new cluster": replicas.a_ready_node_knows_what_its_replicas_can_store,
     "replicas: lowered limit": replicas.a_limit_lowered_just_after_growth_keeps_the_quorum,
     "replicas: raised limit": replicas.a_raised_limit_admits_writes_at_once,
     "replicas: no false alarms": replicas.usual_work_raises_nothing,

@@ -1,14 +1,15 @@
 """What the replicas of a default cluster know and report: reads, fsyncs, offsets and memory."""
 
+import contextlib
 import json
 import subprocess
 import tempfile
 import time
 from typing import Any
 
-from cluster.operating import doctor
+from cluster.operating import doctor, http_get
 from harness import equal, eventually
-from node import Cluster, Node
+from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient
 
 WAIT_MAX_S = 60
@@ -96,6 +97,22 @@ def small_followers_keep_their_quorum(velodrome: str) -> None:
         assert client.xreadgroup("workers", "one", {"jobs": ">"})
         equal([client.delete(key) for key in HOT_KEYS[:600]], [1] * 600)
         eventually(lambda: raw.call("SET", "key", 1) == b"+OK\r\n", WAIT_MAX_S, "writes resume")
+
+
+def a_ready_node_knows_what_its_replicas_can_store(velodrome: str) -> None:
+    ports = [free_port() for _ in range(3)]
+    flags = ["--eviction=noeviction", "--peers=" + ",".join(f"127.0.0.1:{port}" for port in ports)]
+    with contextlib.ExitStack() as stack:
+        nodes = []
+        for at, port in enumerate(ports):
+            own = [f"--node-id=n{at}", f"--peer-port={port}", f"--max-memory={24 if at else 128}mb"]
+            nodes.append(stack.enter_context(Node(NodeConfig(velodrome=velodrome, shards=1), flags + own, http=True)))
+            stack.callback(nodes[-1].process.kill)
+        eventually(lambda: all(http_get(it, "/ready")[0] == 200 for it in nodes), WAIT_MAX_S, "all nodes are ready")
+        raw = stack.enter_context(RawClient(nodes[0]))
+        script = "for at = 1, 500 do redis.call('SET', KEYS[1] .. at, string.rep('x', 100000)) end"
+        assert raw.call("EVAL", script, 1, "{report}").startswith(b"-OOM")
+        equal(raw.call("SET", "key", 1), b"+OK\r\n")
 
 
 def a_limit_lowered_just_after_growth_keeps_the_quorum(velodrome: str) -> None:

@@ -73,7 +73,11 @@ pub(crate) async fn report(local: Arc<LocalNode>, context: RaftContext) {
             None => tracing::info!("this node can write again"),
         }
         let cluster = context.machine.cluster();
-        if Instant::now() >= due || !own.agree_with(&sent) {
+        // A node that this one has not heard from has hardly heard from it.
+        let known = local.vitals();
+        let has_stranger =
+            cluster.peers(local.node()).any(|it| !it.is_down && known.of(it.info.member).is_none());
+        if Instant::now() >= due || !own.agree_with(&sent) || has_stranger {
             (sent, due) = (own, Instant::now() + REPORT_INTERVAL);
             let request = || Request::Vitals(context.member, sent.clone());
             local.broadcast(cluster.peers(local.node()), request, REPORT_INTERVAL).detach_all();
@@ -88,10 +92,12 @@ pub(crate) async fn report(local: Arc<LocalNode>, context: RaftContext) {
 
 /// Takes another node's vitals, and responds with this node's.
 pub(crate) fn respond(local: &LocalNode, member: Member, vitals: Vitals) -> Response {
-    let mut reports = lock(&local.vitals);
-    reports.record(member, vitals);
-    let me = local.context().map(|it| it.member);
-    Response::Vitals(me.and_then(|me| Some((me, reports.current.of(me)?.clone()))))
+    lock(&local.vitals).record(member, vitals);
+    let Some(context) = local.context() else { return Response::Vitals(None) };
+    if local.vitals().of(member).is_none() {
+        publish(local, &context);
+    }
+    Response::Vitals(local.vitals().of(context.member).map(|own| (context.member, own.clone())))
 }
 
 /// Fetches the vitals of all nodes that are up. Returns those that have not responded.

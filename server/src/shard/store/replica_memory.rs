@@ -152,6 +152,13 @@ impl Store {
         *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
+    /// Adopts new replicas or memory limits before the next tick.
+    pub(crate) fn limit_writes(&mut self, env: &Env) {
+        if let Some(cluster) = &env.routes.cluster {
+            self.replicable_bytes_max = self.find_replicable_bytes(env, cluster);
+        }
+    }
+
     /// What a quorum can take as one entry. A replica that declined a larger one could never acknowledge the
     /// writes behind it, not even those that would free memory.
     fn find_replicable_bytes(&self, env: &Env, cluster: &Cluster) -> u64 {
