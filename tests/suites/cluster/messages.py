@@ -117,7 +117,8 @@ def writes_need_their_replicas(velodrome: str) -> None:
     with Cluster(velodrome) as cluster:
         lost, node = followers(cluster)
         equal(call(node, "CONFIG", "SET", "min-replicas-to-write", 2), OK)
-        equal(call(node, "SET", "key", 1), OK)
+        # A replica counts once the node is connected to it, which a new cluster may still be doing.
+        eventually(lambda: call(node, "SET", "key", 1) == OK, WAIT_MAX_S, "writes are accepted")
         lost.process.kill()
         for it in cluster.nodes:
             for write in (["SET", "key", 1], ["MSET", "key", 1, "other", 1], ["EVAL", "redis.call('SET', 'key', 1)", 0]):
