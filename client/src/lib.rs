@@ -25,6 +25,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::future::{join_all, try_join_all};
 use redis::{Cmd, Value, cmd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -60,6 +61,7 @@ const POLL_BACKOFF_MS: std::ops::RangeInclusive<u64> = 5..=100;
 const RELEASE_WAIT: Duration = Duration::from_millis(250);
 /// Most keys in one `MGET`. Longer commands delay the node's other clients.
 const MGET_KEYS_MAX: usize = 256;
+const MGETS_IN_FLIGHT_MAX: usize = 8;
 
 /// A cache client. Clones share their connections.
 #[derive(Clone)]
@@ -128,7 +130,9 @@ impl Cache {
 
     /// This client's counters.
     pub fn stats(&self) -> Stats {
-        *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        let stats = *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let near_hits = self.0.near.as_ref().map_or(0, |near| near.hits());
+        Stats { hits: stats.hits + near_hits, near_hits, ..stats }
     }
 
     fn update_stats(&self, mutate: impl FnOnce(&mut Stats)) {
@@ -196,12 +200,13 @@ impl Cache {
         let mut entries: Vec<_> = keys.iter().map(|key| self.read_near(key)).collect();
         tokio::task::coop::consume_budget().await;
         let remote: Vec<usize> = (0..keys.len()).filter(|&at| entries[at].is_none()).collect();
-        for batch in remote.chunks(MGET_KEYS_MAX) {
-            let keys: Vec<&str> = batch.iter().map(|&at| keys[at].as_str()).collect();
-            let found = self.read_batch(&keys).await.inspect_err(|_| {
+        for round in remote.chunks(MGET_KEYS_MAX * MGETS_IN_FLIGHT_MAX) {
+            let keys: Vec<&str> = round.iter().map(|&at| keys[at].as_str()).collect();
+            let batches = keys.chunks(MGET_KEYS_MAX).map(|batch| self.read_batch(batch));
+            let found = try_join_all(batches).await.inspect_err(|_| {
                 self.update_stats(|stats| stats.failures += keys.len() as u64);
             })?;
-            for (&at, entry) in batch.iter().zip(found) {
+            for (&at, entry) in round.iter().zip(found.into_iter().flatten()) {
                 self.count_read(entry.is_some());
                 entries[at] = entry;
             }
@@ -215,17 +220,13 @@ impl Cache {
         values: impl IntoIterator<Item = (impl Into<String>, T)>,
         ttl: impl Into<Ttl>,
     ) -> Result<(), Error> {
-        let (ttl, mut writes) = (ttl.into(), JoinSet::new());
+        let (ttl, mut writes) = (ttl.into(), Vec::new());
         for (key, value) in values {
-            let (cache, key, entry) = (self.clone(), key.into(), Entry::new(Some(&value))?);
-            writes.spawn(async move { cache.write(&key, entry, ttl).await });
+            let (key, entry): (String, _) = (key.into(), Entry::new(Some(&value))?);
+            writes.push(async move { self.write(&key, entry, ttl).await });
         }
         // Every write must run, even after an error, or its key would keep the old value.
-        let mut result = Ok(());
-        while let Some(written) = writes.join_next().await {
-            result = result.and(written.map_err(shutdown_error)?);
-        }
-        result
+        join_all(writes).await.into_iter().collect()
     }
 
     /// Cache-aside: reads a value, or loads it from the source and caches it.
@@ -535,12 +536,7 @@ impl Cache {
 
     /// Reads an entry from the near cache, and counts a hit.
     fn read_near(&self, key: &str) -> Option<Arc<Entry>> {
-        let entry = self.0.near.as_ref()?.get(key, Instant::now())?;
-        self.update_stats(|stats| {
-            stats.hits += 1;
-            stats.near_hits += 1;
-        });
-        Some(entry)
+        self.0.near.as_ref()?.get(key, Instant::now())
     }
 
     /// Reads an entry with `GET`. With a near cache, uses the `CLIENT TRACKING` connection and

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use lru::LruCache;
 use redis::{PushInfo, PushKind, Value};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::Entry;
 
@@ -19,18 +20,25 @@ use crate::entry::Entry;
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Memory overhead per entry.
 const OVERHEAD_BYTES: usize = 200;
+/// No value may be larger than its stripe.
+const STRIPE_BYTES_MIN: usize = 2 << 20;
+const STRIPES_MAX: usize = 64;
 
 /// The near cache. That of redis-rs 1.8 is not used: if a value and its invalidation arrive
 /// together, it keeps the stale value until it expires.
 pub(crate) struct NearCache {
-    entries: Mutex<Entries>,
+    /// Each has the keys of some hashes, so that threads seldom meet at a mutex.
+    stripes: Box<[Mutex<Entries>]>,
 }
 
+/// The alignment keeps two stripes out of one cache line.
+#[repr(align(128))]
 struct Entries {
     by_key: LruCache<String, EntryState>,
     bytes: usize,
     bytes_max: usize,
     reads: u64,
+    hits: u64,
 }
 
 enum EntryState {
@@ -44,22 +52,31 @@ enum EntryState {
 
 impl NearCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let entries = Entries { by_key: LruCache::unbounded(), bytes: 0, bytes_max, reads: 0 };
-        Self { entries: Mutex::new(entries) }
+        let count = (bytes_max / STRIPE_BYTES_MIN).clamp(1, STRIPES_MAX);
+        let bytes_max = bytes_max / count;
+        let stripe =
+            |_| Entries { by_key: LruCache::unbounded(), bytes: 0, bytes_max, reads: 0, hits: 0 };
+        Self { stripes: (0..count).map(stripe).map(Mutex::new).collect() }
     }
 
+    /// Returns an entry, and counts a hit.
     pub(crate) fn get(&self, key: &str, now: Instant) -> Option<Arc<Entry>> {
-        match self.lock().by_key.get(key)? {
-            EntryState::Cached { entry, expires_at } if now < *expires_at => {
-                Some(Arc::clone(entry))
-            }
-            _ => None,
-        }
+        let mut entries = self.lock(key);
+        let entry = match entries.by_key.get(key)? {
+            EntryState::Cached { entry, expires_at } if now < *expires_at => Arc::clone(entry),
+            _ => return None,
+        };
+        entries.hits += 1;
+        Some(entry)
+    }
+
+    pub(crate) fn hits(&self) -> u64 {
+        self.stripes.iter().map(|stripe| lock(stripe).hits).sum()
     }
 
     /// Returns the token for a read that is about to be sent.
     pub(crate) fn begin_read(&self, key: &str, now: Instant) -> u64 {
-        let mut entries = self.lock();
+        let mut entries = self.lock(key);
         entries.reads += 1;
         let token = entries.reads;
         match entries.by_key.peek(key) {
@@ -74,7 +91,7 @@ impl NearCache {
 
     /// Stores the result of a read, unless the key was invalidated since `begin_read`.
     pub(crate) fn finish_read(&self, key: &str, token: u64, entry: &Arc<Entry>, now: Instant) {
-        let mut entries = self.lock();
+        let mut entries = self.lock(key);
         if matches!(entries.by_key.peek(key), Some(EntryState::Pending(it)) if *it == token) {
             entries.put(
                 key,
@@ -84,26 +101,26 @@ impl NearCache {
     }
 
     pub(crate) fn invalidate(&self, key: &str) {
-        self.lock().remove(key);
+        self.lock(key).remove(key);
     }
 
     pub(crate) fn clear(&self) {
-        let mut entries = self.lock();
-        entries.by_key.clear();
-        entries.bytes = 0;
+        for mut entries in self.stripes.iter().map(lock) {
+            entries.by_key.clear();
+            entries.bytes = 0;
+        }
     }
 
     /// Handles a push message from the tracking connection, through which all entries were read.
     pub(crate) fn handle_push(&self, push: &PushInfo) {
         match (&push.kind, &push.data[..]) {
             (PushKind::Invalidate, [Value::Array(keys)]) => {
-                let mut entries = self.lock();
                 for key in keys {
                     // This client reads only UTF-8 keys.
                     if let Value::BulkString(key) = key
                         && let Ok(key) = str::from_utf8(key)
                     {
-                        entries.remove(key);
+                        self.invalidate(key);
                     }
                 }
             }
@@ -112,9 +129,13 @@ impl NearCache {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self, key: &str) -> MutexGuard<'_, Entries> {
+        lock(&self.stripes[xxh3_64(key.as_bytes()) as usize % self.stripes.len()])
     }
+}
+
+fn lock(stripe: &Mutex<Entries>) -> MutexGuard<'_, Entries> {
+    stripe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Entries {
@@ -223,7 +244,7 @@ mod tests {
             let key = format!("{}", i % 100);
             let token = near.begin_read(&key, now);
             near.finish_read(&key, token, &entry(i), now);
-            let entries = near.lock();
+            let entries = near.lock("");
             let sum: usize =
                 entries.by_key.iter().map(|(key, state)| entry_bytes(key, state)).sum();
             assert_eq!(entries.bytes, sum);
@@ -232,6 +253,6 @@ mod tests {
         assert!(near.get("99", now).is_some());
         near.invalidate("99");
         near.clear();
-        assert_eq!(near.lock().bytes, 0);
+        assert_eq!(near.lock("").bytes, 0);
     }
 }
