@@ -1,12 +1,14 @@
 //! Replies to COMMAND, in the shapes that redis-cli's hints and cluster clients expect: arrays in
 //! RESP2, maps and sets in RESP3.
 
+use std::sync::OnceLock;
+
 use super::spec::{Arg, FindKeys, KeySpec, Spec};
 use super::{
     COMMANDS, CommandCommand, CommandError, CommandFilter, find, find_full, help, keys_of,
 };
 use crate::glob;
-use crate::resp::{Args, Encoder};
+use crate::resp::{Args, Encoder, Proto};
 
 /// ACL categories in reply order: those of Redis, then Velodrome's own.
 pub const CATEGORIES: &[&str] = &[
@@ -72,9 +74,17 @@ pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), 
 /// Encodes the reply to COMMAND INFO. No names means all commands.
 fn encode_infos(out: &mut Encoder<'_>, names: Option<Args<'_>>) {
     let Some(names) = names.filter(|names| !names.is_empty()) else {
-        out.array(COMMANDS.len());
-        COMMANDS.iter().for_each(|spec| encode_info(out, spec));
-        return;
+        // Clients ask for all when they connect.
+        static REPLIES: [OnceLock<Vec<u8>>; 2] = [const { OnceLock::new() }; 2];
+        let is_resp3 = out.is_resp3();
+        return out.encoded(REPLIES[usize::from(is_resp3)].get_or_init(|| {
+            let mut reply = Vec::new();
+            let out =
+                &mut Encoder::new(&mut reply, if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
+            out.array(COMMANDS.len());
+            COMMANDS.iter().for_each(|spec| encode_info(out, spec));
+            reply
+        }));
     };
     out.array(names.len());
     for name in names.iter() {

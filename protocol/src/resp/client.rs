@@ -4,6 +4,7 @@
 //! complete reply, and only on demand.
 
 use memchr::memchr;
+use smallvec::SmallVec;
 
 use super::error::ProtocolError;
 use super::limits::{INLINE_LEN_MAX_BYTES, REPLY_DEPTH_MAX, REQUEST_LEN_HARD_MAX_BYTES};
@@ -130,8 +131,10 @@ pub struct ReplyParser {
     pos: usize,
     /// How far the search for a line end has progressed, if beyond `pos`.
     scanned: usize,
+    /// The end of the last string whose bytes were missing.
+    len_min: usize,
     /// The number of elements remaining in each open aggregate, outermost first.
-    open: Vec<u64>,
+    open: SmallVec<[u64; 4]>,
     /// The type of the top-level reply, once its header is parsed.
     kind: Option<ReplyKind>,
     /// Whether attributes precede the top-level reply. If so, `open[0]` represents that reply.
@@ -174,6 +177,7 @@ impl ReplyParser {
             let Some(token) = self.token(bytes)? else { return Ok(None) };
             let extent = token.extent(self.pos);
             if extent > bytes.len() {
+                self.len_min = extent;
                 return Ok(None);
             }
             self.pos = extent;
@@ -187,15 +191,22 @@ impl ReplyParser {
                     kind: self.kind.take().expect("a complete reply has a kind"),
                 };
                 self.pos = 0;
-                self.scanned = 0;
+                (self.scanned, self.len_min) = (0, 0);
                 self.attributed = false;
                 return Ok(Some(skipped));
             }
         }
     }
 
+    /// How long an incomplete reply is at least, so that a buffer need not grow in steps.
+    #[must_use]
+    pub fn len_min(&self) -> usize {
+        self.len_min
+    }
+
     /// Counts `token` as an element of the innermost aggregate, and opens a new one if it is a
     /// header.
+    #[inline(always)]
     fn descend(&mut self, token: &Token) -> Result<(), ProtocolError> {
         // An attribute precedes an element but does not count as one.
         match self.open.last_mut() {
@@ -219,10 +230,11 @@ impl ReplyParser {
     }
 
     /// Parses the RESP line at `pos` without consuming it. `None` if it is incomplete.
+    #[inline(always)]
     fn token(&mut self, bytes: &[u8]) -> Result<Option<Token>, ProtocolError> {
         let from = self.pos.max(self.scanned);
         let Some(rest) = bytes.get(from..) else { return Ok(None) };
-        match memchr(b'\n', rest) {
+        match line_end(rest) {
             Some(at) => {
                 let end = from + at;
                 Token::parse(&bytes[self.pos..=end]).map(Some)
@@ -238,6 +250,12 @@ impl ReplyParser {
     }
 }
 
+/// The offset of the first line feed. Most lines are too short to pay for a call to `memchr`.
+#[inline]
+fn line_end(bytes: &[u8]) -> Option<usize> {
+    bytes.iter().take(8).position(|byte| *byte == b'\n').or_else(|| memchr(b'\n', bytes))
+}
+
 /// One line of a reply.
 #[derive(Clone, Copy, Debug)]
 struct Token {
@@ -250,6 +268,7 @@ struct Token {
 
 impl Token {
     /// Parses a line that ends in `\n`.
+    #[inline(always)]
     fn parse(line: &[u8]) -> Result<Self, ProtocolError> {
         let [kind, text @ .., b'\r', b'\n'] = line else {
             return Err(ProtocolError::InvalidReply);
@@ -330,7 +349,7 @@ fn length(text: &[u8], len_max: usize) -> Result<i64, ProtocolError> {
 /// Builds the value at the start of `rest`, which must be complete, and advances past it.
 fn build<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Value<'a>, ProtocolError> {
     let bytes = *rest;
-    let line_end = memchr(b'\n', bytes).ok_or(ProtocolError::InvalidReply)?;
+    let line_end = line_end(bytes).ok_or(ProtocolError::InvalidReply)?;
     let token = Token::parse(&bytes[..=line_end])?;
     let extent = token.extent(0);
     let text = &bytes[1..token.line_len - 2];
@@ -380,7 +399,12 @@ fn elements<'a>(
     len: i64,
     depth: usize,
 ) -> Result<Vec<Value<'a>>, ProtocolError> {
-    (0..len).map(|_| build(rest, depth + 1)).collect()
+    // Scanning has found that many.
+    let mut elements = Vec::with_capacity(len as usize);
+    for _ in 0..len {
+        elements.push(build(rest, depth + 1)?);
+    }
+    Ok(elements)
 }
 
 fn pairs<'a>(

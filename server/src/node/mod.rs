@@ -447,26 +447,27 @@ fn memory_demand(reading: &MetricsReading, config: &Config) -> Option<NodeMemory
     })
 }
 
-/// Starts the HTTP thread, on the control thread's CPU and at low priority.
+/// Starts the HTTP threads, at low priority: one on the control thread's CPU, and others for the time that the
+/// shards leave of theirs.
 fn start_http(
     context: &Arc<NodeContext>,
     plan: &Plan,
     sockets: Vec<(OwnedFd, bool)>,
 ) -> Result<Http, String> {
-    let cpu = plan.pinned.then_some(plan.control_cpu);
-    let init_thread = move || {
-        pin(cpu, "the HTTP thread");
-        if let Err(error) = tuning::lower_priority() {
-            tracing::warn!(%error, "the HTTP thread's priority could not be lowered");
-        }
+    let is_polling = plan.pinned && context.config.busy_poll_us > 0;
+    let others = plan.shard_cpus[..plan.cpu_count()].iter().rev();
+    let others = others.filter(|cpu| **cpu != plan.control_cpu && !is_polling);
+    let init_thread = |cpu: &usize| -> Box<dyn FnOnce() + Send> {
+        let cpu = plan.pinned.then_some(*cpu);
+        Box::new(move || {
+            pin(cpu, "an HTTP thread");
+            if let Err(error) = tuning::lower_priority() {
+                tracing::warn!(%error, "an HTTP thread's priority could not be lowered");
+            }
+        })
     };
-    velodrome_http::start(
-        &context.config,
-        context.clone(),
-        context.clock,
-        sockets,
-        Box::new(init_thread),
-    )
+    let init_threads = [&plan.control_cpu].into_iter().chain(others).map(init_thread).collect();
+    velodrome_http::start(&context.config, context.clone(), context.clock, sockets, init_threads)
 }
 
 /// Starts the thread that runs the shards' blocking disk tasks in order. It exits after the shards.

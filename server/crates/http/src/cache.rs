@@ -12,14 +12,12 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{
-    AnyJson, JsonBody, LegacySuccess, OptionalJsonBody, PathParams, QueryParams, StoredValue,
-    json_of, json_of_collection,
-};
+use crate::body::{JsonBody, LegacySuccess, OptionalJsonBody, PathParams, QueryParams};
 use crate::gateway::{Batch, Reply, bytes_of};
 use crate::guard::{header_text, reject_unverifiable_get};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
+use crate::value::{AnyJson, Placeholder, StoredValue, json_of_collection, respond_with_values};
 use crate::{AppState, body, cluster, envelope};
 
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
@@ -95,7 +93,8 @@ impl Routing {
 pub(crate) struct Item {
     key: String,
     /// The value as JSON. Bytes that are not UTF-8 are returned as an object with a `base64` field.
-    value: AnyJson,
+    #[schema(value_type = AnyJson)]
+    value: Placeholder,
     /// Remaining TTL in seconds, rounded up; -1 if the key does not expire.
     ttl: i64,
     ttl_ms: i64,
@@ -121,15 +120,11 @@ impl FetchedItem {
         };
         let flags = *flags as u32;
         let stored = match value {
-            Value::Array(fields) => StoredValue::from_json(&json_of_collection(fields, flags)),
+            Value::Array(fields) => StoredValue::from_json(json_of_collection(fields, flags)),
             value => StoredValue { bytes: reply.share(bytes_of(value)), flags },
         };
         let version = String::from_utf8_lossy(version.as_bytes()?).into_owned();
         Some(Self { stored, version, ttl_ms: *ttl_ms })
-    }
-
-    pub(crate) fn json(&self) -> AnyJson {
-        json_of(&self.stored.bytes, self.stored.flags)
     }
 }
 
@@ -153,9 +148,9 @@ async fn get(entry: KeyRequest, headers: HeaderMap) -> Result<Response, Problem>
         return Ok(raw(found, &tag));
     }
     let routing = Routing::of(&entry);
-    let (key, value, ttl_ms) = (entry.key, found.json(), found.ttl_ms);
+    let (key, value, ttl_ms) = (entry.key, Placeholder, found.ttl_ms);
     let item = Item { key, value, ttl: seconds(ttl_ms), ttl_ms, version: found.version, routing };
-    Ok(([(header::ETAG, tag)], Json(item)).into_response())
+    Ok(([(header::ETAG, tag)], respond_with_values(&item, &[Some(&found.stored)])).into_response())
 }
 
 /// Responds with the raw value. The headers prevent a browser from running it as a script on the
@@ -240,7 +235,7 @@ async fn store(
     } else {
         let new_value: NewValue = body::parse(&bytes)?;
         let value = new_value.value.ok_or_else(|| entry.bad_request("Value is required"))?;
-        (StoredValue::from_json(&value), requested_ttl_ms(new_value.ttl, new_value.ttl_ms)?)
+        (StoredValue::from_json(value), requested_ttl_ms(new_value.ttl, new_value.ttl_ms)?)
     };
     let in_query = requested_ttl_ms(query.ttl, query.ttl_ms)?;
     let ttl_ms = ttl_ms.or(in_query).unwrap_or(0);
@@ -353,12 +348,12 @@ fn add_write(
 /// Writes values unconditionally, in one pipeline. Without `ttl_ms` they get the node's default TTL.
 pub(crate) async fn set_all(
     app: &AppState,
-    entries: impl IntoIterator<Item = (&str, StoredValue)>,
+    entries: Vec<(String, StoredValue)>,
     ttl_ms: Option<i64>,
 ) -> Result<(), Problem> {
     let mut batch = Batch::default();
     for (key, stored) in entries {
-        add_write(&mut batch, key, &stored, ttl_ms.or(Some(0)), &Condition::Always)?;
+        add_write(&mut batch, &key, &stored, ttl_ms.or(Some(0)), &Condition::Always)?;
     }
     app.gateway.run(batch).await?.iter().try_for_each(|reply| reply.checked().map(drop))
 }
@@ -382,7 +377,7 @@ impl KeyRequest {
         if let (Some(existed), Some(first)) = (existed, replies.first()) {
             *existed = first.value() == Value::Integer(1);
         }
-        let written = replies.last().ok_or_else(Problem::bad_reply)?.checked()?;
+        let written = replies.last().ok_or_else(Problem::bad_reply)?.checked()?.value();
         let Value::Array(fields) = written else { return Err(Problem::bad_reply()) };
         let version = fields.get(1).and_then(Value::as_bytes);
         let version = version.map(|version| String::from_utf8_lossy(version).into_owned());
@@ -496,7 +491,7 @@ async fn cas(
         (Some(version), _) => version.to_string(),
         (None, Some(expected)) => {
             let found = entry.find().await?;
-            if !found.json().is_same(expected) {
+            if !found.stored.json().is_same(expected) {
                 return Err(conflict(Some(found.version)));
             }
             found.version
@@ -507,7 +502,7 @@ async fn cas(
         return Err(entry.bad_request("version must be a number"));
     }
     let ttl_ms = requested_ttl_ms(body.ttl, body.ttl_ms)?;
-    let stored = StoredValue::from_json(&value);
+    let stored = StoredValue::from_json(value);
     let written = entry.write(&stored, ttl_ms, Condition::Version(version), None).await;
     let version = written.map_err(|problem| match problem.status {
         412 => conflict(problem.version()),
@@ -623,7 +618,7 @@ async fn set_by_query(
 ) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
     let stored = StoredValue::text(value);
-    set_all(&app, [(&*key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
+    set_all(&app, vec![(key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
     Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 
@@ -647,8 +642,8 @@ async fn set_by_body(
     headers: HeaderMap,
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
-    let stored = StoredValue::from_json(&value);
-    set_all(&app, [(&*key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
+    let stored = StoredValue::from_json(value);
+    set_all(&app, vec![(key, stored)], requested_ttl_ms(ttl, ttl_ms)?).await?;
     Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 
@@ -663,8 +658,10 @@ struct KeyParameter {
 struct LegacyGetResponse {
     status: &'static str,
     /// The same as `value`.
-    message: AnyJson,
-    value: AnyJson,
+    #[schema(value_type = AnyJson)]
+    message: Placeholder,
+    #[schema(value_type = AnyJson)]
+    value: Placeholder,
 }
 
 /// Reads a value.
@@ -679,6 +676,6 @@ async fn get_by_query(
     if body::prefers(&headers, "text/plain") {
         return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
     }
-    let value = found.json();
-    Ok(Json(LegacyGetResponse { status: "success", message: value.clone(), value }).into_response())
+    let body = LegacyGetResponse { status: "success", message: Placeholder, value: Placeholder };
+    Ok(respond_with_values(&body, &[Some(&found.stored); 2]))
 }

@@ -1,78 +1,36 @@
-//! Runs commands on the shards as an ordinary RESP client, over a pool of socket pairs.
+//! Runs commands on the shards as an ordinary RESP client, over the connections of a [`Pool`].
 //!
-//! Every command therefore behaves over HTTP as it does over RESP, standalone or in a cluster. A
-//! connection carries one batch at a time and then returns to the pool. The pool size bounds the load
-//! that all HTTP clients together can put on the shards.
+//! Every command therefore behaves over HTTP as it does over RESP, standalone or in a cluster.
 
-use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream as StdUnixStream;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use axum::http::StatusCode;
-use bytes::{Buf, Bytes, BytesMut};
-use futures_util::stream::{self, Stream, StreamExt};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use bytes::Bytes;
+use futures_util::stream::{Stream, StreamExt};
 use velodrome_acl::audit;
 use velodrome_acl::user::User;
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Spec, find, find_full};
-use velodrome_protocol::resp::{Encoded, ReplyParser, Value, encode_command};
+use velodrome_protocol::command::{Spec, find, find_full, flags};
+use velodrome_protocol::resp::{Encoded, Value};
 
-use crate::backend::Backend;
+use crate::pool::{Commands, Pool, Sharing};
 use crate::problem::Problem;
-
-/// The pool size, and so the maximum number of batches in flight.
-const CONNECTIONS_MAX: usize = 32;
-/// Each subscription has a connection outside the pool.
-const SUBSCRIPTIONS_MAX: usize = 256;
-/// Connections idle for this long are closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a batch, including the wait for a free connection.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout of the liveness check.
-const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum total size of the replies to one batch.
-const REPLIES_BYTES_MAX: usize = 64 << 20;
-/// Maximum total size, in KiB, of the replies buffered for HTTP clients.
-const BUFFERED_KIB_MAX: usize = 256 << 10;
 
 /// Runs the commands of one HTTP request, with the permissions of its caller.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pool: Arc<Pool>,
+    is_clustered: bool,
     /// Without one, no command runs.
     caller: Option<Caller>,
-}
-
-/// The RESP connections to the shards.
-struct Pool {
-    backend: Arc<dyn Backend>,
-    is_clustered: bool,
-    /// The shard that gets the next connection.
-    next: AtomicU16,
-    idle: Mutex<Vec<Connection>>,
-    connection_permits: Semaphore,
-    subscription_permits: Arc<Semaphore>,
-    buffered_kib: Arc<Semaphore>,
 }
 
 /// A pipeline of commands.
 #[derive(Default)]
 pub(crate) struct Batch {
-    /// The encoded commands that run first. Their replies are discarded.
-    setup: Vec<Vec<u8>>,
-    /// The caller's commands, and their number.
-    bytes: Vec<u8>,
-    count: usize,
-    /// Whether one of them may change the connection's state, so that it needs a RESET.
-    is_stateful: bool,
+    setup: Commands,
+    commands: Commands,
+    sharing: Sharing,
     /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
     /// The caller's permissions have been checked already.
@@ -104,25 +62,6 @@ pub(crate) fn display_name(spec: &Spec) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Reply(Bytes);
 
-/// A pooled connection. A shard serves the other end.
-struct Connection {
-    socket: UnixStream,
-    received: BytesMut,
-    last_used: Instant,
-}
-
-/// A reply that counts towards `BUFFERED_KIB_MAX` until all replies of its batch are dropped.
-struct CountedReply {
-    bytes: Bytes,
-    _permit: Option<Arc<OwnedSemaphorePermit>>,
-}
-
-impl AsRef<[u8]> for CountedReply {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 impl Batch {
     /// A batch of one command that does not change the connection's state.
     pub(crate) fn of(args: &[&[u8]]) -> Self {
@@ -140,20 +79,32 @@ impl Batch {
 
     /// Adds a setup command, which runs before the caller's commands and needs no permission.
     pub(crate) fn add_setup(&mut self, args: &[&[u8]]) {
-        encode_command(self.setup.push_mut(Vec::new()), args);
+        self.setup.push(args);
     }
 
     /// Adds a command that may change the connection's state, such as SELECT.
     pub(crate) fn add_stateful(&mut self, args: &[&[u8]]) {
-        self.is_stateful = true;
-        self.add(args);
+        self.push(args, Sharing::Stateful);
     }
 
     /// Adds a command that does not change the connection's state.
     pub(crate) fn add(&mut self, args: &[&[u8]]) {
-        encode_command(&mut self.bytes, args);
-        self.count += 1;
-        self.audited.extend(spec_of(args).filter(|spec| audit::is_audited(spec)));
+        self.push(args, Sharing::Alone);
+    }
+
+    fn push(&mut self, args: &[&[u8]], unless_on_keys: Sharing) {
+        let spec = spec_of(args);
+        let may_wait = |spec: &Spec| {
+            spec.flags.contains(flags::BLOCKING) || spec.flags.contains(flags::RUNS_SCRIPT)
+        };
+        self.sharing = self.sharing.max(match spec {
+            Some(spec) if spec.keys.is_empty() || may_wait(spec) => unless_on_keys,
+            Some(spec) if spec.flags.contains(flags::WRITE) => Sharing::Writes,
+            Some(spec) if spec.touches_keys() => Sharing::Reads,
+            _ => unless_on_keys,
+        });
+        self.commands.push(args);
+        self.audited.extend(spec.filter(|spec| audit::is_audited(spec)));
     }
 
     /// Applies the caller's selections and permissions, and audits its commands.
@@ -166,7 +117,7 @@ impl Batch {
         if *db != 0 {
             self.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
         }
-        self.setup.extend(own_setup);
+        self.setup.append(&own_setup);
         if self.is_permitted {
             return;
         }
@@ -183,11 +134,11 @@ impl Reply {
         Encoded(&self.0).value().unwrap_or(Value::Null)
     }
 
-    /// Returns the value, or converts an error reply to a problem.
-    pub(crate) fn checked(&self) -> Result<Value<'_>, Problem> {
-        match self.value() {
-            Value::Error(error) => Err(Problem::from_resp_error(error)),
-            value => Ok(value),
+    /// Converts an error reply to a problem.
+    pub(crate) fn checked(&self) -> Result<&Self, Problem> {
+        match self.0.first().filter(|kind| b"-!".contains(kind)).map(|_| self.value()) {
+            Some(Value::Error(error)) => Err(Problem::from_resp_error(error)),
+            _ => Ok(self),
         }
     }
 
@@ -213,21 +164,16 @@ pub(crate) fn text(value: Option<&Value<'_>>) -> String {
 }
 
 impl Gateway {
-    pub(crate) fn new(backend: Arc<dyn Backend>, is_clustered: bool) -> Self {
-        let pool = Pool {
-            backend,
-            is_clustered,
-            next: AtomicU16::new(0),
-            idle: Mutex::default(),
-            connection_permits: Semaphore::new(CONNECTIONS_MAX),
-            subscription_permits: Arc::new(Semaphore::new(SUBSCRIPTIONS_MAX)),
-            buffered_kib: Arc::new(Semaphore::new(BUFFERED_KIB_MAX)),
-        };
-        Self { pool: Arc::new(pool), caller: None }
+    pub(crate) fn new(pool: Pool, is_clustered: bool) -> Self {
+        Self { pool: Arc::new(pool), is_clustered, caller: None }
     }
 
     pub(crate) fn acting_for(&self, caller: Option<Caller>) -> Self {
-        Self { pool: self.pool.clone(), caller }
+        Self { pool: self.pool.clone(), is_clustered: self.is_clustered, caller }
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     pub(crate) fn caller(&self) -> Result<&Caller, Problem> {
@@ -271,9 +217,9 @@ impl Gateway {
         request: &[&[u8]],
         read: impl Fn(&str, &Value<'_>) -> T,
     ) -> Result<Vec<T>, Problem> {
-        let own = self.pool.backend.identity().name;
+        let own = self.pool.backend().identity().name;
         // In a cluster, `CLIENT` alone would cover all nodes.
-        if node == own && !(request[0] == b"CLIENT" && self.pool.is_clustered) {
+        if node == own && !(request[0] == b"CLIENT" && self.is_clustered) {
             return Ok(vec![read(own, &self.call(request).await?.value())]);
         }
         let permission = spec_of(request).ok_or_else(Problem::bad_reply)?.full_name;
@@ -294,141 +240,21 @@ impl Gateway {
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
         batch.act_for(self.caller()?);
-        let count = batch.count;
-        // The next batch must find the connection in its initial state.
-        if batch.is_stateful || !batch.setup.is_empty() {
-            batch.add(&[b"RESET"]);
-        }
-        let result = async {
-            // The semaphore is never closed.
-            let _permit = self.pool.connection_permits.acquire().await;
-            let idle = self.idle().pop();
-            let mut connection = idle.map_or_else(|| self.open_next(), Ok)?;
-            let replies = connection.exchange(&batch).await?;
-            // Free the buffer, which a large reply may have grown.
-            (connection.received, connection.last_used) = (BytesMut::new(), Instant::now());
-            self.idle().push(connection);
-            // Backpressure: the connection permit is kept while waiting here, so slow HTTP clients
-            // cannot exhaust memory.
-            let kib = replies.iter().map(Bytes::len).sum::<usize>() >> 10;
-            let permit = self.pool.buffered_kib.clone().acquire_many_owned(kib as u32).await;
-            Ok((replies, permit.map(Arc::new).ok()))
-        };
-        let result: io::Result<_> =
-            timeout(BATCH_TIMEOUT, result).await.map_err(|_| Problem::timed_out())?;
-        let (replies, permit) = result.map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => {
-                let text = "The reply is too large for HTTP: read it over the Redis protocol";
-                Problem::new(StatusCode::INSUFFICIENT_STORAGE, text)
-            }
-            _ => Problem::bad_reply(),
-        })?;
-        let replies = replies.into_iter().skip(batch.setup.len()).take(count);
-        let counted =
-            |bytes| Reply(Bytes::from_owner(CountedReply { bytes, _permit: permit.clone() }));
-        Ok(replies.map(counted).collect())
+        let replies = self.pool.run(batch.setup, batch.commands, batch.sharing).await?;
+        Ok(replies.into_iter().map(Reply).collect())
     }
 
-    /// Sends SUBSCRIBE or PSUBSCRIBE as the caller, on a connection of its own. Returns the confirmation, then the
-    /// messages. They end if the shard closes the connection, for example because the user loses the permission.
+    /// Sends SUBSCRIBE or PSUBSCRIBE as the caller. Returns the confirmation, then the messages. They end if
+    /// the shard closes the connection, for example because the user loses the permission.
     pub(crate) async fn subscribe(
         &self,
         args: &[&[u8]],
     ) -> Result<impl Stream<Item = Reply> + use<>, Problem> {
-        let Ok(permit) = self.pool.subscription_permits.clone().try_acquire_owned() else {
-            let text = format!(
-                "More than {SUBSCRIPTIONS_MAX} subscriptions over HTTP: use the Redis protocol"
-            );
-            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text));
-        };
-        let mut batch = Batch::of(args);
-        batch.add_setup(&[b"ACL", b"ACT", self.caller()?.user.name.as_bytes()]);
-        let mut connection = self.open_next().map_err(|_| Problem::bad_reply())?;
-        let replies = timeout(BATCH_TIMEOUT, connection.exchange(&batch)).await;
-        let last = replies.map_err(|_| Problem::timed_out())?.ok().and_then(|mut it| it.pop());
-        let confirmation = Reply(last.ok_or_else(Problem::bad_reply)?);
-        confirmation.checked()?;
-        let messages = stream::unfold((connection, permit), |(mut connection, permit)| async {
-            let read = read_replies(&mut connection.socket, &mut connection.received, 1).await;
-            Some((Reply(read.ok()?.pop()?), (connection, permit)))
-        });
-        Ok(stream::iter([confirmation]).chain(messages))
+        let mut commands = Commands::default();
+        commands.push(&[b"ACL", b"ACT", self.caller()?.user.name.as_bytes()]);
+        commands.push(args);
+        let (confirmation, messages) = self.pool.subscribe(&commands).await?;
+        Reply(confirmation.clone()).checked()?;
+        Ok(futures_util::stream::iter([confirmation]).chain(messages).map(Reply))
     }
-
-    /// Whether every shard of this node replies to PING in time.
-    pub(crate) async fn all_shards_respond(&self) -> bool {
-        let ping = Batch::of(&[b"PING"]);
-        let pings = async {
-            for shard in 0..self.pool.backend.shard_count() as u16 {
-                self.open(shard)?.exchange(&ping).await?;
-            }
-            io::Result::Ok(())
-        };
-        matches!(timeout(LIVENESS_TIMEOUT, pings).await, Ok(Ok(())))
-    }
-
-    /// Closes the connections that have been idle for too long.
-    pub(crate) fn close_idle(&self) {
-        self.idle().retain(|connection| connection.last_used.elapsed() < IDLE_TIMEOUT);
-    }
-
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Connection>> {
-        self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Opens a connection to the next shard in round-robin order.
-    fn open_next(&self) -> io::Result<Connection> {
-        self.open(
-            self.pool.next.fetch_add(1, Ordering::Relaxed) % self.pool.backend.shard_count() as u16,
-        )
-    }
-
-    /// Opens a RESP connection to a shard over a Unix socket pair.
-    fn open(&self, shard: u16) -> io::Result<Connection> {
-        let (ours, theirs) = StdUnixStream::pair()?;
-        ours.set_nonblocking(true)?;
-        self.pool.backend.connect(shard, OwnedFd::from(theirs))?;
-        let socket = UnixStream::from_std(ours)?;
-        Ok(Connection { socket, received: BytesMut::new(), last_used: Instant::now() })
-    }
-}
-
-impl Connection {
-    /// Sends the pipeline and reads one raw RESP reply per command.
-    async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
-        let Self { socket, received, .. } = self;
-        let (mut reader, mut writer) = socket.split();
-        let setup = batch.setup.concat();
-        let mut bytes = Buf::chain(&setup[..], &batch.bytes[..]);
-        // Read while writing: the shard may reply before it has read the whole batch, and must not
-        // stall.
-        let read = read_replies(&mut reader, received, batch.setup.len() + batch.count);
-        let ((), replies) = tokio::try_join!(writer.write_all_buf(&mut bytes), read)?;
-        Ok(replies)
-    }
-}
-
-async fn read_replies(
-    reader: &mut (impl AsyncReadExt + Unpin),
-    received: &mut BytesMut,
-    count: usize,
-) -> io::Result<Vec<Bytes>> {
-    let mut replies = Vec::with_capacity(count);
-    let mut parser = ReplyParser::new();
-    let mut total = 0;
-    while replies.len() < count {
-        let skipped = parser.skip(received).map_err(|_| io::ErrorKind::InvalidData)?;
-        if let Some(skipped) = skipped {
-            total += skipped.consumed;
-            replies.push(received.split_to(skipped.consumed).freeze());
-            continue;
-        }
-        if total + received.len() > REPLIES_BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        if reader.read_buf(received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(replies)
 }

@@ -11,8 +11,8 @@ use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 use velodrome_config::size::parse_ms;
 
-use crate::body::{AnyJson, Fields, part_as};
 use crate::text::folded;
+use crate::value::{AnyJson, Fields, part_as};
 
 /// Maximum file size in bytes.
 pub(crate) const LEN_MAX: u64 = 1 << 30;
@@ -244,7 +244,7 @@ mod tests {
     fn shown(json: &str) -> Vec<String> {
         let items = read(json.as_bytes(), NOW_MS).unwrap_or_else(|error| panic!("{json}: {error}"));
         let items = items.iter().map(|JsonItem { key, value, expires_at_ms }| {
-            format!("{key}={} {}", value.get(), expires_at_ms.unwrap_or(0))
+            format!("{key}={} {}", value.0, expires_at_ms.unwrap_or(0))
         });
         items.collect()
     }
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn all_layouts_are_parsed() {
         for (json, items) in [
-            (r#"{"a": 1, "b": {"value": 2}}"#, vec!["a=1 0", r#"b={"value": 2} 0"#]),
+            (r#"{"a": 1, "b": {"value": 2}}"#, vec!["a=1 0", r#"b={"value":2} 0"#]),
             (r#"{"a": {"value": 1, "expiresAt": 1700000060}}"#, vec!["a=1 1700000060000"]),
             (
                 r#"{"a": {"Value": "x", "Expiration": 1700000060000000000}}"#,
@@ -276,14 +276,14 @@ mod tests {
                 r#"[{"key": "a", "value": 1, "ttl": 9223372036854775807}]"#,
                 vec!["a=1 18446744073709551615"],
             ),
-            (r#"{"data": {"x": 1}, "user": "bob"}"#, vec![r#"data={"x": 1} 0"#, r#"user="bob" 0"#]),
+            (r#"{"data": {"x": 1}, "user": "bob"}"#, vec![r#"data={"x":1} 0"#, r#"user="bob" 0"#]),
             (r#"{"data": {"value": 1, "ttl": "2m"}}"#, vec!["data=1 1700000120000"]),
             (r#"{"a": {"value": 1, "ttlMs": null, "ttl": "60"}}"#, vec!["a=1 1700000060000"]),
             (r#"{"a": {"value": 1, "ttl": -1}}"#, vec!["a=1 0"]),
-            (r#"{"a": {"ttl": 5}}"#, vec![r#"a={"ttl": 5} 0"#]),
+            (r#"{"a": {"ttl": 5}}"#, vec![r#"a={"ttl":5} 0"#]),
             (
                 r#"{"a": 1, "b": 2, "c": {"value": 3, "ttl": 4}}"#,
-                vec!["a=1 0", "b=2 0", r#"c={"value": 3, "ttl": 4} 0"#],
+                vec!["a=1 0", "b=2 0", r#"c={"value":3,"ttl":4} 0"#],
             ),
             ("{}", vec![]),
         ] {

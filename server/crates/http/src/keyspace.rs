@@ -4,20 +4,21 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
+use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
-use serde_json::Value as JsonValue;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{AnyJson, JsonBody, PathParams, QueryParams, StoredValue};
+use crate::body::{JsonBody, PathParams, QueryParams};
 use crate::cache::{FetchedItem, set_all};
 use crate::gateway::{Batch, Reply, integer, text};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
+use crate::value::{AnyJson, Placeholder, StoredValue, respond_with_values};
 use crate::{AppState, cluster};
 
 /// Maximum number of keys in a request or a response.
@@ -365,7 +366,8 @@ struct Names {
 #[derive(Serialize, ToSchema)]
 struct Values {
     /// `null` for keys that do not exist.
-    values: BTreeMap<String, AnyJson>,
+    #[schema(value_type = BTreeMap<String, AnyJson>)]
+    values: BTreeMap<String, Placeholder>,
 }
 
 /// Reads several values.
@@ -373,19 +375,21 @@ struct Values {
     responses((status = 200, body = Values), (status = 400, body = Problem)))]
 async fn mget(
     app: AppState,
-    JsonBody(Names { keys }): JsonBody<Names>,
-) -> Result<Json<Values>, Problem> {
+    JsonBody(Names { mut keys }): JsonBody<Names>,
+) -> Result<Response, Problem> {
     check_key_count(keys.len())?;
+    // The order of the response.
+    keys.sort_unstable();
+    keys.dedup();
     let mut batch = Batch::default();
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key.as_bytes()]));
-    let replies = app.gateway.run(batch).await?;
-    let mut values = BTreeMap::new();
-    for (key, reply) in keys.into_iter().zip(&replies) {
-        reply.checked().map_err(|problem| problem.with_key(&key))?;
-        let found = FetchedItem::of(reply);
-        values.insert(key, found.map_or_else(|| JsonValue::Null.into(), |found| found.json()));
+    let (replies, mut items) = (app.gateway.run(batch).await?, Vec::with_capacity(keys.len()));
+    for (key, reply) in keys.iter().zip(&replies) {
+        items.push(FetchedItem::of(reply.checked().map_err(|problem| problem.with_key(key))?));
     }
-    Ok(Json(Values { values }))
+    let stored: Vec<_> = items.iter().map(|item| Some(&item.as_ref()?.stored)).collect();
+    let values = keys.into_iter().map(|key| (key, Placeholder)).collect();
+    Ok(respond_with_values(&Values { values }, &stored))
 }
 
 /// Validates the number of keys requested for a response.
@@ -430,8 +434,8 @@ async fn mset(
     check_key_count(entries.len())?;
     let ttl_ms = requested_ttl_ms(ttl, ttl_ms)?;
     let message = format!("{} values set successfully", entries.len());
-    let stored = entries.iter().map(|(key, value)| (&**key, StoredValue::from_json(value)));
-    set_all(&app, stored.collect::<Vec<_>>(), ttl_ms).await?;
+    let stored = entries.into_iter().map(|(key, value)| (key, StoredValue::from_json(value)));
+    set_all(&app, stored.collect(), ttl_ms).await?;
     Ok(Json(Message { message }))
 }
 
@@ -480,7 +484,7 @@ async fn delete(
             chunk.iter().for_each(|key| batch.add(&[b"UNLINK", key]));
         }
         for (at, reply) in app.gateway.run(batch).await?.iter().enumerate() {
-            let number = integer(Some(&reply.checked()?));
+            let number = integer(Some(&reply.checked()?.value()));
             match at < chunk.len() {
                 true => bytes += number,
                 false => deleted += number,

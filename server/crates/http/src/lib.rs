@@ -5,9 +5,9 @@
 //! | `backend` | the interface to the node |
 //! | `listener` | accepts connections |
 //! | `guard` | authentication, CSRF protection and rate limits |
-//! | `gateway` | runs commands on the shards |
+//! | `gateway`, `pool` | runs commands on the shards; the connections to them |
 //! | `observer` | samples metrics once a second; history, `/alerts` and `/metrics` |
-//! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
+//! | `problem`, `parse_error`, `body`, `value`, `ttl` | errors, extractors and value encoding |
 //! | `text`, `field_names`, `envelope` | what a client meant by its body: encoding, field names, raw or JSON |
 //! | `cache`, `keyspace` | single-key and multi-key routes |
 //! | `cluster`, `node` | status and administration |
@@ -21,8 +21,9 @@
 //! | `pages` | the dashboard and `/` |
 //! | `docs` | the OpenAPI document and `/docs` |
 //!
-//! Everything runs on one dedicated low-priority thread, so a flood of requests cannot starve the
-//! shards or the control thread, whose heartbeats maintain cluster membership.
+//! Everything runs on dedicated low-priority threads, so a flood of requests cannot starve the shards or
+//! the control thread, whose heartbeats maintain cluster membership. Each has a runtime, a router and a
+//! pool of its own. The first also accepts the connections.
 //!
 //! Release builds abort on panic, which would lose the cached data, so no input may make a handler
 //! panic.
@@ -48,12 +49,14 @@ mod nodes;
 mod observer;
 mod pages;
 mod parse_error;
+mod pool;
 mod problem;
 mod queues;
 mod snapshots;
 mod text;
 mod ttl;
 mod upstash;
+mod value;
 
 use std::convert::Infallible;
 use std::ops::Deref;
@@ -67,7 +70,7 @@ use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MA
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
 use axum::middleware::{from_fn, from_fn_with_state};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tower::util::option_layer;
 use tower_http::compression::{CompressionLayer, CompressionLevel};
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
@@ -82,7 +85,9 @@ use velodrome_ring::cluster::Cluster;
 
 use crate::gateway::Gateway;
 use crate::guard::{RateLimits, allows_all};
+use crate::listener::Thread;
 use crate::observer::Observer;
+use crate::pool::Pool;
 
 pub use crate::backend::{Backend, CLIENT_ADDRESS};
 
@@ -104,6 +109,8 @@ pub(crate) struct Shared {
     sessions: Sessions,
     rate_limits: RateLimits,
     http_counters: HttpCounters,
+    /// Permits to hold the body of a request in memory.
+    bodies: Semaphore,
     observer: Observer,
     /// Becomes true when the node shuts down.
     stop: watch::Receiver<bool>,
@@ -148,14 +155,14 @@ impl Shared {
     }
 }
 
-/// A handle to the HTTP thread.
+/// A handle to the HTTP threads.
 pub struct Http {
     stop: watch::Sender<bool>,
-    thread: JoinHandle<()>,
+    threads: Vec<JoinHandle<()>>,
 }
 
-/// Starts the HTTP thread on these listening sockets, each paired with whether it uses TLS. The thread
-/// calls `init_thread` first.
+/// Serves these listening sockets, each paired with whether it uses TLS. Starts a thread for each function in
+/// `init_threads`, which that calls first.
 ///
 /// # Errors
 /// Returns a one-line message for the operator.
@@ -164,13 +171,11 @@ pub fn start(
     backend: Arc<dyn Backend>,
     clock: Clock,
     sockets: Vec<(OwnedFd, bool)>,
-    init_thread: Box<dyn FnOnce() + Send>,
+    init_threads: Vec<Box<dyn FnOnce() + Send>>,
 ) -> Result<Http, String> {
-    let failed = |error| format!("the HTTP thread could not start: {error}");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(failed)?;
+    let failed = |error| format!("an HTTP thread could not start: {error}");
     let (stop, stopping) = watch::channel(false);
-    let gateway = Gateway::new(backend.clone(), config.is_clustered());
+    let pool = Pool::new(backend.clone());
     let shared = Arc::new(Shared {
         backend,
         clock,
@@ -178,33 +183,44 @@ pub fn start(
         sessions: Sessions::default(),
         rate_limits: RateLimits::new(config.http_rate_max),
         http_counters: HttpCounters::default(),
+        bodies: Semaphore::new(listener::BODIES_MAX),
         observer: Observer::default(),
         stop: stopping,
     });
-    let app = AppState { shared, gateway };
-    let body = move || {
-        init_thread();
-        runtime.block_on(async {
-            // These tasks end with the runtime.
-            tokio::spawn(observer::observe(app.clone()));
-            tokio::spawn(observer::watch_nodes(app.clone()));
-            tokio::spawn(invitation::invite_local_peers(app.clone()));
-            if let Err(error) = listener::serve(&app, sockets, router(&app)).await {
-                tracing::error!(%error, "cannot serve the HTTP port");
-            }
-        });
-    };
-    let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
-    Ok(Http { stop, thread })
+    let (mut threads, mut handles) = (Vec::new(), Vec::new());
+    for init_thread in init_threads {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(failed)?;
+        let gateway = Gateway::new(pool.sibling(), config.is_clustered());
+        let app = AppState { shared: shared.clone(), gateway };
+        let thread = threads.push_mut(Arc::new(Thread::new(app, runtime.handle().clone()))).clone();
+        let body = move || {
+            init_thread();
+            runtime.block_on(thread.run());
+        };
+        let builder = std::thread::Builder::new().name("http".to_owned());
+        handles.push(builder.spawn(body).map_err(failed)?);
+    }
+    // These tasks end with the runtime.
+    let Thread { app, runtime, .. } = &*threads[0];
+    runtime.spawn(observer::observe(app.clone()));
+    runtime.spawn(observer::watch_nodes(app.clone()));
+    runtime.spawn(invitation::invite_local_peers(app.clone()));
+    for (socket, is_encrypted) in sockets {
+        listener::listen(&threads, socket, is_encrypted).map_err(failed)?;
+    }
+    Ok(Http { stop, threads: handles })
 }
 
 impl Http {
-    /// Stops the thread, after draining in-flight requests for a few seconds at most.
+    /// Stops the threads, after draining in-flight requests for a few seconds at most.
     pub fn stop(self) {
-        // Sending fails only if the thread has already exited, and has reported why.
+        // Sending fails only if all threads have exited.
         let _ = self.stop.send(true);
-        if self.thread.join().is_err() {
-            tracing::error!("the HTTP thread panicked");
+        for thread in self.threads {
+            if thread.join().is_err() {
+                tracing::error!("an HTTP thread panicked");
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -16,8 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -25,13 +24,16 @@ use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
+use crate::pool::IDLE_TIMEOUT;
 use crate::problem::Problem;
-use crate::{AppState, guard, stopped};
+use crate::{AppState, guard, router, stopped};
 
 /// Requests that may hold a body in memory. Further ones wait before theirs is read.
-const BODIES_MAX: usize = 1024;
+pub(crate) const BODIES_MAX: usize = 1024;
 /// Connections beyond `--maxclients` that are being told so. Further ones are closed at once.
 const REFUSALS_MAX: usize = 32;
+/// The next thread gets connections once those before it have this many more. Fewer threads share more pipelines.
+const CONNECTIONS_PER_STEP: usize = 16;
 /// Timeout for reading request headers, which is also the idle timeout.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may leave a response unread.
@@ -54,42 +56,98 @@ pub(crate) struct Peer {
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateNames(pub(crate) Arc<[String]>);
 
-/// Serves these sockets, each paired with whether it uses TLS, until the node stops. Then drains
-/// in-flight requests.
-pub(crate) async fn serve(
-    app: &AppState,
-    sockets: Vec<(OwnedFd, bool)>,
-    router: Router,
+/// An HTTP thread, as the listener sees it.
+pub(crate) struct Thread {
+    pub(crate) app: AppState,
+    pub(crate) runtime: Handle,
+    /// Built for the thread's first connection.
+    router: OnceLock<Router>,
+    connections: TaskTracker,
+}
+
+impl Thread {
+    pub(crate) fn new(app: AppState, runtime: Handle) -> Self {
+        Self { app, runtime, router: OnceLock::new(), connections: TaskTracker::new() }
+    }
+
+    /// Runs until the node stops, and then drains in-flight requests.
+    pub(crate) async fn run(&self) {
+        while timeout(IDLE_TIMEOUT, stopped(self.app.stop.clone())).await.is_err() {
+            self.app.gateway.pool().close_idle();
+        }
+        self.connections.close();
+        if timeout(DRAIN_TIMEOUT, self.connections.wait()).await.is_err() {
+            tracing::info!("HTTP requests were still in flight at shutdown");
+        }
+    }
+}
+
+/// Makes the first thread accept a socket's connections for all, until the node stops.
+pub(crate) fn listen(
+    threads: &[Arc<Thread>],
+    socket: OwnedFd,
+    is_encrypted: bool,
 ) -> io::Result<()> {
-    let (connections, bodies) = (TaskTracker::new(), Arc::new(Semaphore::new(BODIES_MAX)));
-    let mut accepting = JoinSet::new();
-    for (socket, is_encrypted) in sockets {
-        let socket = std::net::TcpListener::from(socket);
-        socket.set_nonblocking(true)?;
-        let socket = TcpListener::from_std(socket)?;
-        let server = Server {
-            app: app.clone(),
-            router: router.clone(),
-            bodies: bodies.clone(),
-            is_encrypted,
-        };
-        accepting.spawn(server.accept(socket, connections.clone()));
-    }
-    stopped(app.stop.clone()).await;
-    accepting.shutdown().await;
-    connections.close();
-    if timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
-        tracing::info!("HTTP requests were still in flight at shutdown");
-    }
+    let Thread { app, runtime, .. } = &*threads[0];
+    let (socket, _context) = (std::net::TcpListener::from(socket), runtime.enter());
+    socket.set_nonblocking(true)?;
+    let accepting = accept(threads.to_vec(), TcpListener::from_std(socket)?, is_encrypted);
+    let stopped = stopped(app.stop.clone());
+    runtime.spawn(async {
+        tokio::select! {
+            () = accepting => {}
+            () = stopped => {}
+        }
+    });
     Ok(())
 }
 
-/// Serves the connections of one listening socket.
-#[derive(Clone)]
+async fn accept(threads: Vec<Arc<Thread>>, socket: TcpListener, is_encrypted: bool) {
+    let first = &threads[0];
+    let refusal = Router::new().fallback(async || {
+        let problem = Problem::unavailable("Too many HTTP connections: raise --maxclients");
+        ([(CONNECTION, "close")], problem)
+    });
+    let refusal = refusal.layer(from_fn_with_state(first.app.clone(), guard::wrap_request));
+    loop {
+        let (stream, address) = match socket.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            }
+        };
+        let load = |it: &&Arc<Thread>| it.connections.len() / CONNECTIONS_PER_STEP;
+        let thread = threads.iter().min_by_key(load).unwrap_or(first);
+        let count: usize = threads.iter().map(|it| it.connections.len()).sum();
+        let router = match count.checked_sub(first.app.backend.config().maxclients) {
+            None => thread.router.get_or_init(|| router(&thread.app)),
+            Some(..REFUSALS_MAX) => &refusal,
+            Some(_) => continue,
+        };
+        let server = Server { app: thread.app.clone(), router: router.clone(), is_encrypted };
+        // A socket belongs to the runtime that has registered it.
+        let stream = match Arc::ptr_eq(thread, first) {
+            true => Ok(stream),
+            false => stream.into_std().and_then(|stream| {
+                let _context = thread.runtime.enter();
+                TcpStream::from_std(stream)
+            }),
+        };
+        match stream {
+            Ok(stream) => {
+                drop(thread.connections.spawn_on(server.serve(stream, address), &thread.runtime))
+            }
+            Err(error) => tracing::warn!(%error, "cannot serve an HTTP connection"),
+        }
+    }
+}
+
+/// Serves one connection.
 struct Server {
     app: AppState,
     router: Router,
-    bodies: Arc<Semaphore>,
     is_encrypted: bool,
 }
 
@@ -97,32 +155,6 @@ struct Server {
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 impl Server {
-    async fn accept(self, socket: TcpListener, connections: TaskTracker) {
-        let refusal = Router::new().fallback(async || {
-            let problem = Problem::unavailable("Too many HTTP connections: raise --maxclients");
-            ([(CONNECTION, "close")], problem)
-        });
-        let refusal = refusal.layer(from_fn_with_state(self.app.clone(), guard::wrap_request));
-        loop {
-            match socket.accept().await {
-                Ok((stream, address)) => {
-                    let router =
-                        match connections.len().checked_sub(self.app.backend.config().maxclients) {
-                            None => self.router.clone(),
-                            Some(..REFUSALS_MAX) => refusal.clone(),
-                            Some(_) => continue,
-                        };
-                    connections.spawn(Self { router, ..self.clone() }.serve(stream, address));
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                }
-            }
-        }
-    }
-
-    /// Serves the requests on one connection.
     async fn serve(self, stream: TcpStream, address: SocketAddr) {
         let stream = match self.encrypt(stream).await {
             Ok(stream) => stream,
@@ -130,7 +162,7 @@ impl Server {
                 return tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port");
             }
         };
-        let Self { app, router, bodies, is_encrypted } = self;
+        let Self { app, router, is_encrypted } = &self;
         let certificate = match &stream {
             Either::Left(_) => None,
             Either::Right(stream) => stream.get_ref().1.peer_certificates().and_then(<[_]>::first),
@@ -139,15 +171,14 @@ impl Server {
             Ok(names) => CertificateNames(names.into()),
             Err(error) => return tracing::warn!(%address, "{error}"),
         };
-        let peer = Peer { address: address.ip().to_canonical(), is_encrypted };
+        let peer = Peer { address: address.ip().to_canonical(), is_encrypted: *is_encrypted };
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(names.clone());
-            let (router, bodies) =
-                (router.clone(), (!request.body().is_end_stream()).then(|| bodies.clone()));
+            let permit = (!request.body().is_end_stream()).then(|| app.bodies.acquire());
             async move {
-                let _permit = OptionFuture::from(bodies.map(Semaphore::acquire_owned)).await;
-                router.oneshot(request).await
+                let _permit = OptionFuture::from(permit).await;
+                router.clone().oneshot(request).await
             }
         });
         let mut http = http1::Builder::new();

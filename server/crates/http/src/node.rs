@@ -77,7 +77,7 @@ struct Health {
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn health(app: AppState) -> Result<Json<Health>, Problem> {
-    if !app.gateway.all_shards_respond().await {
+    if !app.gateway.pool().all_shards_respond().await {
         let text = "A shard is unresponsive: check the server log and restart the node";
         return Err(Problem::unavailable(text));
     }

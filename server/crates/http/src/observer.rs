@@ -85,7 +85,6 @@ pub(crate) async fn observe(app: AppState) {
         let now = app.backend.reading(app.clock.now_ms());
         app.observer.lock().add(&app, &Sample::between(&before, &now), now.summed());
         before = now;
-        app.gateway.close_idle();
         if app.clock.now_ms() / 60_000 != minute {
             minute = app.clock.now_ms() / 60_000;
             app.rate_limits.start_new_minute();

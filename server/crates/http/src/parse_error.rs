@@ -89,7 +89,8 @@ fn json_type(expected: &str) -> &str {
 mod tests {
     use serde::Deserialize;
 
-    use crate::body::{AnyJson, parse};
+    use crate::body::parse;
+    use crate::value::AnyJson;
 
     #[derive(Deserialize)]
     #[expect(dead_code, reason = "only the errors are inspected")]

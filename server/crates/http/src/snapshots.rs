@@ -31,12 +31,13 @@ use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::items::SnapshotItems;
 use velodrome_storage::saved;
 
-use crate::body::{LegacySuccess, OptionalJsonBody, QueryParams, StoredValue, prefers};
+use crate::body::{LegacySuccess, OptionalJsonBody, QueryParams, prefers};
 use crate::gateway::{Batch, Reply, bytes_of, text};
 use crate::guard::reject_unverifiable_get;
 use crate::json_snapshot::JsonItem;
 use crate::problem::Problem;
 use crate::text::utf8_of;
+use crate::value::StoredValue;
 use crate::{AppState, json_snapshot};
 
 const FILE_NAME_LEN_MAX: usize = 200;
@@ -278,7 +279,7 @@ async fn keys_from(
     let mut batch = Batch::in_database(db);
     batch.add(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"1000"]);
     let replies = app.gateway.run(batch).await?;
-    let page = replies.first().ok_or_else(Problem::bad_reply)?.checked()?;
+    let page = replies.first().ok_or_else(Problem::bad_reply)?.checked()?.value();
     let [next, keys] = page.items() else { return Err(Problem::bad_reply()) };
     let next = text(Some(next));
     let keys: Keys = keys.items().iter().map(|key| bytes_of(key).to_vec()).collect();
@@ -305,7 +306,7 @@ async fn read_items(
     read_packed(app, db, packed.into_iter().map(|(key, _)| key).collect(), records).await?;
     for (key, reply) in keys.iter().zip(replies) {
         // Skip keys that expired or were deleted after the scan.
-        let Value::Array(fields) = reply.checked()? else { continue };
+        let Value::Array(fields) = reply.checked()?.value() else { continue };
         let [_, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
             return Err(Problem::bad_reply());
         };
@@ -352,7 +353,7 @@ async fn read_packed(
     let mut batch = Batch::in_database(db);
     keys.iter().for_each(|key| batch.add(&[b"DUMPITEM", key]));
     for (key, reply) in keys.iter().zip(app.gateway.run(batch).await?) {
-        let item = reply.checked()?;
+        let item = reply.checked()?.value();
         let [payload, expiry, _] = item.items() else { continue };
         // A client has replaced it meanwhile.
         let Some((tag, value)) = packed_of_payload(bytes_of(payload)) else { continue };
@@ -374,7 +375,8 @@ async fn field_expiry_times(
 ) -> Result<HashMap<Vec<u8>, Vec<u64>>, Problem> {
     let (mut batch, mut queried) = (Batch::in_database(db), Vec::new());
     for (key, item) in keys.iter().zip(items) {
-        if let [_, _, Value::Integer(flags), Value::Array(elements)] = item.checked()?.items()
+        if let [_, _, Value::Integer(flags), Value::Array(elements)] =
+            item.checked()?.value().items()
             && *flags == i64::from(EXPIRING_HASH_FLAGS)
         {
             let count = (elements.len() / 2).to_string();
@@ -395,7 +397,7 @@ async fn field_expiry_times(
     };
     let replies = app.gateway.run(batch).await?.into_iter();
     let expiries =
-        replies.map(|reply| Ok(reply.checked()?.items().iter().map(expiry_of).collect()));
+        replies.map(|reply| Ok(reply.checked()?.value().items().iter().map(expiry_of).collect()));
     queried.into_iter().zip(expiries).map(|(key, expiries)| Ok((key, expiries?))).collect()
 }
 
@@ -493,7 +495,7 @@ async fn load_json(app: &AppState, items: &[JsonItem]) -> Result<usize, Problem>
     for chunk in items.chunks(KEYS_PER_BATCH) {
         let mut batch = Batch::default();
         for JsonItem { key, value, expires_at_ms } in chunk {
-            let StoredValue { bytes, flags } = StoredValue::from_json(value);
+            let StoredValue { bytes, flags } = StoredValue::from_json(value.clone());
             let change = Change::Written {
                 key: key.as_bytes(),
                 value: ValueRef::Inline(&bytes),

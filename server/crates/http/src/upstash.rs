@@ -17,10 +17,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{self, AnyJson, JsonArray, PathParams};
+use crate::body::{self, JsonArray, PathParams};
 use crate::gateway::{self, Batch, Reply};
 use crate::guard::reject_unverifiable_get;
 use crate::problem::Problem;
+use crate::value::AnyJson;
 use crate::{AppState, console, stopped};
 
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
