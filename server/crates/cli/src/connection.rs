@@ -321,7 +321,7 @@ impl Connection {
                 return reply;
             }
             self.received.drain(..std::mem::take(&mut self.at));
-            let mut chunk = [0; 16 << 10];
+            let mut chunk = [0; 64 << 10];
             match self.stream.read(&mut chunk) {
                 Ok(0) => break io::ErrorKind::UnexpectedEof.into(),
                 Ok(len) => self.received.extend_from_slice(&chunk[..len]),

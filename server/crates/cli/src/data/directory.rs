@@ -158,6 +158,9 @@ fn effect_json(effect: &Effect<'_>) -> serde_json::Value {
                 "zeros": splices.zeros(), "splices": splices.iter().map(splice).collect::<Vec<_>>(),
             })
         }
+        Change::Renamed { key, from_db, from, before } => json!({
+            "change": "renamed", "key": text(key), "from": text(from), "fromDb": from_db, "before": before.0,
+        }),
         Change::ExpirySet { key, expires_at_ms } => {
             json!({ "change": "redated", "key": text(key), "deadlineMs": expires_at_ms })
         }

@@ -3,12 +3,12 @@
 //! The keys are read with SCAN and DUMPITEM. Those that have changed since the beginning are written with the values
 //! that [`PointInTime`] fetches instead. Without that, the file is *fuzzy*: each key is from another moment.
 
-use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
+use hashbrown::{HashMap, HashSet};
 use velodrome_commands::file::{Dialect, RdbWriter};
 use velodrome_protocol::resp::{Value, encode_command};
 
@@ -24,8 +24,10 @@ use crate::table::number;
 use crate::{Failure, unusable, usage_error};
 
 /// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
-const PIPELINE_KEYS_MAX: usize = 256;
+const PIPELINE_KEYS_MAX: usize = 2048;
 const PIPELINE_BYTES: usize = 16 << 20;
+/// All requests are sent before a reply is read, so they must fit into the socket's buffers.
+const PIPELINE_NAMES_BYTES: usize = 64 << 10;
 /// Enough keys that some belong to another node.
 const PROBE_KEYS: usize = 32;
 const UNREADABLE_PAYLOAD: &str = "the node has returned a value in an unknown format";
@@ -266,10 +268,14 @@ impl Exporter<'_> {
         let mut cursor = "0".to_owned();
         loop {
             let (next, mut names) = retrying(|| scan(self.connection, &cursor, "*"))?;
-            names.retain(|name| !self.file.has(database, name));
             loop {
                 let count =
                     (PIPELINE_BYTES / self.largest_bytes.max(1)).clamp(1, PIPELINE_KEYS_MAX);
+                let fits = |left: &mut usize, name: &Vec<u8>| {
+                    left.checked_sub(name.len()).map(|it| *left = it)
+                };
+                let count =
+                    names.iter().rev().take(count).scan(PIPELINE_NAMES_BYTES, fits).count().max(1);
                 let items = self.read_keys(names.split_off(names.len().saturating_sub(count)))?;
                 // If one of them was changed before it was read, this has its earlier value.
                 self.copy_changes()?;
@@ -399,12 +405,9 @@ impl<'a> KeyWriter<'a> {
     /// `keys` is a hint for the reader.
     fn select(&mut self, database: u64, keys: u64) {
         if self.database.replace(database) != Some(database) {
+            self.seen.entry(database).or_default().reserve(keys as usize);
             self.rdb.database(database, keys);
         }
-    }
-
-    fn has(&self, database: u64, name: &[u8]) -> bool {
-        self.seen.get(&database).is_some_and(|seen| seen.contains(&self.fingerprinter.of(name)))
     }
 
     /// Returns `None` if the payload is invalid.

@@ -5,11 +5,12 @@ use std::hash::{BuildHasher, RandomState};
 use velodrome_commands::parse_functions;
 use velodrome_monitoring::names::printable;
 use velodrome_protocol::resp::Value;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::connection::{Connection, RequestError, strings_of, text_of};
 
 /// The COUNT argument of SCAN.
-const PAGE_KEYS: &str = "500";
+const PAGE_KEYS: &str = "1000";
 
 /// Runs one SCAN. Returns the next cursor and the keys.
 pub(super) fn scan(
@@ -60,12 +61,18 @@ pub(super) fn shown_key(database: u64, name: &[u8]) -> String {
 /// Stands for a key in a set of all keys. With 128 bits, two keys do not collide in practice.
 pub(super) type Fingerprint = [u64; 2];
 
-/// Makes fingerprints that no choice of keys can collide.
-#[derive(Default)]
-pub(super) struct Fingerprinter([RandomState; 2]);
+/// Makes fingerprints with a secret seed.
+pub(super) struct Fingerprinter(u64);
+
+impl Default for Fingerprinter {
+    fn default() -> Self {
+        Self(RandomState::new().hash_one(0))
+    }
+}
 
 impl Fingerprinter {
     pub(super) fn of(&self, key: &[u8]) -> Fingerprint {
-        self.0.each_ref().map(|state| state.hash_one(key))
+        let hash = xxh3_128_with_seed(key, self.0);
+        [hash as u64, (hash >> 64) as u64]
     }
 }
