@@ -10,6 +10,10 @@
 //!
 //! Random choices are resolved before encoding, so replaying an edit is deterministic.
 
+use hashbrown::HashSet;
+
+use crate::collection::{Collection, form_with};
+use crate::intset::sorted_intset;
 use crate::row::{EncodedRow, Kind, Layout, Row, Rows, push_varint, take_time, take_varint};
 
 const PUT: u8 = 1;
@@ -102,6 +106,50 @@ impl Edits {
         self.bytes.push(CUT);
         push_varint(rank, &mut self.bytes);
         push_varint(count, &mut self.bytes);
+    }
+
+    /// The flat form of the collection that these edits build from nothing; empty if that has no rows.
+    #[must_use]
+    pub fn to_flat(&self, seed: u64) -> Vec<u8> {
+        if let Some(flat) = self.concatenated() {
+            return flat;
+        }
+        let (mut collection, mut flat) = (Collection::read(self.kind, seed, b""), Vec::new());
+        collection.apply(&self.bytes);
+        if !collection.is_empty() {
+            collection.append_to(&mut flat);
+        }
+        flat
+    }
+
+    /// The same in one pass, if each edit adds a row, and those of a list append it.
+    fn concatenated(&self) -> Option<Vec<u8>> {
+        let (kind, edits) = (self.kind, Edit::all(self.kind, &self.bytes));
+        let (mut flat, mut form, mut rows) = (Vec::with_capacity(self.bytes.len()), 0, Vec::new());
+        flat.push(form);
+        for (count, edit) in (1..).zip(edits) {
+            match edit {
+                Edit::Insert(rank, bytes) if rank + 1 == count => flat.extend_from_slice(bytes),
+                Edit::Put(new) if kind != Kind::List => rows.push(new),
+                _ => return None,
+            }
+            form =
+                form_with(kind, form, &rows.last().map_or_else(Row::default, |it| it.row), count);
+        }
+        if matches!(kind, Kind::Sorted | Kind::Stream) {
+            rows.sort_by(|EncodedRow { row: one, .. }, EncodedRow { row: other, .. }| {
+                one.score.total_cmp(&other.score).then_with(|| one.name.cmp(other.name))
+            });
+        }
+        let mut names = HashSet::with_capacity(if kind == Kind::Stream { 0 } else { rows.len() });
+        let are_unique = match kind {
+            Kind::Stream => rows.is_sorted_by(|one, other| one.row.name != other.row.name),
+            _ => rows.iter().all(|it| names.insert(it.row.name)),
+        };
+        rows.iter().for_each(|it| flat.extend_from_slice(it.bytes));
+        flat[0] = form;
+        (are_unique && flat.len() > 1)
+            .then(|| (kind == Kind::Set).then(|| sorted_intset(&flat)).flatten().unwrap_or(flat))
     }
 }
 

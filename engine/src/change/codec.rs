@@ -11,11 +11,11 @@
 //! All integers are little-endian. `detail` is the type tag of a write, the cause of a removal, or
 //! the other database of a swap. `rest` is the key, except for a write (key length 2 │ key │ value),
 //! an edit (previous version 8 │ key length 2 │ key │ edits) and a patch (previous version 8 │
-//! offset 4 │ key length 2 │ key │ bytes). Splices have the form of an edit. The encoding is not
-//! self-delimiting, so the caller must frame it.
+//! offset 4 │ key length 2 │ key │ bytes). Splices have the form of an edit, and so has a rename, with
+//! the other key for edits. The encoding is not self-delimiting, so the caller must frame it.
 //!
 //! Splices and writes of packed values share a kind of their own. Release 9101214 would take such a
-//! value for a string, but refuses a file that has this kind.
+//! value for a string, but refuses a file that has this kind. Release 0.3.0 refuses one with a rename.
 
 use core::num::NonZeroU64;
 
@@ -43,6 +43,8 @@ const PATCHED: u32 = 6;
 const PACKED: u32 = 7;
 /// Added to the tag in the `detail` of splices.
 const IS_SPLICED: u8 = 0x80;
+/// Added to the other database in the `detail` of a rename, which has the kind of a removal.
+const IS_RENAMED: u8 = 0x80;
 
 /// The header of an encoded effect.
 struct Header {
@@ -147,6 +149,12 @@ impl<'a> Effect<'a> {
                 push_key(key, out);
                 splices.encode(out);
             }
+            Change::Renamed { key, from_db, from, before } => {
+                plain(REMOVED, IS_RENAMED | from_db).encode(out);
+                out.extend_from_slice(&before.0.to_le_bytes());
+                push_key(key, out);
+                out.extend_from_slice(from);
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 Header { expires_at_ms, ..plain(EXPIRY_SET, 0) }.encode(out);
                 out.extend_from_slice(key);
@@ -215,6 +223,12 @@ impl<'a> Effect<'a> {
                 Change::Patched { key, before, patch: Patch { offset, bytes, tag: header.detail } }
             }
             EXPIRY_SET => Change::ExpirySet { key: bytes, expires_at_ms },
+            REMOVED if usize::from(header.detail ^ IS_RENAMED) < DATABASES_MAX => {
+                let before = Version(u64::from_le_bytes(take(&mut bytes)?));
+                let key_len = u16::from_le_bytes(take(&mut bytes)?);
+                let (key, from) = bytes.split_at_checked(key_len.into())?;
+                Change::Renamed { key, from_db: header.detail ^ IS_RENAMED, from, before }
+            }
             REMOVED => {
                 let causes = [Cause::Deleted, Cause::Expired, Cause::Evicted];
                 let cause = causes.into_iter().find(|cause| *cause as u8 == header.detail)?;

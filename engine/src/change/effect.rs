@@ -25,6 +25,10 @@ pub trait Effects {
     /// determines the event.
     fn set_event_names(&mut self, _events: &'static [&'static str]) {}
 
+    /// Says that the following write only gives a large value another key in the same slot, or with `None` that
+    /// it has happened. A file may then have a [`Change::Renamed`] in its place.
+    fn set_origin(&mut self, _from: Option<(&Key<'_>, Version)>) {}
+
     /// Reports a keyspace event of a command that has changed nothing.
     fn notify(&mut self, _db: u8, _event: &'static str, _key: &[u8]) {}
 
@@ -101,6 +105,7 @@ impl<'a> Effect<'a> {
             | Change::Edited { key, .. }
             | Change::Patched { key, .. }
             | Change::Spliced { key, .. }
+            | Change::Renamed { key, .. }
             | Change::ExpirySet { key, .. }
             | Change::Removed { key, .. } => Some(key),
             Change::Flushed | Change::Swapped { .. } => None,
@@ -116,6 +121,7 @@ impl<'a> Effect<'a> {
             Change::Patched { patch, .. } => patch.bytes.len(),
             Change::Spliced { splices, .. } => splices.growth(),
             Change::ExpirySet { .. }
+            | Change::Renamed { .. }
             | Change::Removed { .. }
             | Change::Flushed
             | Change::Swapped { .. } => 0,
@@ -217,6 +223,18 @@ pub enum Change<'a> {
         tag: u8,
         /// What changed.
         splices: SpliceList<'a>,
+    },
+    /// The key has got the item of another key of its slot. No engine emits this: it stands for a write in the
+    /// append-only log. If the other key lacks the version `before`, the key is removed.
+    Renamed {
+        /// The key.
+        key: &'a [u8],
+        /// The other key's database.
+        from_db: u8,
+        /// The other key.
+        from: &'a [u8],
+        /// The version of its item.
+        before: Version,
     },
     /// The key's expiry time was set or removed.
     ExpirySet {

@@ -159,12 +159,6 @@ impl<E: Effects> Engine<E> {
         version
     }
 
-    /// `write` for uncompressed values. Not inlined, for callers off the hot path.
-    #[inline(never)]
-    pub(crate) fn write_raw(&mut self, item: &NewItem<'_>, now_ms: u64) -> Version {
-        self.write::<false>(item, b"", None, now_ms)
-    }
-
     /// Writes an item's record: over the old one (`before`) if the length is the same, otherwise at
     /// a new address.
     #[inline(always)]

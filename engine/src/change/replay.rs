@@ -248,6 +248,18 @@ impl<E: Effects> Engine<E> {
                 let key = hash_key(key);
                 self.replay_splices(&key, (before, version), (tag, splices), now_ms)?;
             }
+            Change::Renamed { key, from_db, from, before } => {
+                let (to, from) = (hash_key(key), self.key_of_effect(from_db, slot, from));
+                let version_of = |key| self.find(key).map(|at| self.segments.record(at).version());
+                let is_due = version_of(&to) < Some(version) && (from.db, from.bytes) != (db, key);
+                let has_source = version_of(&from) == Some(before);
+                if is_due
+                    && !(has_source && self.move_item(&from, &to, Some(version), now_ms)?)
+                    && let Some(at) = self.find(&to)
+                {
+                    self.remove(to.hash(), at, Cause::Deleted, Some(version));
+                }
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 let key = hash_key(key);
                 if let Some(at) = self.find_older(&key, version) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::change::{Cause, Effects, NewItem, Source};
+use crate::change::{Cause, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
@@ -32,6 +32,18 @@ impl<E: Effects> Engine<E> {
         if !self.policy.kept_stores().contains(from.store) {
             self.check_kept(to.store, self.bytes_at(at), None)?;
         }
+        self.move_item(from, to, None, now_ms)
+    }
+
+    /// The same without checks, even if the items have expired.
+    pub(crate) fn move_item(
+        &mut self,
+        from: &Key<'_>,
+        to: &Key<'_>,
+        source_version: Option<Version>,
+        now_ms: u64,
+    ) -> Result<bool, EngineError> {
+        let Some(at) = self.find(from) else { return Ok(false) };
         // Mark the item as used, so that its own reservation does not evict it.
         self.mark_used(at);
         let record = self.segments.record(at);
@@ -60,15 +72,21 @@ impl<E: Effects> Engine<E> {
         item.found = self.find(to);
         if let Some(number) = self.segments.record(at).large_number() {
             drop(self.large.take(number));
+            // A replay may evict the source, unless that is kept.
+            let kept = self.policy.kept_stores();
+            if from.slot == to.slot && (kept.contains(from.store) || !kept.contains(to.store)) {
+                self.effects.set_origin(Some((from, self.segments.record(at).version())));
+            }
         }
         let version = match is_compressed {
-            true => self.write::<true>(&item, &raw, None, now_ms),
-            false => self.write_raw(&item, now_ms),
+            true => self.write::<true>(&item, &raw, source_version, now_ms),
+            false => self.write::<false>(&item, b"", source_version, now_ms),
         };
+        self.effects.set_origin(None);
         if is_loaded && let Some(at) = self.find(to) {
             self.segments.record_mut(at).set_loaded();
         }
-        self.remove(from.hash(), at, Cause::Deleted, None);
+        self.remove(from.hash(), at, Cause::Deleted, source_version);
         self.enforce_limit(now_ms);
         if !is_compressed && may_compress(meta.tag) {
             self.queue_compression(to.hash(), item.value.bytes().len(), version);

@@ -197,7 +197,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     node_state.set_config(&config);
     shard.env.config = config;
     shard.env.choose_timing();
-    shard.env.count_live_replicas();
+    shard.env.review_peers();
     shard.store.configure_packed(&shard.env);
     let memory = max_memory_changed.then_some(memory_bytes);
     let items = max_items_changed.then_some(shard.env.config.max_items);

@@ -136,6 +136,10 @@ impl Ledger {
         self.in_doubt.contains_key(&group)
     }
 
+    pub(crate) fn has_any_doubt(&self) -> bool {
+        !self.in_doubt.is_empty()
+    }
+
     /// Determines which slots of a group are in doubt. Returns whether that has changed.
     pub(crate) fn update_doubt(&mut self, group: u16, is_primary: bool) -> bool {
         let mut slots = BTreeSet::new();

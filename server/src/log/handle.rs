@@ -47,6 +47,8 @@ pub(crate) struct NodeLog {
     /// The number of each slot's last entry, in this log or else in its group's own. Only the thread
     /// that has its store uses it.
     last_entries: Box<[AtomicU64]>,
+    /// The highest of them in this log.
+    latest_entry: CachePadded<AtomicU64>,
     is_congested: AtomicBool,
     has_output: CachePadded<AtomicBool>,
     /// By shard: the log has notices or tasks for it.
@@ -145,6 +147,11 @@ impl LogHandle {
     #[inline]
     pub(crate) fn last_entry(&self, slot: u16) -> &AtomicU64 {
         &self.shared.last_entries[usize::from(slot)]
+    }
+
+    /// At least the number of every entry with changes of the stores that this thread has.
+    pub(crate) fn latest_entry(&self) -> u64 {
+        if self.has_changes() { OPEN } else { self.shared.latest_entry.load(Relaxed) }
     }
 
     /// Whether writes must wait for the replicas to catch up.
@@ -344,6 +351,9 @@ impl LogHandle {
         let is_left_to_sender = log.is_primary() && self.items.is_empty();
         let (number, waiters) =
             (log.sequencer().next_number(), self.waiters.drain(..).map(Item::Waiter));
+        if !self.slots.is_empty() {
+            self.shared.latest_entry.fetch_max(number, Relaxed);
+        }
         if !entry.is_empty() {
             log.sequencer().push(Item::Entry { number, entry, missing: 0 });
         }
@@ -375,6 +385,7 @@ impl LogHandle {
         let mut part = Entry { buffers: records.into_iter().collect(), ..Entry::default() };
         for (slot, change) in changes {
             self.last_entry(slot).fetch_max(number, Relaxed);
+            self.shared.latest_entry.fetch_max(number, Relaxed);
             part.push(slot, change);
         }
         let is_shared = self.with(now_ms, |log| {

@@ -193,7 +193,8 @@ impl Events {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
             | Change::Patched { key, .. }
-            | Change::Spliced { key, .. } => (key, written),
+            | Change::Spliced { key, .. }
+            | Change::Renamed { key, .. } => (key, written),
             Change::ExpirySet { key, expires_at_ms: Some(_) } => (key, "expire"),
             Change::ExpirySet { key, expires_at_ms: None } => (key, "persist"),
             Change::Removed { key, cause: Cause::Deleted } => {

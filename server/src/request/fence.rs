@@ -1,4 +1,4 @@
-//! Transactions that go whole to the node that has all their keys.
+//! Transactions that go whole to the node that has all their keys, or the only collection that they read.
 //!
 //! They are fences: their connection has nothing else outstanding (`session/write_order.rs`), so
 //! they need not take the path of their keys. They go to the shard at the other end of the link, which
@@ -7,6 +7,8 @@
 //!
 //! A blocking command stays with its client's shard. There it outlasts a failover, and its commit
 //! record keeps the element from being lost with the reply.
+
+use std::iter;
 
 use velodrome_protocol::command::{Command, Route, ScriptRef, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -44,13 +46,19 @@ impl Shard {
     pub(super) fn forward_whole(&mut self, session: &mut Session, call: &Call<'_>) -> bool {
         let Call { spec, ref command, args, .. } = *call;
         let slots = self.env.routes.slots(session.db());
-        let Some((to, slot)) =
-            self.other_primary(session, spec, slots_of(command, slots), call.is_script())
-        else {
+        let Some((to, slot)) = (match only_source(command) {
+            // Its result is no larger than the source, and often much smaller.
+            Some(source) => self
+                .other_primary(session, spec, iter::once(slots.of(source)), true)
+                .and_then(|(to, _)| Some((to, slots_of(command, slots).next()?))),
+            None => self.other_primary(session, spec, slots_of(command, slots), call.is_script()),
+        }) else {
             return false;
         };
         let is_sent = self.is_fence(session.db(), spec, command)
-            && (self.env.routes.are_together() || !uses_other_slots(command, slots))
+            && (self.env.routes.are_together()
+                || only_source(command).is_some()
+                || !uses_other_slots(command, slots))
             && (call.is_script() || args.total_len_max() <= FENCE_BYTES_MAX)
             && self.has_script_of(command);
         if is_sent && self.may_send_fence(session, to) {
@@ -152,4 +160,15 @@ impl Shard {
         session.drain();
         session.pipeline_mut().ran_transaction = true;
     }
+}
+
+/// The collection from which a command selects its result.
+fn only_source<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+    let (Command::RangeStore { keys, .. }
+    | Command::GeoSearchStore { keys, .. }
+    | Command::Sort { keys, .. }) = command
+    else {
+        return None;
+    };
+    Some(keys.key(keys.len() - 1))
 }

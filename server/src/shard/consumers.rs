@@ -3,8 +3,10 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, search indexes, the
 //! append-only log and replication. No command needs to know about them.
 
-use velodrome_commands::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
-use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED, JobUsage};
+use velodrome_commands::{CommandEffects, MemcachedStats, Memos, PackedSettings, Reversal};
+use velodrome_engine::{
+    Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED, JobUsage, Key, Version,
+};
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::colocation::{Colocation, Slots};
 use velodrome_search::Indexes;
@@ -55,6 +57,11 @@ pub(crate) struct Consumers {
     pub(crate) aof_records: Option<Records>,
     /// If only a snapshot takes them: the first slot that it has not reached.
     pub(crate) unrecorded_slot: Option<u16>,
+    /// The append-only log may refer to an item instead of repeating it. Not while a snapshot is taken, which could
+    /// have neither key of a rename.
+    pub(crate) logs_renames: bool,
+    /// The store, the key and the version of the item that is being renamed.
+    origin: Option<(u8, Vec<u8>, Version)>,
     /// A copy of the engine's map, including uncommitted swaps.
     pub(crate) databases: DatabaseMap,
     /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
@@ -77,7 +84,7 @@ pub(crate) struct Consumers {
     scratch: Vec<u8>,
     /// Statistics for memcached requests.
     pub(crate) memcached: MemcachedStats,
-    cardinalities: Cardinalities,
+    memos: Memos,
     pub(crate) packed_settings: PackedSettings,
     /// As in the routes of its shard.
     pub(crate) colocation: Colocation,
@@ -120,6 +127,12 @@ impl Effects for Consumers {
 
     fn set_event_names(&mut self, events: &'static [&'static str]) {
         self.events.name_override = events;
+    }
+
+    fn set_origin(&mut self, from: Option<(&Key<'_>, Version)>) {
+        let from = from.filter(|_| self.logs_renames);
+        self.origin =
+            from.map(|(key, version)| (self.databases.store(key.db), key.bytes.into(), version));
     }
 
     fn notify(&mut self, db: u8, event: &'static str, key: &[u8]) {
@@ -190,8 +203,12 @@ impl CommandEffects for Consumers {
         self.colocation.slots(db)
     }
 
-    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
-        Some(&mut self.cardinalities)
+    fn memos(&self) -> Option<&Memos> {
+        Some(&self.memos)
+    }
+
+    fn memos_mut(&mut self) -> Option<&mut Memos> {
+        Some(&mut self.memos)
     }
 
     fn set_skip_watchers(&mut self, suppressed: bool) {
@@ -355,6 +372,12 @@ impl Consumers {
             match effect.change {
                 Change::Swapped { .. } => records.push_database_map(&self.databases),
                 _ if self.unrecorded_slot.is_some_and(|slot| effect.slot >= slot) => {}
+                Change::Written { key, .. }
+                    if let Some((from_db, ref from, before)) = self.origin =>
+                {
+                    let change = Change::Renamed { key, from_db, from, before };
+                    records.push(&Effect { db: store, change, ..*effect });
+                }
                 _ => records.push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
             }
         }
@@ -390,6 +413,7 @@ fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
         | Change::Spliced { key, .. }
+        | Change::Renamed { key, .. }
         | Change::Removed { key, .. } => return waiters.awaited(effect.db, key),
         Change::Flushed => waiters.flush(effect.db),
         Change::Swapped { with } => [effect.db, with].into_iter().for_each(|db| waiters.flush(db)),
@@ -405,6 +429,7 @@ fn notify_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
         | Change::Spliced { key, .. }
+        | Change::Renamed { key, .. }
         | Change::ExpirySet { key, .. } => {
             if !watch.sleeps {
                 watch.changed(effect.db, effect.slot, key);

@@ -102,6 +102,7 @@ impl Env {
                 kept_databases: config.keep_databases,
                 databases: config.databases,
                 stream_node_entries_max: config.stream_node_entries_max,
+                uses_new_formats: !config.is_clustered(),
                 ..ExecContext::default()
             },
             budget: TurnBudget::default(),
@@ -187,8 +188,15 @@ impl Env {
         }
     }
 
-    /// Finds out whether `min-replicas-to-write` is met.
-    pub(crate) fn count_live_replicas(&mut self) {
+    /// Finds out whether `min-replicas-to-write` is met, and whether all other members run this release.
+    pub(crate) fn review_peers(&mut self) {
+        let is_current = |peer| self.links.to(peer).any(|link| link.shares_clients);
+        self.ctx.uses_new_formats = match &self.routes.cluster {
+            Some(cluster) => {
+                cluster.peers(self.node_state.node).all(|peer| is_current(peer.info.member))
+            }
+            None => !self.config.is_clustered(),
+        };
         let live = || self.node_state.live_replicas().min(self.links.peer_count());
         let wanted = self.config.min_replicas_to_write;
         self.lacks_replicas = wanted > 0 && live() < wanted;

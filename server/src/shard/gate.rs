@@ -8,8 +8,10 @@ use velodrome_atomics::ShardSet;
 use velodrome_ring::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
+use crate::cluster::replication::ReadStatus;
 use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
 use crate::mail::batch::Caller;
+use crate::mail::groups::SHARED_LOG;
 use crate::mail::waiting::{Reason, Waited, Waiter};
 use crate::planted::Bug;
 use crate::session::Session;
@@ -33,7 +35,7 @@ pub(crate) struct Needs<A, S> {
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     Slot(u16, Mode),
-    /// All slots of this shard. Only a standalone node allows that without locks.
+    /// All slots of this shard. In a cluster, only a sole primary may read them without locks.
     Whole(u16, Mode),
     /// This shard's store, for a transaction that takes locks there, or for no key at all.
     Store(u16),
@@ -130,8 +132,11 @@ impl Shard {
             let (slot, mode) = match access {
                 Access::Slot(slot, mode) => (slot, mode),
                 Access::Whole(shard, mode) => {
-                    let locks = &mut self.store_of(StorePermit(shard)).participants().locks;
-                    locks.record_set(&LockSet::whole(mode), position);
+                    let (env, store) = self.env_and_store(StorePermit(shard));
+                    store.participants().locks.record_set(&LockSet::whole(mode), position);
+                    if store.is_replicated() {
+                        permit.dependency = permit.dependency.and_all(env, store, caller, mode)?;
+                    }
                     continue;
                 }
                 Access::Store(_) => continue,
@@ -326,6 +331,34 @@ impl StorePermit {
 impl Dependency {
     pub(crate) fn spans_groups(self) -> bool {
         group_of(self.slot_bits.0 & self.slot_bits.1) != 0
+    }
+
+    /// Adds all slots of a store, if they are read in the shared log.
+    #[cold]
+    fn and_all(
+        mut self,
+        env: &Env,
+        store: &Store,
+        caller: &Caller,
+        mode: Mode,
+    ) -> Result<Self, Obstacle> {
+        let ReadStatus { leased_until_ms, confirmed } = store.replication().read_status(env, 0);
+        let may_read = mode == Mode::Shared
+            && env.routes.are_together()
+            && store.replication().leads_log()
+            && env.ctx.now_ms < leased_until_ms
+            && !env.is_cut_off()
+            && !store.ledger().has_any_doubt()
+            && env.routes.colocation.closed().is_empty();
+        if !may_read {
+            return Err(Obstacle::Other);
+        }
+        if caller.consistency.is_some() || confirmed < Some(env.log.latest_entry()) {
+            // The shared log treats all slots alike.
+            self.log.get_or_insert((SHARED_LOG, 0, StorePermit(store.id())));
+            self.is_doubtful = true;
+        }
+        Ok(self)
     }
 
     /// Adds a slot, if its replicas allow the access now. `request/confirm.rs` explains why a request may

@@ -64,7 +64,7 @@ impl Shard {
         self.store.request_leases(&mut self.env);
         self.env.streams.of(peer).record_link();
         self.greet_peers();
-        self.env.count_live_replicas();
+        self.env.review_peers();
         self.worker.register_waits_again(&self.env, peer);
         self.worker.retry_requests(&mut self.env);
     }

@@ -72,7 +72,8 @@ impl Shard {
             self.store.flush_if_due(&self.env);
         }
         self.check_links(wire);
-        self.env.count_live_replicas();
+        self.env.review_peers();
+        self.store.review_formats(&self.env);
         self.greet_peers();
         self.env.review_streams();
         self.worker.end_overdue_barriers(&mut self.env);

@@ -83,12 +83,23 @@ impl ScriptSources {
     pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
         let cached = self.table.lock().sources.get(&sha1).cloned();
-        let is_flushing =
-            self.finished_flushes.load(Ordering::Acquire) < self.flushes.load(Ordering::Relaxed);
-        if cached.is_some() || is_flushing {
+        if cached.is_some() || self.is_flushing() {
             return cached;
         }
         store.get().scripts.get(&sha1).map(Arc::from)
+    }
+
+    /// Whether a SCRIPT LOAD would change nothing: one has reached all nodes, and the persistent store.
+    pub(crate) fn is_loaded_everywhere(&self, sha1: &str, store: &ScriptStore) -> bool {
+        let table = self.table.lock();
+        table.sources.contains_key(sha1)
+            && !table.evaluated.iter().any(|it| it == sha1)
+            && !self.is_flushing()
+            && store.get().scripts.get(sha1).is_some()
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.finished_flushes.load(Ordering::Acquire) < self.flushes.load(Ordering::Relaxed)
     }
 
     /// The scripts that are kept until SCRIPT FLUSH, by SHA-1.

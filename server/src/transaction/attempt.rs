@@ -288,6 +288,10 @@ impl Keyspace for Attempt {
         self.rounds.view().collection_seed
     }
 
+    fn is_remote(&self, key: &[u8]) -> bool {
+        !self.rounds.view().routes.is_local(self.shard_of(self.slots().of(key)))
+    }
+
     async fn apply<'a>(
         &mut self,
         operations: impl Iterator<Item = Operation<'a>>,

@@ -27,7 +27,7 @@ pub(super) fn needs_shard(command: &Command<'_>) -> bool {
 }
 
 /// Writes the reply to a command, given each shard's part of it. The first error stands for all.
-pub(super) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
+pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
     if let Some(error) = parts.iter().find(|part| part.is_error()) {
         return out.encoded(error.0);
     }

@@ -269,7 +269,10 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>, slots: Slots) -> Lock
 /// Whether a command is short, or else finds out that it is not before it has done much.
 pub(crate) fn is_usually_short(command: &Command<'_>) -> bool {
     match command {
-        Command::Eval { .. } | Command::DbSize => true,
+        Command::Eval { .. }
+        | Command::DbSize
+        | Command::RandomKey
+        | Command::Script(ScriptCommand::Load { .. }) => true,
         Command::Watch { keys } => keys.len() <= KEYS_PER_OP_MAX,
         Command::Merge(merge) if merge.stores => false,
         Command::ListMove { .. }

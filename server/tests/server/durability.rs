@@ -35,6 +35,7 @@ on_every_topology! {
     ttls_that_were_extended_survive_a_restart,
     a_snapshot_keeps_a_key_that_a_running_script_saves_from_expiry,
     short_edits_of_long_strings_are_logged_short,
+    renames_within_a_slot_are_logged_short_unless_a_snapshot_runs,
     swapdb_is_recovered_with_any_shard_count,
     snapshots_finish_while_databases_are_swapped,
 }
@@ -538,6 +539,48 @@ fn short_edits_of_long_strings_are_logged_short(topology: Topology) {
     kill(node);
     let node = Node::start(Topology { shards: 3, ..topology }, &args);
     assert!(read(&mut node.connect()) == before);
+}
+
+fn renames_within_a_slot_are_logged_short_unless_a_snapshot_runs(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(topology, &args);
+    let mut connection = node.connect();
+    let fill = "for i = 1, 20000 do redis.call('HSET', KEYS[1], i, i) redis.call('SET', '{k}-' .. i, i) end";
+    redis::cmd("EVAL").arg(&[fill, "1", "{k}0"]).exec(&mut connection).expect("a script");
+    run_all(&mut connection, &["EXPIRE {k}0 1000", "SET {k}1 old"]);
+    let mut number = 0;
+    let mut rename = |connection: &mut redis::Connection| {
+        let before_bytes = info_number(connection, "aof_written_bytes");
+        number += 1;
+        let (rename, edit) = (
+            format!("RENAME {{k}}{} {{k}}{number}", number - 1),
+            format!("HSET {{k}}{number} last {number}"),
+        );
+        run_all(connection, &[&rename, &edit]);
+        (number, info_number(connection, "aof_written_bytes") - before_bytes)
+    };
+    assert!((0..10_000).any(|_| rename(&mut connection).1 < 1000));
+    // The slot has so many keys that the snapshot takes it in several steps.
+    run_all(&mut connection, &["BGSAVE"]);
+    assert!(
+        (0..10_000)
+            .any(|_| rename(&mut connection).1 < 1000
+                && info_number(&mut connection, "rdb_saves") > 0)
+    );
+    let (last, _) = rename(&mut connection);
+    run_all(&mut connection, &[&format!("MOVE {{k}}{last} 1")]);
+    kill(node);
+    let node = Node::start(Topology { shards: 3, ..topology }, &args);
+    let mut connection = node.connect();
+    assert_eq!(send_command(&mut connection, "DBSIZE"), ":20000");
+    run_all(&mut connection, &["SELECT 1"]);
+    assert_eq!(send_command(&mut connection, &format!("HLEN {{k}}{last}")), ":20001");
+    assert_eq!(
+        send_command(&mut connection, &format!("HINCRBY {{k}}{last} last 0")),
+        format!(":{last}")
+    );
+    assert_eq!(send_command(&mut connection, &format!("PERSIST {{k}}{last}")), ":1");
 }
 
 /// Enough keys for every shard to have some.

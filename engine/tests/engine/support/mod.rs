@@ -122,6 +122,7 @@ impl Model {
                 collection.append_to(&mut stored.value);
                 stored.version = version;
             }
+            Change::Renamed { .. } => unreachable!("no engine emits this"),
             Change::Patched { key, before, patch: Patch { offset, bytes, tag } } => {
                 let stored = self.stored.get_mut(&(db, key.to_vec())).expect("patched key exists");
                 assert_eq!(stored.version, before);
@@ -288,6 +289,7 @@ impl From<&Effect<'_>> for OwnedEffect {
             Change::Edited { key, before, tag, edits } => {
                 OwnedChange::Edited { key: key.into(), before, tag, edits: edits.into() }
             }
+            Change::Renamed { .. } => unreachable!("no engine emits this"),
             Change::Patched { key, before, patch: Patch { offset, bytes, tag } } => {
                 OwnedChange::Patched { key: key.into(), before, offset, bytes: bytes.into(), tag }
             }

@@ -10,7 +10,6 @@ mod bits;
 mod blocking;
 mod bounded_counter;
 mod budget;
-mod cardinalities;
 mod collections;
 mod counter;
 mod counts;
@@ -26,6 +25,7 @@ mod large;
 mod lcs;
 pub mod limits;
 mod memcached;
+mod memos;
 mod multi_key;
 mod murmur;
 mod object;
@@ -46,12 +46,12 @@ use std::sync::Arc;
 
 pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
 pub use budget::{Budget, OverBudget, ResultLimit};
-pub use cardinalities::Cardinalities;
 pub use collections::long::{
     Removal, is_long, is_long_read, may_be_long, merges_or_sorts, write_long_reply,
 };
 pub use collections::sort::sort_reads_other_slots;
-pub use collections::streams::entry_of;
+pub use collections::streams::entry_id;
+pub use collections::streams::fields::Schemas;
 pub use collections::streams::read::StreamQuery;
 pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE, flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
@@ -66,6 +66,7 @@ pub use growth::{
 };
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
+pub use memos::Memos;
 pub use multi_key::{
     Action, EachKey, Engines, Failure, FastPaths, Keyspace, Operation, Output, PairLimits,
     WireOperation, WireReply, has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys,
@@ -79,7 +80,9 @@ pub use tree::{TreeLevel, combine as combine_tree};
 pub use types::keys::PackedRun;
 pub use types::long::{LongPacked, may_be_long_on_short_value};
 pub use types::run::{Earlier, Reversal};
-pub use types::{BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, modules};
+pub use types::{
+    BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, modules, plain_len,
+};
 
 use access::Access;
 use collections::{geo, hashes, integer_or_null, lists, sets, sorted, streams};
@@ -105,8 +108,13 @@ pub trait CommandEffects: Effects {
     /// The memcached statistics.
     fn counts(&mut self) -> &mut MemcachedStats;
 
-    /// The cache of `PFCOUNT`, if there is one.
-    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
+    /// The cache of memos, if there is one.
+    fn memos(&self) -> Option<&Memos> {
+        None
+    }
+
+    /// The same, to add one.
+    fn memos_mut(&mut self) -> Option<&mut Memos> {
         None
     }
 
@@ -338,6 +346,8 @@ pub struct ExecContext {
     pub databases: u8,
     /// The most entries in a block of approximate stream trimming; 0 means no limit.
     pub stream_node_entries_max: u16,
+    /// Every node that may read what is written now runs this release, so data need not suit 0.3.0.
+    pub uses_new_formats: bool,
     /// The limit on a reply or an intermediate result.
     pub result_limit: ResultLimit,
 }

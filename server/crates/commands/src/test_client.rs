@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, Encoder, Parsed, Proto, RequestLimits, RequestParser,
 };
 
-use crate::{Cardinalities, CommandEffects, ExecContext, MemcachedStats};
+use crate::{CommandEffects, ExecContext, MemcachedStats, Memos};
 
 /// The time at which every test starts.
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
@@ -18,7 +18,7 @@ const MEMORY_BYTES: u64 = 32 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct IgnoreEffects {
     counts: MemcachedStats,
-    cardinalities: Cardinalities,
+    memos: Memos,
 }
 
 impl Effects for IgnoreEffects {
@@ -30,8 +30,12 @@ impl CommandEffects for IgnoreEffects {
         &mut self.counts
     }
 
-    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
-        Some(&mut self.cardinalities)
+    fn memos(&self) -> Option<&Memos> {
+        Some(&self.memos)
+    }
+
+    fn memos_mut(&mut self) -> Option<&mut Memos> {
+        Some(&mut self.memos)
     }
 }
 
@@ -46,7 +50,12 @@ impl TestClient {
     pub(crate) fn new() -> Self {
         let config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), velodrome_ring::slot);
         let engine = Engine::new(config, IgnoreEffects::default()).expect("the limits are valid");
-        let ctx = ExecContext { now_ms: START_MS, databases: 16, ..ExecContext::default() };
+        let ctx = ExecContext {
+            now_ms: START_MS,
+            databases: 16,
+            uses_new_formats: true,
+            ..ExecContext::default()
+        };
         Self { engine, ctx, db: 0, proto: Proto::Resp2 }
     }
 

@@ -30,7 +30,10 @@ pub fn write_report_line(report: &mut String, line: Arguments<'_>) {
     let start = report.len();
     // Writing to a string cannot fail.
     let _ = report.write_fmt(line);
-    if report[start..].contains(char::is_control) {
+    // The first test is vectorised.
+    let is_unusual =
+        report.as_bytes()[start..].iter().fold(false, |any, it| any | !matches!(it, b' '..=b'~'));
+    if is_unusual && report[start..].contains(char::is_control) {
         let line = report.split_off(start);
         report.push_str(&printable(line.as_bytes()));
     }

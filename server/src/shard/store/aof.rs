@@ -50,8 +50,15 @@ impl Store {
         if is_needed != consumers.aof_records.is_some() {
             (consumers.aof_records, self.counted_bytes) = (is_needed.then(Records::default), 0);
         }
+        consumers.logs_renames &= self.snapshot_cursor.next.is_none();
         consumers.is_recording = is_needed || consumers.replicates;
         self.records_changes |= is_needed;
+    }
+
+    /// Determines whether renames get short records.
+    pub(crate) fn review_formats(&mut self, env: &Env) {
+        self.engine.effects_mut().logs_renames =
+            env.ctx.uses_new_formats && self.aof.is_some() && self.snapshot_cursor.next.is_none();
     }
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.

@@ -16,15 +16,15 @@ use velodrome_acl::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_commands::{
     EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
-    ZeroCopyValue, hash_key, written_database,
+    ZeroCopyValue, hash_key, on_shard, written_database,
 };
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::{Measured, Thresholds};
-use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Keys, Route, ScriptCommand, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
-use velodrome_scripts::ScriptRun;
+use velodrome_scripts::{ScriptRun, sha1_of};
 use velodrome_transactions::{
     Call, CallError, Interpreter, LockSet, Mode, Position, Reply, Resume, Source, Transaction,
     exec, run_script, try_blocking,
@@ -46,9 +46,11 @@ use crate::shard::env::Env;
 use crate::shard::gate::{Access, Dependency, Needs, Permit, Reach, Size, StorePermit};
 use crate::shard::kept::full_databases;
 use crate::shard::loans::Obstacle;
+use crate::shard::node_state::NodeState;
 use crate::shard::store::Store;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::store::operations::Stop;
+use crate::transaction::combine::combine;
 use crate::transaction::coordinator::{Continuation, Host};
 use crate::transaction::job::{
     is_irrevocable, keys_of, locks_of, mode_of, slots_of, uses_other_slots, writes_to,
@@ -489,7 +491,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     }
 
     fn apply_now(&mut self, operation: &Operation<'_>) -> Result<Result<Output, Failure>, Waits> {
-        if operation.stored_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
+        if operation.copied_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
             return Err(Waits);
         }
         if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
@@ -521,6 +523,33 @@ impl<'s, W: Wire> Direct<'s, W> {
         match call.command {
             Command::Watch { keys } => self.shard.watch(&self.permit, &self.caller, keys, out),
             _ if admin::run_for_script(self.shard, &call.command, out) => {}
+            Command::Script(ScriptCommand::Load { script }) if call.source == Source::Client => {
+                let NodeState { scripts, script_store, .. } = &*self.shard.env.node_state;
+                let sha1 = sha1_of(script);
+                if !scripts.is_loaded_everywhere(&sha1, script_store) {
+                    return Err(Waits);
+                }
+                out.bulk_str(&sha1);
+            }
+            Command::DbSize | Command::RandomKey
+                if call.source == Source::Client && self.caller.scope == Scope::Cluster =>
+            {
+                let (stores, ctx) = (self.enter_node(Mode::Shared)?.stores(), self.context());
+                let (mut bytes, mut ends) = (Vec::new(), SmallVec::<[usize; 16]>::from_elem(0, 1));
+                for at in stores {
+                    let part = &mut Encoder::new(&mut bytes, Proto::Resp2);
+                    on_shard(
+                        self.shard.store_of(at).engine_mut(),
+                        &call.command,
+                        self.caller.db,
+                        &ctx,
+                        part,
+                    );
+                    ends.push(bytes.len());
+                }
+                let parts = ends.windows(2).map(|it| Encoded(&bytes[it[0]..it[1]]));
+                combine(&call.command, &parts.collect::<SmallVec<[_; 16]>>(), out);
+            }
             // The others concern all nodes.
             _ if self.shard.env.routes.is_clustered() => return Err(Waits),
             Command::Publish { topic, channel, text } => {
@@ -532,13 +561,6 @@ impl<'s, W: Wire> Direct<'s, W> {
                     return Err(Waits);
                 }
                 out.integer(worker.count_subscribers(topic, channel) as i64);
-            }
-            Command::DbSize
-                if call.source == Source::Client && self.caller.scope == Scope::Cluster =>
-            {
-                let (stores, db) = (self.enter_node(Mode::Shared)?.stores(), self.caller.db);
-                let lens = stores.map(|at| self.shard.store_of(at).engine().len(db));
-                out.integer(lens.sum::<u64>() as i64);
             }
             _ => {
                 // A coordinator would be too late for these locks, and would restart the script.

@@ -30,13 +30,21 @@ const NO_MEMBER: &str = "ERR could not decode requested zset member";
 /// Longitude and latitude in degrees.
 type Point = (f64, f64);
 
+/// For each step of [`interleave`], the bits that it keeps: runs of 1, 2, 4, 8, 16 and 32.
+const RUNS: [u64; 6] =
+    [u64::MAX / 3, u64::MAX / 5, u64::MAX / 17, u64::MAX / 257, u64::MAX / 65_537, u32::MAX as u64];
+
 /// Spreads the bits of a number to the even bit positions.
 fn interleave(number: u32) -> u64 {
-    (0..BITS).fold(0, |sum, bit| sum | u64::from(number >> bit & 1) << (2 * bit))
+    (0..5).rev().fold(u64::from(number % (1 << BITS)), |bits, step| {
+        (bits | bits << (1 << step)) & RUNS[step]
+    })
 }
 
 fn deinterleave(bits: u64) -> u32 {
-    (0..BITS).fold(0, |sum, bit| sum | ((bits >> (2 * bit) & 1) as u32) << bit)
+    let number =
+        (0..5).fold(bits & RUNS[0], |bits, step| (bits | bits >> (1 << step)) & RUNS[step + 1]);
+    number as u32 % (1 << BITS)
 }
 
 /// The index of the cell, out of `1 << BITS`, that contains a value in `-limit..=limit`.
@@ -98,9 +106,13 @@ impl Area {
         }
     }
 
-    fn contains(&self, point: Point) -> bool {
-        match *self {
-            Self::Circle(centre, radius) => distance(centre, point) <= radius,
+    /// A member with its distance from the centre, if it is inside.
+    fn matched<'a>(&self, centre: Point, row: Row<'a>) -> Option<(Row<'a>, f64)> {
+        let point = point_of(row.score);
+        let is_inside = match *self {
+            Self::Circle(_, radius) => {
+                return Some((row, distance(centre, point))).filter(|(_, it)| *it <= radius);
+            }
             Self::Box(centre, width, height) => {
                 latitude_distance(point.1, centre.1) <= height / 2.0
                     && distance(point, (centre.0, point.1)) <= width / 2.0
@@ -114,7 +126,8 @@ impl Area {
                 vertices.iter().zip(vertices.iter().cycle().skip(1)).filter(crosses).count() % 2
                     == 1
             }
-        }
+        };
+        is_inside.then(|| (row, distance(centre, point)))
     }
 
     /// The south-western and north-eastern corners of a rectangle around the area.
@@ -183,7 +196,11 @@ fn ranks_of(view: &View<'_>, scores: &Range<f64>) -> Range<u64> {
 /// Whether a search examines too many members for one step.
 pub(super) fn is_long(view: &View<'_>, search: &GeoSearch<'_>) -> bool {
     let Ok(Some(centre)) = centre_of(view, search) else { return false };
-    let cells = cells_between(Area::new(search.shape, centre).corners());
+    let area = Area::new(search.shape, centre);
+    if any_near(view, search, (&area, centre)).is_some() {
+        return false;
+    }
+    let cells = cells_between(area.corners());
     let (Some(first), Some(last)) = (cells.first(), cells.last()) else { return false };
     let len = |scores: &Range<f64>| ranks_of(view, scores).count();
     // The span of all cells settles most searches with two lookups.
@@ -199,19 +216,12 @@ async fn find_matches<'a>(
     let Some(centre) = centre_of(view, search)? else { return Ok(Vec::new()) };
     let count_max = search.count.map_or(usize::MAX, |count| count.get() as usize);
     let area = Area::new(search.shape, centre);
-    let cells: Vec<Range<u64>> =
-        cells_between(area.corners()).iter().map(|scores| ranks_of(view, scores)).collect();
-    let len = cells.iter().map(|ranks| ranks.clone().count()).sum();
-    let candidates =
-        cells.into_iter().flat_map(|ranks| view.rows_from(ranks.start).take(ranks.count()));
-    let found_max = if search.any { count_max } else { usize::MAX };
-    let mut found = Vec::with_capacity(found_max.min(len).min(RESERVED_ROWS_MAX));
-    let examine = |row: Row<'a>| {
-        let point = point_of(row.score);
-        found.extend(area.contains(point).then(|| (row, distance(centre, point))));
-        if found.len() < found_max { Ok(()) } else { Err(()) }
+    let mut found = match any_near(view, search, (&area, centre)) {
+        Some(found) => found,
+        None => {
+            within(view, (&area, centre), if search.any { count_max } else { usize::MAX }).await
+        }
     };
-    _ = steps::try_for_each(len, candidates, examine).await;
     if let Some(is_ascending) = search.ascending {
         let compare = |one: &(Row<'a>, f64), other: &(Row<'a>, f64)| match is_ascending {
             true => one.1.total_cmp(&other.1),
@@ -221,6 +231,44 @@ async fn find_matches<'a>(
     }
     found.truncate(count_max);
     Ok(found)
+}
+
+/// The result of a search with ANY, if the members whose scores are next to the centre's suffice.
+fn any_near<'a>(
+    view: &View<'a>,
+    search: &GeoSearch<'_>,
+    (area, centre): (&Area, Point),
+) -> Option<Vec<(Row<'a>, f64)>> {
+    let count = search.count.filter(|_| search.any)?.get() as usize;
+    // A small set gives the members that Redis gives.
+    if count > SHORT_ROWS_MAX / 4 || view.len() <= SHORT_ROWS_MAX as u64 {
+        return None;
+    }
+    let rank = view.rank(score_of(centre, LATITUDE_MAX) as f64, b"");
+    let before = std::iter::once_with(|| view.rows_before(rank).take(2 * count)).flatten();
+    let near = view.rows_from(rank).take(2 * count).chain(before);
+    let found: Vec<_> = near.filter_map(|row| area.matched(centre, row)).take(count).collect();
+    (found.len() == count).then_some(found)
+}
+
+/// Up to `count_max` members in an area, in the order of their scores.
+async fn within<'a>(
+    view: &View<'a>,
+    (area, centre): (&Area, Point),
+    count_max: usize,
+) -> Vec<(Row<'a>, f64)> {
+    let cells: Vec<Range<u64>> =
+        cells_between(area.corners()).iter().map(|scores| ranks_of(view, scores)).collect();
+    let len = cells.iter().map(|ranks| ranks.clone().count()).sum();
+    let candidates =
+        cells.into_iter().flat_map(|ranks| view.rows_from(ranks.start).take(ranks.count()));
+    let mut found = Vec::with_capacity(count_max.min(len).min(RESERVED_ROWS_MAX));
+    let examine = |row| {
+        found.extend(area.matched(centre, row));
+        if found.len() < count_max { Ok(()) } else { Err(()) }
+    };
+    _ = steps::try_for_each(len, candidates, examine).await;
+    found
 }
 
 /// Runs GEOADD or a read-only geospatial command and writes its reply.
@@ -405,7 +453,10 @@ mod tests {
                     let area = Area::new(shape, *centre);
                     let cells = cells_between(area.corners());
                     assert!(cells.len() as u64 <= CELLS_MAX);
-                    let contained = points.iter().filter(|point| area.contains(**point));
+                    let contained = points.iter().filter(|point| {
+                        let row = Row::scored(b"", score_of(**point, LATITUDE_MAX) as f64);
+                        area.matched(*centre, row).is_some()
+                    });
                     for point in contained {
                         let score = score_of(*point, LATITUDE_MAX) as f64;
                         let is_found = cells.iter().any(|cell| cell.contains(&score));

@@ -7,6 +7,7 @@ use velodrome_collections::{Kind, Row, View, sort_if_intset, steps};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
+use super::operands::fetch_operands;
 use super::partitions::Partitions;
 use super::{CollectionRef, WrongType, sorted, store_result, write_each};
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, RESERVED_ROWS_MAX};
@@ -22,12 +23,8 @@ pub(crate) async fn run(
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let key_counts = KeyCounts::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key));
-    let mut items = Vec::with_capacity(key_counts.distinct().len());
-    let keep = |item| {
-        items.push(item);
-        Ok(())
-    };
-    keyspace.fetch_each(key_counts.distinct().iter().map(|(key, _)| *key), keep).await?;
+    let keys: Vec<&[u8]> = key_counts.distinct().iter().map(|(key, _)| *key).collect();
+    let items = fetch_operands(keyspace, &keys, merge).await?;
     let seed = keyspace.collection_seed();
     let sources = items.iter().map(Option::as_ref);
     let sources = sources.map(|item| CollectionRef::fetched(item, kind_of(item, merge), seed));
@@ -72,7 +69,7 @@ fn operands<'a>(
 
 /// The type that an operand must have. Sorted set commands also accept sets, whose members have a
 /// score of 1.
-fn kind_of(item: Option<&ItemTransfer>, merge: &Merge<'_>) -> Kind {
+pub(super) fn kind_of(item: Option<&ItemTransfer>, merge: &Merge<'_>) -> Kind {
     let is_set = item.and_then(ItemTransfer::kind) == Some(Kind::Set);
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
 }

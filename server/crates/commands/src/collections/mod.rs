@@ -12,6 +12,7 @@ pub(crate) mod lists;
 pub(crate) mod long;
 pub(crate) mod merges;
 pub(crate) mod moves;
+mod operands;
 mod partitions;
 mod random;
 mod scan;

@@ -2,19 +2,22 @@
 
 use std::borrow::Cow;
 
+use crate::collections::streams::fields::Word;
+
+pub(crate) const LISTPACK_HEADER_LEN: usize = 6;
+
 /// An element of a compact encoding. Integers are converted to strings.
 pub(crate) type Element<'a> = Cow<'a, [u8]>;
 
 fn number<'a>(number: i64) -> Element<'a> {
-    number.to_string().into_bytes().into()
+    Word::Integer(number).into_text()
 }
 
 /// Decodes a signed little-endian integer.
-pub(super) fn int_le(bytes: &[u8]) -> i64 {
+#[inline]
+pub(crate) fn int_le(bytes: &[u8]) -> i64 {
     let is_negative = bytes.last().is_some_and(|highest| *highest >= 0x80);
-    let mut wide = [if is_negative { 0xff } else { 0 }; 8];
-    wide[..bytes.len()].copy_from_slice(bytes);
-    i64::from_le_bytes(wide)
+    bytes.iter().rev().fold(-i64::from(is_negative), |sum, byte| sum << 8 | i64::from(*byte))
 }
 
 /// Decodes a big-endian length.
@@ -47,7 +50,7 @@ pub(crate) fn elements(
     let header_len = match encoding {
         Encoding::Single => 0,
         Encoding::Zipmap => 1,
-        Encoding::Listpack => 6,
+        Encoding::Listpack => LISTPACK_HEADER_LEN,
         Encoding::Intset => 8,
         Encoding::Ziplist => 10,
     };
@@ -58,7 +61,9 @@ pub(crate) fn elements(
         }
         let next = rest.and_then(|rest| match encoding {
             Encoding::Single => Some((index == 0).then_some((Cow::Borrowed(rest), rest))),
-            Encoding::Listpack => next_of_listpack(rest),
+            Encoding::Listpack => {
+                next_word(rest).map(|it| it.map(|(word, rest)| (word.into_text(), rest)))
+            }
             Encoding::Ziplist => next_of_ziplist(rest),
             Encoding::Intset => next_of_intset(rest, int_le(&bytes[..4])),
             Encoding::Zipmap => next_of_zipmap(rest, index % 2 == 1),
@@ -73,7 +78,9 @@ pub(crate) fn elements(
     })
 }
 
-fn next_of_listpack(rest: &[u8]) -> Next<'_> {
+/// Like [`Next`], for a listpack.
+#[inline]
+pub(crate) fn next_word(rest: &[u8]) -> Option<Option<(Word<'_>, &[u8])>> {
     if *rest.first()? == 0xff {
         return Some(None);
     }
@@ -83,17 +90,18 @@ fn next_of_listpack(rest: &[u8]) -> Next<'_> {
 }
 
 /// The first element, and the length of its entry without the back length.
-fn listpack_entry(rest: &[u8]) -> Option<(Element<'_>, usize)> {
+#[inline]
+fn listpack_entry(rest: &[u8]) -> Option<(Word<'_>, usize)> {
     let first = *rest.first()?;
     let string =
-        |head: usize, len: usize| Some((Cow::Borrowed(rest.get(head..)?.get(..len)?), head + len));
-    let integer = |len: usize| Some((number(int_le(rest.get(1..=len)?)), 1 + len));
+        |head: usize, len: usize| Some((Word::Text(rest.get(head..)?.get(..len)?), head + len));
+    let integer = |len: usize| Some((Word::Integer(int_le(rest.get(1..=len)?)), 1 + len));
     Some(match first {
-        0..=0x7f => (number(first.into()), 1),
+        0..=0x7f => (Word::Integer(first.into()), 1),
         0x80..=0xbf => string(1, usize::from(first & 0x3f))?,
         0xc0..=0xdf => {
             let bits = uint_be(rest.get(..2)?) as i64 & 0x1fff;
-            (number(if bits < 1 << 12 { bits } else { bits - (1 << 13) }), 2)
+            (Word::Integer(if bits < 1 << 12 { bits } else { bits - (1 << 13) }), 2)
         }
         0xe0..=0xef => string(2, uint_be(rest.get(..2)?) & 0xfff)?,
         0xf0 => string(5, int_le(rest.get(1..5)?) as u32 as usize)?,
@@ -199,7 +207,10 @@ pub(super) fn lzf_decompress(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
             let back = (control & 31) << 8 | usize::from(*rest.next()?);
             let start = out.len().checked_sub(back + 1)?;
             // A back reference may overlap its own output.
-            (start..start + count + 2).for_each(|at| out.push(out[at]));
+            match start + count + 2 {
+                end if end <= out.len() => out.extend_from_within(start..end),
+                end => (start..end).for_each(|at| out.push(out[at])),
+            }
         }
         if out.len() > len {
             return None;

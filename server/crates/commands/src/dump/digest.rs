@@ -3,8 +3,8 @@
 use velodrome_collections::{Kind, Row, Rows};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::FILE_VALUE_BYTES_MAX;
 use super::read::{Object, Reader};
-use super::{FILE_VALUE_BYTES_MAX, flat_from_edits};
 use crate::Budget;
 use crate::collections::streams::stored::replicated_part;
 use crate::hyperloglog::registers_of;
@@ -19,9 +19,9 @@ pub fn digest(kind: u8, object: &[u8], wall_ms: u64) -> Option<u128> {
         Object::Module(value) => {
             return value.read(budget).ok().map(|(tag, bytes)| hash(&[&[tag], &bytes]));
         }
-        object => object.edits(0, budget).ok()?,
+        object => object.edits(budget).ok()?,
     };
-    let (kind, flat) = (edits.kind(), flat_from_edits(&edits, 0));
+    let (kind, flat) = (edits.kind(), edits.to_flat(0));
     let row_digest = |(position, row): (u64, Row<'_>)| {
         let (number, value) = match kind {
             Kind::List => (position, row.value),

@@ -16,12 +16,13 @@ mod tests;
 pub(crate) mod write;
 
 use crc::{CRC_64_REDIS, Crc, Table};
-use velodrome_collections::{Collection, Edits, Kind, Row, Rows, View, flat};
+use velodrome_collections::{Kind, Row, Rows, View, flat};
 use velodrome_engine::{COUNTER_TAG, Engine, Item, Key, Write, is_packed_tag, is_string_tag};
 use velodrome_protocol::command::{Expiry, Restore};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
-use crate::collections::streams::entry_of;
+use crate::collections::streams::entry_id;
+use crate::collections::streams::fields::Schemas;
 use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_write};
 use crate::get::read;
 use crate::set::item_expiry;
@@ -127,13 +128,15 @@ fn dump_collection(view: &View<'_>) -> Vec<u8> {
 /// which all but the first are for `RESTORE … APPEND`.
 pub fn restore_payloads(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let mut rows = Rows::of(kind, flat_form).peekable();
-    // Each chunk of a stream starts with the metadata row, and splits happen only at entries.
-    let metadata = rows.peek().copied().filter(|_| kind == Kind::Stream);
+    // Each chunk of a stream starts with the rows before the entries, and splits happen only at entries.
+    let metadata = rows.clone().take_while(move |row| !may_start_chunk(kind, row));
     let mut is_first = true;
     std::iter::from_fn(move || {
         rows.peek()?;
         let (mut chunk, mut len) = (Vec::new(), 0);
-        chunk.extend(metadata.filter(|_| !std::mem::take(&mut is_first)));
+        if !std::mem::take(&mut is_first) {
+            chunk.extend(metadata.clone());
+        }
         while let Some(row) = rows.next_if(|row| len < CHUNK_BYTES || !may_start_chunk(kind, row)) {
             len += 1 + row.name.len() + row.value.len();
             chunk.push(row);
@@ -143,7 +146,7 @@ pub fn restore_payloads(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Ve
 }
 
 fn may_start_chunk(kind: Kind, row: &Row<'_>) -> bool {
-    kind != Kind::Stream || entry_of(row.name, b"").is_some()
+    kind != Kind::Stream || entry_id(row.name).is_some()
 }
 
 /// The RESTORE payloads for an RDB value of this type, chunked as by [`restore_payloads`]. `None`
@@ -153,7 +156,7 @@ pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>
     // A short value can still be long once it is decompressed.
     let fits = || {
         Object::parse(kind, &mut Reader(object))
-            .is_some_and(|it| it.edits(0, Budget::new(CHUNK_BYTES as u32)).is_ok())
+            .is_some_and(|it| it.edits(Budget::new(CHUNK_BYTES as u32)).is_ok())
     };
     if matches!(kind, 0 | module::MODULE)
         || object.len() <= CHUNK_BYTES / LZF_RATIO_MAX
@@ -162,19 +165,8 @@ pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>
         return Some(vec![add_footer([&[kind], object].concat())]);
     }
     let budget = Budget::new(FILE_VALUE_BYTES_MAX);
-    let edits = Object::parse(kind, &mut Reader(object))?.edits(0, budget).ok()?;
-    Some(restore_payloads(edits.kind(), &flat_from_edits(&edits, 0)).collect())
-}
-
-/// The flat form of the collection that these edits build.
-fn flat_from_edits(edits: &Edits, seed: u64) -> Vec<u8> {
-    let mut collection = Collection::read(edits.kind(), seed, b"");
-    collection.apply(edits.as_bytes());
-    let mut flat = Vec::new();
-    if !collection.is_empty() {
-        collection.append_to(&mut flat);
-    }
-    flat
+    let edits = Object::parse(kind, &mut Reader(object))?.edits(budget).ok()?;
+    Some(restore_payloads(edits.kind(), &edits.to_flat(0)).collect())
 }
 
 /// Appends the version and checksum to a type byte and value, which gives a RESTORE payload.
@@ -250,12 +242,17 @@ pub(crate) fn restore(
         }
         object if appends => {
             let kind = object.kind().ok_or(WrongType)?;
-            let len = look_up_for_write(engine, key, kind, ctx)?.view().len();
-            apply_edits(engine, key, &object.edits(len, budget)?, ctx)?;
+            let found = look_up_for_write(engine, key, kind, ctx)?;
+            let schemas = (kind == Kind::Stream && ctx.uses_new_formats)
+                .then(|| Schemas::of(found.view().rows()).into_owned());
+            let edits = object.edits_after(found.view().len(), schemas, budget)?;
+            drop(found);
+            apply_edits(engine, key, &edits, ctx)?;
         }
         object => {
-            let edits = object.edits(0, budget)?;
-            let flat = flat_from_edits(&edits, engine.collection_seed());
+            let edits =
+                object.edits_after(0, ctx.uses_new_formats.then(Schemas::default), budget)?;
+            let flat = edits.to_flat(engine.collection_seed());
             if flat.is_empty() {
                 return Err(Corrupt.into());
             }

@@ -8,6 +8,7 @@ use velodrome_protocol::resp::{parse_f64, parse_i64};
 use self::RestoreError::Corrupt;
 use super::compact::{Element, Encoding, elements, int_le, lzf_decompress, uint_be};
 use super::module::{MODULE, ModuleValue};
+use crate::collections::streams::fields::{Schemas, Word};
 use crate::collections::streams::stored::RdbStream;
 use crate::limits::FIELD_EXPIRY_MS_MAX;
 use crate::{Budget, Failure, OverBudget};
@@ -51,6 +52,8 @@ pub(crate) type Items<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
 /// same size.
 pub(crate) struct Restorer {
     pub(crate) edits: Edits,
+    /// Those of a stream whose entries may share their field names.
+    pub(crate) schemas: Option<Schemas<'static>>,
     edits_budget: Budget,
     strings_budget: Budget,
 }
@@ -100,6 +103,7 @@ impl<'a> Reader<'a> {
         self.0.split_off(..len)
     }
 
+    #[inline]
     pub(crate) fn number(&mut self) -> Option<u64> {
         Some(match self.take(1)?[0] {
             first @ 0..0x40 => first.into(),
@@ -127,6 +131,7 @@ impl<'a> Reader<'a> {
         Some(Box::new((0..count).map_while(move |_| read(&mut replay))))
     }
 
+    #[inline]
     pub(crate) fn string(&mut self) -> Option<RawString<'a>> {
         if *self.0.first()? < SPECIAL_STRING {
             let len = self.count()?;
@@ -161,10 +166,11 @@ impl<'a> Reader<'a> {
 
 impl<'a> RawString<'a> {
     /// Decodes the string. Decompression is charged to the budget.
+    #[inline]
     pub(crate) fn read(self, budget: &mut Budget) -> Result<Element<'a>, RestoreError> {
         Ok(match self {
             Self::Plain(string) => Cow::Borrowed(string),
-            Self::Number(number) => Cow::Owned(number.to_string().into_bytes()),
+            Self::Number(number) => Word::Integer(number).into_text(),
             Self::Compressed(compressed, len) if len / LZF_RATIO_MAX > compressed.len() => {
                 return Err(Corrupt);
             }
@@ -275,10 +281,20 @@ impl<'a> Object<'a> {
         }
     }
 
+    /// The edits that build the collection, in a form that every release can read.
+    pub(super) fn edits(self, budget: Budget) -> Result<Edits, RestoreError> {
+        self.edits_after(0, None, budget)
+    }
+
     /// The edits that append the rows to a collection of `position` rows.
-    pub(super) fn edits(self, mut position: u64, budget: Budget) -> Result<Edits, RestoreError> {
+    pub(super) fn edits_after(
+        self,
+        mut position: u64,
+        schemas: Option<Schemas<'static>>,
+        budget: Budget,
+    ) -> Result<Edits, RestoreError> {
         let edits = Edits::new(self.kind().ok_or(Corrupt)?);
-        let mut to = Restorer { edits, edits_budget: budget, strings_budget: budget };
+        let mut to = Restorer { edits, schemas, edits_budget: budget, strings_budget: budget };
         match self {
             Self::String(_) | Self::Module(_) => return Err(Corrupt),
             Self::ExpiringHash(fields) => {
@@ -305,24 +321,30 @@ impl<'a> Object<'a> {
                 }
             }
             Self::Elements(kind, strings) => {
-                let mut pending_name: Option<Vec<u8>> = None;
+                let (mut name, mut has_name) = (Vec::new(), false);
+                let mut add = |to: &mut Restorer, element: &[u8]| {
+                    match (kind, std::mem::take(&mut has_name)) {
+                        (Kind::List, _) => to.insert(position, element)?,
+                        (Kind::Set, _) => to.put(&Row::named(element))?,
+                        (_, false) => {
+                            element.clone_into(&mut name);
+                            has_name = true;
+                        }
+                        (Kind::Sorted, true) => to.put(&scored(&name, parse_f64(element))?)?,
+                        (_, true) => to.put(&Row::pair(&name, element))?,
+                    }
+                    position += 1;
+                    Ok::<_, RestoreError>(())
+                };
                 for (encoding, string) in strings {
                     let string = to.string(string)?;
-                    for element in elements(encoding, &string) {
-                        let element = element.ok_or(Corrupt)?;
-                        match (kind, pending_name.take()) {
-                            (Kind::List, _) => to.insert(position, &element)?,
-                            (Kind::Set, _) => to.put(&Row::named(&element))?,
-                            (_, None) => pending_name = Some(element.into_owned()),
-                            (Kind::Sorted, Some(name)) => {
-                                to.put(&scored(&name, parse_f64(&element))?)?;
-                            }
-                            (_, Some(name)) => to.put(&Row::pair(&name, &element))?,
-                        }
-                        position += 1;
+                    match encoding {
+                        Encoding::Single => add(&mut to, &string)?,
+                        _ => elements(encoding, &string)
+                            .try_for_each(|it| add(&mut to, &it.ok_or(Corrupt)?))?,
                     }
                 }
-                if pending_name.is_some() {
+                if has_name {
                     return Err(Corrupt);
                 }
             }

@@ -1,6 +1,8 @@
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, Span};
+
+use velodrome_collections::{Collection, Edits};
 
 use super::*;
 use crate::test_client::TestClient;
@@ -24,7 +26,7 @@ fn restore_as(client: &mut TestClient, payload: &[u8], option: &[u8]) -> String 
     let args = [&b"RESTORE"[..], b"k", b"0", payload, option];
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for word in args {
-        spans.push(velodrome_protocol::resp::Span::of_request(bytes.len(), word.len()));
+        spans.push(Span::of_request(bytes.len(), word.len()));
         bytes.extend_from_slice(word);
     }
     let mut reply = Vec::new();
@@ -46,11 +48,16 @@ fn dump_and_restore_round_trip() {
         let mut client = TestClient::new();
         client.send(fill);
         let payload = payload_of_key(&mut client);
-        let before = client.send("GETITEM k");
+        let value = |client: &mut TestClient| {
+            let spans = [Span::of_request(0, 7), Span::of_request(7, 1)];
+            let mut item = Vec::new();
+            client.execute(Args::new(b"GETITEMk", &spans), &mut item);
+            // Skip the version, which changes with every write.
+            item.escape_ascii().to_string().split_once(":-1").expect("an item").1.to_owned()
+        };
+        let before = value(&mut client);
         assert_eq!(restore(&mut client, &payload), "+OK\r\n", "{fill}");
-        // Skip the version, which changes with every write.
-        let value = |item: &str| item.split_once(":-1").expect("an item").1.to_owned();
-        assert_eq!(value(&client.send("GETITEM k")), value(&before), "{fill}");
+        assert_eq!(value(&mut client), before, "{fill}");
     }
 }
 
@@ -196,7 +203,9 @@ fn long_collections_are_restored_in_chunks() {
             let found = look_up_for_write(&client.engine, &key, kind, &client.ctx);
             flat(kind, found.unwrap_or_else(|_| panic!("a stream")).view().rows())
         } else {
-            flat_from_edits(&edits, client.engine.collection_seed())
+            let (seed, mut in_order) = (client.engine.collection_seed(), Vec::new());
+            Collection::read(kind, seed, &edits.to_flat(seed)).append_to(&mut in_order);
+            in_order
         };
         let chunks: Vec<_> = restore_payloads(kind, &flat_form).collect();
         assert_eq!(chunks.len(), 3, "{kind:?}");

@@ -73,8 +73,9 @@ impl Listpack {
         match u8::try_from(number) {
             Ok(small @ 0..=0x7f) => self.elements.push(small),
             _ => {
-                self.elements.push(0xf4);
-                self.elements.extend(number.to_le_bytes());
+                let (kind, len) = if i32::try_from(number).is_ok() { (0xf3, 4) } else { (0xf4, 8) };
+                self.elements.push(kind);
+                self.elements.extend_from_slice(&number.to_le_bytes()[..len]);
             }
         }
         self.end_entry(start);

@@ -22,6 +22,7 @@ use velodrome_protocol::resp::{Args, Encoder};
 use self::union::Union;
 use crate::collections::{WRONG_TYPE, WrongType};
 use crate::get::read;
+use crate::memos::Memo;
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
@@ -423,12 +424,16 @@ pub(crate) fn count(
         Some(item) => (key.slot, item.version),
         None => return Ok(0),
     };
-    if let Some(cached) = engine.effects_mut().cardinalities().and_then(|it| it.get(item)) {
+    if let Some(Memo::Cardinality(cached)) = engine.effects().memos().and_then(|it| it.get(item)) {
         return Ok(cached);
     }
     let bytes = engine.peek(key, ctx.now_ms).expect("it was just read").value.as_bytes();
     let cardinality = Histogram::of(Encoded::of(&bytes)?)?.cardinality();
-    engine.effects_mut().cardinalities().into_iter().for_each(|it| it.insert(item, cardinality));
+    engine
+        .effects_mut()
+        .memos_mut()
+        .into_iter()
+        .for_each(|it| it.insert(item, Memo::Cardinality(cardinality)));
     Ok(cardinality)
 }
 

@@ -17,6 +17,8 @@ pub(super) trait DynKeyspace {
 
     fn dyn_collection_seed(&self) -> u64;
 
+    fn dyn_is_remote(&self, key: &[u8]) -> bool;
+
     fn dyn_apply<'a, 'o: 'a>(
         &'a mut self,
         operations: &'a mut dyn Iterator<Item = Operation<'o>>,
@@ -35,6 +37,10 @@ impl<K: Keyspace> DynKeyspace for K {
 
     fn dyn_collection_seed(&self) -> u64 {
         self.collection_seed()
+    }
+
+    fn dyn_is_remote(&self, key: &[u8]) -> bool {
+        self.is_remote(key)
     }
 
     fn dyn_apply<'a, 'o: 'a>(
@@ -57,6 +63,10 @@ impl Keyspace for AnyKeyspace<'_> {
 
     fn collection_seed(&self) -> u64 {
         self.0.dyn_collection_seed()
+    }
+
+    fn is_remote(&self, key: &[u8]) -> bool {
+        self.0.dyn_is_remote(key)
     }
 
     async fn apply<'a>(

@@ -39,6 +39,11 @@ pub trait Keyspace {
     /// The hash seed with which fetched collections are viewed.
     fn collection_seed(&self) -> u64;
 
+    /// Whether a key of the client's database is on another node, so that fetching it copies it.
+    fn is_remote(&self, _key: &[u8]) -> bool {
+        false
+    }
+
     /// Applies operations, in order on each shard and in parallel across shards. `receive` gets the
     /// outputs in order.
     ///

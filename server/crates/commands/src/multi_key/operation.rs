@@ -95,6 +95,8 @@ pub enum Action<'a> {
     },
     /// Whether a set has this member: `Number` or `WrongType`.
     Contains(Cow<'a, [u8]>),
+    /// The score of a member of a sorted set, as text: `Element` or `WrongType`.
+    Score(Cow<'a, [u8]>),
     /// Adds a member to a set.
     Add(Cow<'a, [u8]>),
     /// Removes a member from a set.
@@ -180,7 +182,8 @@ impl<'a> Operation<'a> {
             | Action::GetField(_)
             | Action::Peek(_)
             | Action::PeekBatch(..)
-            | Action::Contains(_) => false,
+            | Action::Contains(_)
+            | Action::Score(_) => false,
         }
     }
 
@@ -232,6 +235,7 @@ impl<'a> Operation<'a> {
             | Action::Len(_)
             | Action::Pop(_)
             | Action::Contains(_)
+            | Action::Score(_)
             | Action::Add(_)
             | Action::Discard(_)
             | Action::CheckStream { .. } => Access::Unrecorded,
@@ -254,6 +258,12 @@ impl<'a> Operation<'a> {
             Action::Packed { request, mode: PackedRun::Write } => request.len_bytes(),
             _ => 0,
         }
+    }
+
+    /// The same, unless the value is only shared.
+    #[must_use]
+    pub fn copied_len(&self) -> usize {
+        if let Action::Put(item) = &self.action { item.copied_len() } else { self.stored_len() }
     }
 
     /// Applies it to the engine that has its key. If it fails, nothing has changed, so it can be
@@ -309,6 +319,9 @@ impl<'a> Operation<'a> {
             Action::Contains(member) => Ok(inspect(engine, key, Kind::Set, ctx, |set| {
                 Output::Number(set.get(member).is_some().into())
             })),
+            Action::Score(member) => Ok(inspect(engine, key, Kind::Sorted, ctx, |sorted| {
+                Output::Element(sorted.get(member).map(|row| row.score.to_string().into()))
+            })),
             Action::Push(end, element) => moves::push(engine, key, *end, element, ctx),
             Action::Pop(end) => moves::pop(engine, key, *end, ctx),
             Action::Rotate { from, to } => moves::rotate(engine, key, (*from, *to), ctx),
@@ -357,6 +370,7 @@ impl Action<'_> {
             Self::RotateBatch { from, to, batch } => Action::RotateBatch { from, to, batch },
             Self::MultiPop { sorted, end, count } => Action::MultiPop { sorted, end, count },
             Self::Contains(member) => Action::Contains(owned(member)),
+            Self::Score(member) => Action::Score(owned(member)),
             Self::Add(member) => Action::Add(owned(member)),
             Self::Discard(member) => Action::Discard(owned(member)),
             Self::CheckStream { query, is_repeated } => {

@@ -80,8 +80,9 @@ fn mset_mget_and_del_span_several_prefetch_batches() {
     ]);
 }
 
-/// A keyspace whose operations all take their wire form, as if every key were on another node.
-struct RemoteKeyspace<'a>(&'a mut TestClient);
+/// A keyspace whose operations all take their wire form, as if every key were on another node. It counts the
+/// bytes of the items that it fetches.
+struct RemoteKeyspace<'a>(&'a mut TestClient, usize);
 
 impl RemoteKeyspace<'_> {
     fn local(&mut self) -> impl FastPaths {
@@ -97,7 +98,11 @@ impl RemoteKeyspace<'_> {
         };
         let mut reply = Vec::new();
         match operation {
-            WireOperation::Fetch => return apply(Action::Fetch),
+            WireOperation::Fetch => {
+                let item = apply(Action::Fetch)?.into_item()?;
+                self.1 += item.as_ref().map_or(0, crate::ItemTransfer::value_len);
+                return Ok(Output::Item(item));
+            }
             WireOperation::Put(item) => {
                 apply(Action::Put(item)).map(|_| reply.extend(b"+OK\r\n"))?
             }
@@ -128,6 +133,10 @@ impl Keyspace for RemoteKeyspace<'_> {
 
     fn collection_seed(&self) -> u64 {
         self.0.engine.collection_seed()
+    }
+
+    fn is_remote(&self, _: &[u8]) -> bool {
+        true
     }
 
     async fn apply<'a>(
@@ -299,7 +308,7 @@ fn commands_behave_the_same_on_an_engine_and_over_the_wire() {
                 local.execute(args, &mut expected);
                 let command = Command::decode(args).expect("the script is valid");
                 let mut out = Encoder::new(&mut reply, proto);
-                complete(run_on_keys(&mut RemoteKeyspace(&mut remote), &command, &mut out));
+                complete(run_on_keys(&mut RemoteKeyspace(&mut remote, 0), &command, &mut out));
             });
             let [expected, reply] =
                 [expected, reply].map(|it| String::from_utf8_lossy(&it).replace("\r\n", " "));
@@ -308,6 +317,47 @@ fn commands_behave_the_same_on_an_engine_and_over_the_wire() {
             assert_eq!(contents(&mut remote), contents(&mut local), "{request}");
         }
         remote.check(&[("TTL one", ":100"), ("TTL p", ":100"), ("EXISTS t o bits", ":0")]);
+    }
+}
+
+#[test]
+fn a_large_operand_on_another_node_is_asked_instead_of_fetched() {
+    let mut client = TestClient::new();
+    for at in 0..10_000 {
+        client.send(&format!("SADD set {at}"));
+        client.send(&format!("ZADD sorted {at}.5 {at}"));
+    }
+    client.check(&[
+        ("SADD few 3 x 9999 -1", ":4"),
+        ("ZADD top 1 7 2 x 3 3", ":3"),
+        ("ZADD sorted inf 3", ":0"),
+    ]);
+    let requests = [
+        "SDIFF few set",
+        "SINTER set few",
+        "SINTERCARD 2 few set LIMIT 1",
+        "SINTER set none",
+        "ZDIFF 3 top sorted set WITHSCORES",
+        "ZINTER 4 sorted top set sorted WEIGHTS 2 3 5 7 WITHSCORES",
+        "ZINTERSTORE to 2 few sorted",
+    ];
+    for (request, proto) in
+        requests.into_iter().flat_map(|it| [(it, Proto::Resp2), (it, Proto::Resp3)])
+    {
+        client.proto = proto;
+        with_args(format!("{request}\n").as_bytes(), |args| {
+            let (mut expected, mut reply) = (Vec::new(), Vec::new());
+            client.execute(args, &mut expected);
+            let (command, mut remote) =
+                (Command::decode(args).expect("it is valid"), RemoteKeyspace(&mut client, 0));
+            complete(run_on_keys(&mut remote, &command, &mut Encoder::new(&mut reply, proto)));
+            assert_eq!(
+                reply.escape_ascii().to_string(),
+                expected.escape_ascii().to_string(),
+                "{request}"
+            );
+            assert!(remote.1 < 100, "{request} has fetched {} bytes", remote.1);
+        });
     }
 }
 

@@ -100,6 +100,7 @@ impl Operation<'_> {
                 (multi_pop(key, sorted, end, count), Expected::Reply)
             }
             Action::Contains(member) => (command("SISMEMBER", &[&member]), Expected::Number),
+            Action::Score(member) => (command("ZSCORE", &[&member]), Expected::Element),
             Action::Add(member) => (command("SADD", &[&member]), Expected::Done),
             Action::Discard(member) => (command("SREM", &[&member]), Expected::Done),
             Action::CheckStream { query, .. } => {
@@ -147,6 +148,7 @@ impl WireReply {
             },
             Expected::Element | Expected::MovedElement => match Encoded(reply).value()? {
                 Value::Bulk(element) => Some(Output::Element(Some(element.to_vec()))),
+                Value::Double(score) => Some(Output::Element(Some(score.to_string().into()))),
                 Value::Null => Some(Output::Element(None)),
                 _ => None,
             },

@@ -11,6 +11,7 @@ use super::PackedSettings;
 use crate::dump::module::{ModuleReader, ModuleWriter};
 use crate::dump::read::RestoreError;
 use crate::limits::PACKED_STEP_BYTES;
+use crate::memos::Memo;
 use crate::{Budget, Failure, WRONG_TYPE};
 
 /// A data type whose value is one byte string. It owns no other memory, and none of its code runs
@@ -71,6 +72,8 @@ pub(crate) struct Request<'a> {
     pub(crate) args: Args<'a>,
     /// The key's value, if it exists.
     pub(crate) value: Option<&'a [u8]>,
+    /// What the command that made this value has left for the next, if that is still known.
+    pub(crate) memo: Option<Memo>,
     /// The longest value that can be stored. A longer outcome is refused, but only once it exists.
     pub(crate) value_len_max: usize,
     /// For replies and intermediate results that can be longer than the value.
@@ -89,6 +92,8 @@ pub(crate) enum Outcome {
     Store(Vec<u8>),
     /// Changes parts of the value. A missing one counts as empty.
     Splice(Splices),
+    /// The same, with a memo about the result.
+    SpliceWithMemo(Splices, Memo),
     Delete,
 }
 

@@ -18,7 +18,7 @@ use velodrome_engine::{
 use velodrome_protocol::command::{Command, Keys, Packed};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 
-use super::run::{Update, apply, check_outcome, request_of, run, send};
+use super::run::{Update, apply, check_outcome, keep_memo, memo_of, request_of, run, send};
 use super::{Description, Outcome, Pace, Request, run_command};
 use crate::access::Access;
 use crate::limits::{PACKED_SHORT_BYTES_MAX, PACKED_SMALL_VALUE_BYTES, PACKED_STEP_BYTES};
@@ -75,13 +75,17 @@ pub(crate) fn is_long(
     (db, key): (u8, &[u8]),
     now_ms: u64,
 ) -> bool {
-    let item = engine.peek(&hash_key(engine, db, key), now_ms);
+    let key = &hash_key(engine, db, key);
+    let item = engine.peek(key, now_ms);
     exceeds_bound(command, item)
         && item.is_none_or(|it| {
             !may_end_early(command, it.value)
                 || pauses(
                     command.tag,
-                    request_of(engine, command, &ExecContext::default()),
+                    Request {
+                        memo: memo_of(engine, key, now_ms),
+                        ..request_of(engine, command, &ExecContext::default())
+                    },
                     it.value,
                 )
         })
@@ -154,6 +158,7 @@ impl LongPacked {
         });
         let Request { name, value_len_max, budget, settings, .. } =
             request_of(engine, command, ctx);
+        let memo = memo_of(engine, &hash_key(engine, db, key), ctx.now_ms);
         let (tag, mut arguments) = (command.tag, ArgumentBuffer::default());
         let in_place = received
             .and_then(|it| Some((arguments.push_within(command.args, it.as_bytes())?, it.clone())));
@@ -170,13 +175,13 @@ impl LongPacked {
                 None => arguments.all(),
             };
             let mut reply = Vec::new();
-            let request = Request { name, args, value, value_len_max, budget, settings };
+            let request = Request { name, args, value, memo, value_len_max, budget, settings };
             let outcome = run_command(tag, request, &mut Encoder::new(&mut reply, proto)).await?;
             let stored = match &outcome {
                 Outcome::Store(value) if value.len() > PACKED_SHORT_BYTES_MAX => {
                     copy_in_steps(value).await
                 }
-                Outcome::Splice(splices) => {
+                Outcome::Splice(splices) | Outcome::SpliceWithMemo(splices, _) => {
                     spliced_in_steps(value.unwrap_or_default(), splices.as_list()).await
                 }
                 _ => None,
@@ -247,6 +252,7 @@ impl LongPacked {
             let stored = stored.as_ref().map(|value| Update::Store(value.as_value()));
             if let Some(update) = stored.or(Update::of(outcome)) {
                 apply(engine, command, key, update, ctx)?;
+                keep_memo(engine, key, outcome, ctx.now_ms);
             }
             out.encoded(reply);
             Ok(sent.clone())

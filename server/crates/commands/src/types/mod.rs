@@ -26,6 +26,7 @@ use velodrome_protocol::resp::{Args, Encoder};
 pub use self::bloom::BloomDefaults;
 pub(crate) use self::interface::{Outcome, Pace, PackedType, Request};
 pub use self::json::reader::{JsonPath, JsonValue};
+pub use self::json::string::plain_len;
 use crate::Failure;
 use crate::dump::module::{ModuleReader, ModuleWriter};
 use crate::dump::read::RestoreError;

@@ -12,6 +12,7 @@ use velodrome_protocol::resp::Encoder;
 
 use super::{Description, Outcome, Request, run_command};
 use crate::get::read;
+use crate::memos::Memo;
 use crate::patch::with_default_ttl;
 use crate::{CommandEffects, ExecContext, Failure, ZeroCopyValue, engine_failure};
 
@@ -49,7 +50,9 @@ impl<'a> Update<'a> {
         match outcome {
             Outcome::Unchanged | Outcome::Send(..) => None,
             Outcome::Store(value) => Some(Self::Store(ValueRef::Inline(value))),
-            Outcome::Splice(it) => (!it.is_empty()).then(|| Self::Splice(it.as_list())),
+            Outcome::Splice(it) | Outcome::SpliceWithMemo(it, _) => {
+                (!it.is_empty()).then(|| Self::Splice(it.as_list()))
+            }
             Outcome::Delete => Some(Self::Delete),
         }
     }
@@ -62,7 +65,8 @@ pub(crate) fn run(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Result<Option<ZeroCopyValue>, Failure> {
-    let request = request_of(engine, command, ctx);
+    let request =
+        Request { memo: memo_of(engine, key, ctx.now_ms), ..request_of(engine, command, ctx) };
     let item = if command.writes { engine.peek(key, ctx.now_ms) } else { read(engine, key, ctx) };
     let stored = of_type(item, command)?.map(|item| item.value);
     let bytes = stored.map(|value| value.as_bytes());
@@ -75,8 +79,35 @@ pub(crate) fn run(
     }
     if let Some(update) = Update::of(&outcome) {
         apply(engine, command, key, update, ctx)?;
+        keep_memo(engine, key, &outcome, ctx.now_ms);
     }
     Ok(None)
+}
+
+/// The memo about a key's value.
+#[inline]
+pub(super) fn memo_of(
+    engine: &Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    now_ms: u64,
+) -> Option<Memo> {
+    let memos = engine.effects().memos().filter(|it| !it.is_empty())?;
+    memos.get((key.slot, engine.peek(key, now_ms)?.version))
+}
+
+/// Keeps the memo of an outcome that has been applied.
+pub(super) fn keep_memo(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    outcome: &Outcome,
+    now_ms: u64,
+) {
+    if let Outcome::SpliceWithMemo(_, memo) = *outcome
+        && let Some(version) = engine.peek(key, now_ms).map(|item| item.version)
+        && let Some(memos) = engine.effects_mut().memos_mut()
+    {
+        memos.insert((key.slot, version), memo);
+    }
 }
 
 /// Fails if the command would, unless for lack of memory. It changes nothing.
@@ -102,7 +133,9 @@ pub(super) fn check_outcome(
 ) -> Result<(), Failure> {
     let len = match outcome {
         Outcome::Store(value) => value.len(),
-        Outcome::Splice(splices) => old_len.unwrap_or(0) + splices.as_list().growth(),
+        Outcome::Splice(splices) | Outcome::SpliceWithMemo(splices, _) => {
+            old_len.unwrap_or(0) + splices.as_list().growth()
+        }
         Outcome::Unchanged | Outcome::Send(..) | Outcome::Delete => return Ok(()),
     };
     engine.check(key.bytes.len(), len).map_err(|error| engine_failure(engine, &error))
@@ -118,6 +151,7 @@ pub(super) fn request_of<'a>(
         name: command.name,
         args: command.args,
         value: None,
+        memo: None,
         value_len_max: engine.limits().value_len_max,
         budget: ctx.result_limit.budget(),
         settings: engine.effects().packed_settings(),

@@ -88,8 +88,11 @@ impl Indexes {
             | Change::Edited { key, tag, .. }
             | Change::Spliced { key, tag, .. } => (key, Some(tag)),
             Change::Removed { key, .. } => (key, None),
-            // A query checks the expiry of its matches, and only a string is patched.
-            Change::ExpirySet { .. } | Change::Patched { .. } | Change::Swapped { .. } => return,
+            // A query checks the expiry of its matches, only a string is patched, and only files have renames.
+            Change::ExpirySet { .. }
+            | Change::Renamed { .. }
+            | Change::Patched { .. }
+            | Change::Swapped { .. } => return,
         };
         for index in indexes.filter(|index| index.schema().covers(key)) {
             match index.find(effect.slot, key) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use velodrome_collections::{Row, Rows};
+use velodrome_collections::Row;
 use velodrome_protocol::command::{References, StreamCommand, StreamId};
 
 use super::groups::ConsumerGroup;
@@ -38,7 +38,7 @@ pub(super) fn charge(
             let mut seen = BTreeSet::new();
             let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
             let repeated = ids.filter(|id| !claim.just_id && !seen.insert(*id));
-            charge_entries(repeated.filter_map(|id| stream.entry(id)), budget)
+            charge_entries(stream, repeated.filter_map(|id| stream.entry(id)), budget)
         }
         _ => Ok(()),
     }
@@ -59,7 +59,7 @@ pub(super) fn charge_read(
         }
         let before_last = || stream.end_id(true).previous().unwrap_or_default();
         let entries = stream.after(StreamId::parse(id, 0).unwrap_or_else(|_| before_last()));
-        return charge_entries(entries.take(count_max as usize), budget);
+        return charge_entries(stream, entries.take(count_max as usize), budget);
     };
     let names_len = 2 * (group.len() + consumer.len());
     budget.charge(names_len)?;
@@ -70,7 +70,7 @@ pub(super) fn charge_read(
         budget.charge_each(delivered.min(count_max), names_len)?;
         // CLAIM 0 delivers the same entries again.
         if is_repeated && query.claim_idle_ms.is_some() {
-            charge_entries(stream.after(StreamId::default()), budget)?;
+            charge_entries(stream, stream.after(StreamId::default()), budget)?;
         }
         return Ok(());
     }
@@ -81,15 +81,17 @@ pub(super) fn charge_read(
     let pending = stream.count(&name(CONSUMER_PENDING, &[group, consumer]));
     budget.charge_each((pending + stream.len()).min(count_max), names_len + ID_LEN_MAX)?;
     let entries = stream.after(StreamId::parse(id, 0).unwrap_or_default());
-    charge_entries(entries, budget)
+    charge_entries(stream, entries, budget)
 }
 
 fn charge_entries<'a>(
+    stream: &Stream<'_>,
     mut entries: impl Iterator<Item = Row<'a>>,
     budget: &mut Budget,
 ) -> Result<(), OverBudget> {
     entries.try_for_each(|row| {
-        let fields = Rows::of_strings(row.value).map(|field| field.name.len());
-        budget.charge_elements(fields.chain([ID_LEN_MAX]))
+        let mut lens = vec![ID_LEN_MAX];
+        stream.schemas().for_each(row.value, |text| lens.push(text.len()));
+        budget.charge_elements(lens)
     })
 }

@@ -6,6 +6,7 @@ use velodrome_collections::{Edits, Kind};
 use velodrome_protocol::command::{References, StreamId, Trim, TrimTo};
 use velodrome_protocol::resp::{Args, Encoder};
 
+use super::fields::Schemas;
 use super::groups::{ConsumerGroup, PendingEntry};
 use super::{ENTRY, GROUP, Stream, entry, id_of};
 use crate::ExecContext;
@@ -93,26 +94,26 @@ pub(super) fn delete_each(
 }
 
 /// Adds the edits of MAXLEN or MINID, and returns how many entries they delete. `added` is the entry
-/// that the same XADD appends.
+/// that the same XADD appends, with the schemas that there are then.
 pub(super) fn trim(
     stream: &Stream<'_>,
     trim: &Trim,
-    added: Option<StreamId>,
+    added: Option<(StreamId, &Schemas<'_>)>,
     ctx: &ExecContext,
     edits: &mut Edits,
 ) -> u64 {
-    let surplus = surplus(stream, trim, added, ctx.stream_node_entries_max.into());
+    let surplus = surplus(stream, trim, added.map(|it| it.0), ctx.stream_node_entries_max.into());
     if surplus == 0 {
         return 0;
     }
     if trim.references == References::Acknowledged && stream.count(&[GROUP]) > 0 {
         return trim_acknowledged(stream, trim.to, surplus, edits);
     }
-    // The entries start after the metadata row.
-    edits.cut(1, surplus);
+    // The entries start after the metadata row and the schemas.
+    edits.cut(1 + added.map_or_else(|| stream.schemas().len(), |it| it.1.len()), surplus);
     if trim.references == References::Delete {
-        let last =
-            stream.view.rows_from(surplus.min(stream.len())).next().map(|row| id_of(row.name));
+        let last = stream.schemas().len() + surplus.min(stream.len());
+        let last = stream.view.rows_from(last).next().map(|row| id_of(row.name));
         for group in Groups::of(stream).names {
             let pending = PendingEntry::all(stream, &group);
             let trimmed =
@@ -151,8 +152,10 @@ fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>, block_len_
 
 /// Rounds a number of oldest entries down to the end of a block. Blocks are counted from the first entry ever added.
 fn in_whole_blocks(stream: &Stream<'_>, count: u64, block_len_max: u64) -> u64 {
-    // The entries start after the metadata row, so this is the newest one that is beyond the threshold.
-    let Some(newest) = stream.view.rows_from(count).next() else { return count };
+    // The newest entry that is beyond the threshold.
+    let Some(newest) = stream.view.rows_from(stream.schemas().len() + count).next() else {
+        return count;
+    };
     let fitting = (BLOCK_BYTES / newest.value.len().max(1)).max(1) as u64;
     let block_len = if block_len_max == 0 { fitting } else { fitting.min(block_len_max) };
     let removed = stream.meta.added.saturating_sub(stream.len());

@@ -37,14 +37,14 @@ impl GroupReader<'_> {
         let rows = name(CONSUMER_PENDING, &[group, consumer]);
         let pending =
             after.next().map(|next| stream.rows_from_id(rows, next)).into_iter().flatten();
-        let mut fits = size_filter(self.size_max);
+        let mut fits = size_filter(stream, self.size_max);
         let ids = pending.take(self.count_max).map(|row| id_of(row.name));
         let ids: Vec<StreamId> =
             ids.take_while(|id| self.size_max == 0 || fits(stream.entry(*id).as_ref())).collect();
         out.array(ids.len());
         for id in ids {
             match stream.entry(id) {
-                Some(row) => write_entry(&row, out),
+                Some(row) => write_entry(stream.schemas(), &row, out),
                 None => {
                     out.array(2);
                     write_id(id, out);
@@ -73,7 +73,8 @@ impl GroupReader<'_> {
         let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
             return (false, edits);
         };
-        let (mut claimed, mut fits) = (self.claimable(stream, now_ms), size_filter(self.size_max));
+        let (mut claimed, mut fits) =
+            (self.claimable(stream, now_ms), size_filter(stream, self.size_max));
         claimed.retain(|(row, _)| fits(Some(row)));
         let new = stream.after(consumer_group.last).take(self.count_max - claimed.len());
         let new: Vec<Row<'_>> = new.take_while(|row| fits(Some(row))).collect();
@@ -85,7 +86,7 @@ impl GroupReader<'_> {
         out.array(len);
         for (row, old) in claimed {
             let id = id_of(row.name);
-            write_with_history(&row, [now_ms.saturating_sub(old.at_ms), old.count], out);
+            write_with_history(stream, &row, [now_ms.saturating_sub(old.at_ms), old.count], out);
             let delivery = PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer };
             delivery.put(Some(&old), group, id, &mut edits);
         }
@@ -99,8 +100,8 @@ impl GroupReader<'_> {
         for row in &new {
             let id = id_of(row.name);
             match self.claim_idle_ms {
-                Some(_) => write_with_history(row, [0, 0], out),
-                None => write_entry(row, out),
+                Some(_) => write_with_history(stream, row, [0, 0], out),
+                None => write_entry(stream.schemas(), row, out),
             }
             consumer_group.record_delivery(stream, id);
             if !self.no_ack {
@@ -127,8 +128,13 @@ impl GroupReader<'_> {
 }
 
 /// Writes an entry with its idle time and its earlier deliveries.
-fn write_with_history(row: &Row<'_>, history: [u64; 2], out: &mut Encoder<'_>) {
+fn write_with_history(
+    stream: &Stream<'_>,
+    row: &Row<'_>,
+    history: [u64; 2],
+    out: &mut Encoder<'_>,
+) {
     out.array(4);
-    write_id_and_fields(row, out);
+    write_id_and_fields(stream.schemas(), row, out);
     history.into_iter().for_each(|number| out.integer(number as i64));
 }

@@ -346,7 +346,7 @@ fn write_claimed(stream: &Stream<'_>, claimed: &[StreamId], claim: &Claim, out: 
     out.array(claimed.len());
     for id in claimed {
         match stream.entry(*id) {
-            Some(row) if !claim.just_id => write_entry(&row, out),
+            Some(row) if !claim.just_id => write_entry(stream.schemas(), &row, out),
             _ => write_id(*id, out),
         }
     }

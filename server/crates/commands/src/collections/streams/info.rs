@@ -35,7 +35,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         for (name, rank) in [("first-entry", ranks.start), ("last-entry", ranks.end.max(1) - 1)] {
             out.bulk_str(name);
             match stream.view.rows_from(rank).next().filter(|_| !ranks.is_empty()) {
-                Some(row) => write_entry(&row, out),
+                Some(row) => write_entry(stream.schemas(), &row, out),
                 None => out.null(),
             }
         }
@@ -43,7 +43,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
     };
     let count_max = if count_max == 0 { usize::MAX } else { count_max as usize };
     out.field("entries").array(count_max.min(len as usize));
-    stream.rows(&[ENTRY]).take(count_max).for_each(|row| write_entry(&row, out));
+    stream.rows(&[ENTRY]).take(count_max).for_each(|row| write_entry(stream.schemas(), &row, out));
     out.field("groups").array(stream.count(&[GROUP]) as usize);
     for (group, found) in ConsumerGroup::all(stream) {
         out.map(7);

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! 0                             last id │ entries ever added │ highest id deleted
+//! 0 │ number                    a schema: the field names that entries share (`fields.rs`)
 //! 1 │ id                        an entry: its fields and values, encoded
 //! 2 │ group                     last id delivered │ entries read, or -1
 //! 3 │ group │ id                a pending entry: delivery time │ delivery count │ consumer
@@ -21,6 +22,7 @@
 mod cost;
 mod deletion;
 mod delivery;
+pub(crate) mod fields;
 mod groups;
 mod info;
 mod producers;
@@ -33,11 +35,12 @@ use std::cell::OnceCell;
 use std::ops::Range;
 
 use velodrome_collections::steps::complete;
-use velodrome_collections::{Edits, Kind, Row, Rows, StreamCursor, View, encode_strings};
+use velodrome_collections::{Edits, Kind, Row, StreamCursor, View, encode_strings};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim};
 use velodrome_protocol::resp::{Args, Encoder};
 
+use self::fields::{Schemas, Word};
 pub(crate) use self::info::backlog;
 use self::producers::Message;
 use super::{apply_edits_with_events, look_up_for_read, look_up_for_write, write_each};
@@ -169,6 +172,7 @@ impl Meta {
 struct Stream<'a> {
     view: View<'a>,
     meta: Meta,
+    schemas: OnceCell<Schemas<'a>>,
     /// The ranks of the entries, and the first ID. XREADGROUP needs both for each entry.
     entries: OnceCell<Range<u64>>,
     first_id: OnceCell<StreamId>,
@@ -185,11 +189,16 @@ impl<'a> Stream<'a> {
         Self {
             view,
             meta,
+            schemas: OnceCell::new(),
             entries: OnceCell::new(),
             first_id: OnceCell::new(),
             entry_cursor: StreamCursor::default(),
             pending_cursor: StreamCursor::default(),
         }
+    }
+
+    fn schemas(&self) -> &Schemas<'a> {
+        self.schemas.get_or_init(|| Schemas::of(self.view.rows()))
     }
 
     fn exists(&self) -> bool {
@@ -435,6 +444,7 @@ pub(crate) fn run(
             | StreamCommand::Trim(_)
     );
     let skips_watchers = stream.exists() && (!changes_entries || is_duplicate);
+    drop(stream);
     drop(found);
     engine.effects_mut().set_skip_watchers(skips_watchers);
     let changed = apply_edits_with_events(engine, key, &edits, events, ctx);
@@ -479,8 +489,20 @@ fn add(
     }
     (meta.last, meta.added) = (id, meta.added.saturating_add(1));
     meta.put(&mut edits);
-    edits.put(&Row::pair(&entry(id), &encode_strings(fields.iter())));
-    let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), ctx, &mut edits));
+    let mut schemas = Schemas::of(stream.view.rows());
+    // A schema costs more than it saves in a stream of one entry.
+    let names =
+        (ctx.uses_new_formats && meta.added > 1).then(|| encode_strings(fields.iter().step_by(2)));
+    let mut encoded = Vec::with_capacity(fields.lens().sum());
+    match names.and_then(|names| schemas.find_or_add(&names, &mut edits)) {
+        Some(schema) => {
+            fields::shared(schema, fields.iter().skip(1).step_by(2).map(Word::of), &mut encoded)
+        }
+        None => encoded = encode_strings(fields.iter()),
+    }
+    edits.put(&Row::pair(&entry(id), &encoded));
+    let added = Some((id, &schemas));
+    let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, added, ctx, &mut edits));
     message.inspect(|message| message.remember(stream, id, ctx.wall_ms(), &mut edits));
     write_id(id, out);
     Ok((edits, cut))
@@ -562,7 +584,8 @@ pub(super) async fn write_range(
     out: &mut Encoder<'_>,
 ) {
     let len = (ranks.end - ranks.start) as usize;
-    let write = |row: Row<'_>, out: &mut Encoder<'_>| write_entry(&row, out);
+    let schemas = Schemas::of(view.rows());
+    let write = |row: Row<'_>, out: &mut Encoder<'_>| write_entry(&schemas, &row, out);
     out.array(len);
     match is_reversed {
         true => write_each(len, view.rows_before(ranks.end), out, write).await,
@@ -570,24 +593,22 @@ pub(super) async fn write_range(
     }
 }
 
-/// An entry's ID and its alternating fields and values; `None` if the row is not an entry.
+/// The ID in the name of a row, if that is an entry.
 #[must_use]
-pub fn entry_of(name: &[u8], value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
-    let fields = Rows::of_strings(value).map(|field| field.name.to_vec());
-    (name.first() == Some(&ENTRY)).then(|| (id_of(name).to_string(), fields.collect()))
+pub fn entry_id(name: &[u8]) -> Option<StreamId> {
+    (name.first() == Some(&ENTRY)).then(|| id_of(name))
 }
 
 /// Writes an entry: its id, and its fields and values.
-fn write_entry(row: &Row<'_>, out: &mut Encoder<'_>) {
+fn write_entry(schemas: &Schemas<'_>, row: &Row<'_>, out: &mut Encoder<'_>) {
     out.array(2);
-    write_id_and_fields(row, out);
+    write_id_and_fields(schemas, row, out);
 }
 
-fn write_id_and_fields(row: &Row<'_>, out: &mut Encoder<'_>) {
+fn write_id_and_fields(schemas: &Schemas<'_>, row: &Row<'_>, out: &mut Encoder<'_>) {
     write_id(id_of(row.name), out);
-    let fields = Rows::of_strings(row.value);
-    out.array(fields.count());
-    fields.for_each(|field| out.bulk(field.name));
+    out.array(schemas.count(row.value));
+    schemas.for_each(row.value, |text| out.bulk(text));
 }
 
 fn write_id(id: StreamId, out: &mut Encoder<'_>) {

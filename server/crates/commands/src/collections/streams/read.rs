@@ -106,14 +106,19 @@ fn entries_of(reply: &[u8]) -> (usize, usize) {
 
 /// A filter that admits entries until they have `size_max` bytes, unless that is 0. `None` stands
 /// for an entry that was deleted.
-pub(super) fn size_filter(size_max: u32) -> impl FnMut(Option<&Row<'_>>) -> bool {
+pub(super) fn size_filter(
+    stream: &Stream<'_>,
+    size_max: u32,
+) -> impl FnMut(Option<&Row<'_>>) -> bool {
     let (mut size, mut encoded) = (0, Vec::new());
     move |entry| {
         if size_max == 0 || size >= size_max as usize {
             return size_max == 0;
         }
         encoded.clear();
-        entry.inspect(|row| write_entry(row, &mut Encoder::new(&mut encoded, Proto::Resp2)));
+        entry.inspect(|row| {
+            write_entry(stream.schemas(), row, &mut Encoder::new(&mut encoded, Proto::Resp2))
+        });
         size += encoded.len().max(DELETED_ENTRY_LEN_MIN);
         true
     }
@@ -236,14 +241,14 @@ impl StreamQuery<'_> {
                 b"$" | b"+" => stream.meta.last,
                 id => StreamId::parse(id, 0).unwrap_or_default(),
             };
-            let mut fits = size_filter(self.size_max);
+            let mut fits = size_filter(&stream, self.size_max);
             let entries = stream.after(after).take(count_max);
             let entries: Vec<Row<'_>> = entries.take_while(|row| fits(Some(row))).collect();
             if entries.is_empty() {
                 return Ok(Output::NoEntries(self.returns_last_id.then_some(after)));
             }
             out.array(entries.len());
-            entries.iter().for_each(|row| write_entry(row, &mut out));
+            entries.iter().for_each(|row| write_entry(stream.schemas(), row, &mut out));
             return Ok(Output::Reply(reply));
         };
         let Self { size_max, no_ack, claim_idle_ms, .. } = *self;
@@ -253,6 +258,7 @@ impl StreamQuery<'_> {
             Err(_) => reader.deliver(&stream, ctx, &mut out),
         };
         let events = stream.consumer_events(group, consumer);
+        drop(stream);
         drop(found);
         engine.effects_mut().set_skip_watchers(true);
         let changed = apply_edits_with_events(engine, key, &edits, events, ctx);

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use velodrome_collections::{Row, Rows, View, encode_strings};
+use velodrome_collections::{Row, Rows, View};
 use velodrome_protocol::command::StreamId;
 
+use super::fields::{self, Word};
 use super::groups::{Consumer, ConsumerGroup, PendingEntry};
 use super::{CONSUMER, ENTRY, GROUP, META, Meta, PENDING, Stream, entry, id_of, name, numbers};
-use crate::dump::compact::{Element, Encoding, elements};
+use crate::dump::compact::{LISTPACK_HEADER_LEN, next_word};
 use crate::dump::read::RestoreError::{self, Corrupt};
 use crate::dump::read::{Items, RawString, Reader, Restorer};
 use crate::dump::write::{Listpack, push_number, push_string};
@@ -74,10 +75,8 @@ impl<'a> RdbStream<'a> {
         for (first, node) in self.nodes {
             let (first, node) = (to.string(first)?, to.string(node)?);
             let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Corrupt)?;
-            let strings = || elements(Encoding::Listpack, &node);
-            to.check(strings().count() * size_of::<Element<'_>>())?;
-            let node = strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?;
-            first_entry = first_entry.or(put_entries(first, &node, to)?);
+            let node = Node(node.get(LISTPACK_HEADER_LEN..).ok_or(Corrupt)?);
+            first_entry = first_entry.or(put_entries(first, node, to)?);
         }
         for mut group in self.groups {
             if !self.has_counts {
@@ -157,62 +156,99 @@ fn skip_producers(from: &mut Reader<'_>) -> Option<()> {
 /// Returns the ID of the first one.
 fn put_entries(
     first: StreamId,
-    node: &[Element<'_>],
+    mut node: Node<'_>,
     to: &mut Restorer,
 ) -> Result<Option<StreamId>, RestoreError> {
-    let (mut rest, mut first_entry) = (Node(node), None);
+    let (mut names, mut words, mut encoded, mut first_entry) = Default::default();
     // The counts of live and deleted entries.
-    rest.number()?;
-    rest.number()?;
-    let count = rest.count()?;
-    let fields = rest.strings(count)?;
-    let fields_len: usize = fields.iter().map(|field| field.len()).sum();
-    while !rest.0.is_empty() {
-        let flags = rest.number()?;
-        let ms = first.ms.wrapping_add(rest.number()? as u64);
-        let id = StreamId { ms, seq: first.seq.wrapping_add(rest.number()? as u64) };
-        let shares_fields = flags & SAME_FIELDS != 0;
-        let count = if shares_fields { fields.len() } else { rest.count()?.saturating_mul(2) };
-        let strings = rest.strings(count)?;
+    node.number()?;
+    node.number()?;
+    let count = node.count()?;
+    node.words(count, &mut names, to)?;
+    let master_names = fields::plain(names.iter().copied());
+    let mut master_schema = None;
+    while !node.is_done()? {
+        let flags = node.number()?;
+        let ms = first.ms.wrapping_add(node.number()? as u64);
+        let id = StreamId { ms, seq: first.seq.wrapping_add(node.number()? as u64) };
+        let has_master_names = flags & SAME_FIELDS != 0;
+        let count = if has_master_names { names.len() } else { node.count()?.saturating_mul(2) };
+        node.words(count, &mut words, to)?;
         if flags & DELETED != 0 {
             continue;
         }
-        let encoded = if shares_fields {
-            to.check(fields_len)?;
-            encode_strings(
-                fields.iter().zip(strings).flat_map(|(field, value)| [&**field, &**value]),
-            )
-        } else {
-            encode_strings(strings.iter().map(|text| &**text))
+        let mut find = |names: &[u8]| to.schemas.as_mut()?.find_or_add(names, &mut to.edits);
+        let (schema, step) = match has_master_names {
+            true => (*master_schema.get_or_insert_with(|| find(&master_names)), 1),
+            false => (find(&fields::plain(words.iter().copied().step_by(2))), 2),
         };
+        Vec::clear(&mut encoded);
+        match schema {
+            Some(schema) => fields::shared(
+                schema,
+                words.iter().copied().skip(step - 1).step_by(step),
+                &mut encoded,
+            ),
+            None if has_master_names => {
+                to.check(master_names.len())?;
+                encoded = fields::plain(
+                    names.iter().zip(&words).flat_map(|(name, value)| [*name, *value]),
+                );
+            }
+            None => encoded = fields::plain(words.iter().copied()),
+        }
         to.put(&Row::pair(&entry(id), &encoded))?;
-        first_entry.get_or_insert(id);
+        Option::get_or_insert(&mut first_entry, id);
     }
     Ok(first_entry)
 }
 
 /// The elements of a node that have not been read.
-struct Node<'n, 'a>(&'n [Element<'a>]);
+#[derive(Clone, Copy)]
+struct Node<'a>(&'a [u8]);
 
-impl<'n, 'a> Node<'n, 'a> {
+impl<'a> Node<'a> {
+    fn is_done(self) -> Result<bool, RestoreError> {
+        Ok(*self.0.first().ok_or(Corrupt)? == 0xff)
+    }
+
+    #[inline]
+    fn word(&mut self) -> Result<Word<'a>, RestoreError> {
+        let word;
+        (word, self.0) = next_word(self.0).flatten().ok_or(Corrupt)?;
+        Ok(if let Word::Text(text) = word { Word::of(text) } else { word })
+    }
+
+    #[inline]
     fn number(&mut self) -> Result<i64, RestoreError> {
-        let text = self.0.split_off_first().ok_or(Corrupt)?;
-        std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Corrupt)
+        if let Word::Integer(number) = self.word()? { Ok(number) } else { Err(Corrupt) }
     }
 
     fn count(&mut self) -> Result<usize, RestoreError> {
         usize::try_from(self.number()?).map_err(|_| Corrupt)
     }
 
-    /// Reads `count` strings, and skips the trailing count that serves backward traversal.
-    fn strings(&mut self, count: usize) -> Result<&'n [Element<'a>], RestoreError> {
-        let strings = self.0.split_off(..count).ok_or(Corrupt)?;
-        self.0.split_off_first().map(|_| strings).ok_or(Corrupt)
+    /// Reads `count` words, and skips the trailing count that serves backward traversal.
+    fn words(
+        &mut self,
+        count: usize,
+        words: &mut Vec<Word<'a>>,
+        to: &Restorer,
+    ) -> Result<(), RestoreError> {
+        if count > self.0.len() {
+            return Err(Corrupt);
+        }
+        to.check(count * size_of::<Word<'_>>())?;
+        words.clear();
+        for _ in 0..count {
+            words.push(self.word()?);
+        }
+        self.word().map(drop)
     }
 }
 
 /// Appends a stream in the format of Redis 7.0.
-pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
+pub(crate) fn push<'a>(view: &View<'a>, out: &mut Vec<u8>) {
     let stream = Stream::of(*view);
     let push_id = |id: StreamId, out: &mut Vec<u8>| {
         push_number(id.ms, out);
@@ -224,18 +260,30 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
         let first = id_of(node[0].name);
         push_string(&numbers(&[first.ms, first.seq]), out);
         let mut listpack = Listpack::default();
-        // The master entry: no deleted entries and no shared fields.
-        [node.len() as i64, 0, 0, 0].into_iter().for_each(|number| listpack.number(number));
+        // The master entry: no deleted entries, and the names of the last entry if that has a schema.
+        let split = |row: &Row<'a>| stream.schemas().split(row.value);
+        let master_names = node.last().and_then(split).map_or(&b""[..], |it| it.0);
+        let master_count = Rows::of_strings(master_names).count();
+        [node.len(), 0, master_count].into_iter().for_each(|number| listpack.number(number as i64));
+        Rows::of_strings(master_names).for_each(|name| listpack.string(name.name));
+        listpack.number(0);
         for row in node {
-            let id = id_of(row.name);
-            let strings = Rows::of_strings(row.value);
-            let count = strings.count() as i64;
-            listpack.number(0);
+            let (id, shared) = (id_of(row.name), split(row).filter(|it| it.0 == master_names));
+            listpack.number(if shared.is_some() { SAME_FIELDS } else { 0 });
             listpack.number(id.ms.wrapping_sub(first.ms) as i64);
             listpack.number(id.seq.wrapping_sub(first.seq) as i64);
-            listpack.number(count / 2);
-            strings.for_each(|text| listpack.string(text.name));
-            listpack.number(count + 4);
+            if let Some((_, values)) = shared {
+                values.take(master_count).for_each(|value| match value {
+                    Word::Text(text) => listpack.string(text),
+                    Word::Integer(number) => listpack.number(number),
+                });
+                listpack.number(master_count as i64 + 3);
+            } else {
+                let count = stream.schemas().count(row.value) as i64;
+                listpack.number(count / 2);
+                stream.schemas().for_each(row.value, |text| listpack.string(text));
+                listpack.number(count + 4);
+            }
         }
         push_string(&listpack.finish(), out);
     }

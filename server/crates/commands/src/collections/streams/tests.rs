@@ -132,3 +132,41 @@ fn the_lag_counts_only_entries_that_can_still_be_delivered() {
         assert!(info.ends_with(&expected), "{requests:?}: {info}");
     }
 }
+
+/// The stream of one client shares its field names, but for a while in the middle. That of the other never does.
+#[test]
+fn shared_field_names_change_no_reply_and_save_memory() {
+    let mut clients = [TestClient::new(), TestClient::new()];
+    clients[1].ctx.uses_new_formats = false;
+    let both = |clients: &mut [TestClient; 2], request: &str| {
+        let [shared, plain] = clients.each_mut().map(|it| it.send(request));
+        assert_eq!(shared, plain, "{request}");
+        assert!(!shared.starts_with('-'), "{request}: {shared}");
+    };
+    both(&mut clients, "XGROUP CREATE s g 0 MKSTREAM");
+    for at in 1..=3000_i64 {
+        clients[0].ctx.uses_new_formats = !(1500..1600).contains(&at);
+        let shape = if at % 20 == 0 { at / 20 } else { 0 };
+        let trim = ["", "MAXLEN 2000", "MAXLEN = 2000 DELREF"][at as usize % 3];
+        let fields = format!("temperature_{shape} {} relative_humidity 0{at} 7 ok", at * (at - 99));
+        both(&mut clients, &format!("XADD s {trim} {at}-1 {fields}"));
+        if at % 100 == 0 {
+            both(&mut clients, "XREADGROUP GROUP g c COUNT 40 STREAMS s >");
+        }
+    }
+    let requests = [
+        "XRANGE s - +",
+        "XREVRANGE s + - COUNT 9",
+        "XREAD COUNT 50 STREAMS s 1490",
+        "XPENDING s g - + 9999",
+    ];
+    requests.into_iter().for_each(|request| both(&mut clients, request));
+    let [shared, plain] = clients.each_mut().map(|it| {
+        let key = crate::hash_key(&it.engine, 0, b"s");
+        it.engine.peek(&key, 0).expect("it exists").value.len()
+    });
+    assert!(shared < plain * 3 / 4, "{shared} and {plain} bytes");
+    both(&mut clients, "XTRIM s MAXLEN 0");
+    both(&mut clients, "XADD s MAXLEN 1 9999-1 temperature_0 1 relative_humidity 2 7 3");
+    both(&mut clients, "XRANGE s - +");
+}

@@ -15,6 +15,7 @@ use super::number::Number;
 use super::path::position;
 use super::string::unquote;
 use crate::Failure;
+use crate::memos::ArraySpan;
 
 #[derive(Debug)]
 pub(super) enum Change {
@@ -166,6 +167,11 @@ impl Change {
             Self::Insert { index, ref elements, count } => {
                 elements.check_depth(node.depth())?;
                 let len = insert(node, index, &elements.text, edits, meter).await?;
+                if let Some(array) = &mut edits.array {
+                    // They lose their brackets, and may need a comma.
+                    array.end += elements.text.len() - 2 + usize::from(len > 0);
+                    array.len += count;
+                }
                 Ok(Report::Len(len + count))
             }
             Self::Pop { index } => pop(node, index, edits, meter).await,
@@ -190,6 +196,13 @@ impl Change {
     }
 }
 
+async fn span_of(array: Node<'_>, edits: &Edits, meter: &mut Meter) -> Result<ArraySpan, Failure> {
+    Ok(match edits.array {
+        Some(known) => known,
+        None => array.span(meter).await?,
+    })
+}
+
 /// Inserts the elements of a non-empty array. Returns the length that `array` had.
 async fn insert(
     array: Node<'_>,
@@ -198,7 +211,7 @@ async fn insert(
     edits: &mut Edits,
     meter: &mut Meter,
 ) -> Result<usize, Failure> {
-    let (len, end) = array.count(meter).await?;
+    let ArraySpan { len, end, .. } = span_of(array, edits, meter).await?;
     let elements = &elements[1..elements.len() - 1];
     let next = match index {
         Some(index) if index.unsigned_abs() > len as u64 => {
@@ -221,11 +234,17 @@ async fn pop(
     edits: &mut Edits,
     meter: &mut Meter,
 ) -> Result<Report, Failure> {
-    let (len, _) = array.count(meter).await?;
-    let at = position(index, len).min(len.saturating_sub(1));
-    let Some(element) = array.children().nth(at, meter).await? else { return Ok(Report::Nothing) };
-    let (range, mut removed) = (element.range(meter).await?, Vec::new());
+    let ArraySpan { len, end, .. } = span_of(array, edits, meter).await?;
+    let range = match position(index, len) {
+        _ if len == 0 => return Ok(Report::Nothing),
+        at if at >= len - 1 => array.last_start(end, meter).await?..end,
+        at => array.children().nth(at, meter).await?.expect("it was counted").range(meter).await?,
+    };
+    let mut removed = Vec::new();
     meter.copy(&array.text()[range.clone()], &mut removed).await;
+    if let Some(array) = &mut edits.array {
+        (array.end, array.len) = (end - range.len() - usize::from(len > 1), len - 1);
+    }
     edits.remove_children(array.text(), range);
     Ok(Report::Removed(removed))
 }

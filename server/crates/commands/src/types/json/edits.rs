@@ -8,6 +8,7 @@ use velodrome_engine::Splices;
 use super::meter::Meter;
 use super::node::Node;
 use crate::limits::PACKED_STEP_BYTES;
+use crate::memos::{ArraySpan, Memo};
 use crate::types::{Outcome, Request};
 use crate::{Budget, Failure, TOO_LONG};
 
@@ -18,12 +19,14 @@ pub(super) struct Edits {
     grown: usize,
     value_len_max: usize,
     budget: Budget,
+    /// The array that changes, if it is the only match and has been counted: before the change, and then after it.
+    pub(super) array: Option<ArraySpan>,
 }
 
 impl Edits {
     pub(super) fn new(request: &Request<'_>) -> Self {
         let Request { value_len_max, budget, .. } = *request;
-        Self { splices: Splices::default(), grown: 0, value_len_max, budget }
+        Self { splices: Splices::default(), grown: 0, value_len_max, budget, array: None }
     }
 
     /// Makes room for so many changes of about `len` bytes, so that their buffer need not move.
@@ -92,7 +95,11 @@ impl Edits {
     }
 
     pub(super) fn into_outcome(self) -> Outcome {
-        if self.splices.is_empty() { Outcome::Unchanged } else { Outcome::Splice(self.splices) }
+        match self.array {
+            _ if self.splices.is_empty() => Outcome::Unchanged,
+            Some(array) => Outcome::SpliceWithMemo(self.splices, Memo::Array(array)),
+            None => Outcome::Splice(self.splices),
+        }
     }
 }
 

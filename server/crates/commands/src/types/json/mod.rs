@@ -28,7 +28,7 @@ mod query;
 mod rdb;
 pub(super) mod reader;
 mod set;
-mod string;
+pub(super) mod string;
 #[cfg(test)]
 mod tests;
 mod update;

@@ -7,6 +7,7 @@ use velodrome_collections::steps::sort_by;
 use super::meter::{Meter, TooMuchWork};
 use super::string::{flat_len, plain_len};
 use crate::Failure;
+use crate::memos::ArraySpan;
 
 /// Skipping a bracket, an escape or the end of a string.
 const MARK_NS: usize = 16;
@@ -104,6 +105,36 @@ impl<'a> Node<'a> {
             count += 1;
         }
         Ok((count, children.at))
+    }
+
+    /// The same for a memo.
+    pub(super) async fn span(self, meter: &mut Meter) -> Result<ArraySpan, TooMuchWork> {
+        self.count(meter).await.map(|(len, end)| ArraySpan { start: self.start, end, len })
+    }
+
+    /// Where the last element of a non-empty array starts, found from the array's `end`.
+    pub(super) async fn last_start(
+        self,
+        end: usize,
+        meter: &mut Meter,
+    ) -> Result<usize, TooMuchWork> {
+        let (mut at, mut depth, mut is_in_string) = (end, 0, false);
+        loop {
+            at -= 1;
+            let backslashes =
+                || self.text[..at].iter().rev().take_while(|it| **it == b'\\').count();
+            match self.text[at] {
+                b'"' if backslashes().is_multiple_of(2) => is_in_string = !is_in_string,
+                _ if is_in_string => {}
+                b'[' | b',' if depth == 0 => return Ok(at + 1),
+                b'[' | b'{' => depth -= 1,
+                b']' | b'}' => depth += 1,
+                _ => {}
+            }
+            if (end - at).is_multiple_of(SKIPPED_BYTES_MAX / MARK_NS) {
+                meter.advance(2 * SKIPPED_BYTES_MAX / MARK_NS).await?;
+            }
+        }
     }
 
     /// The member with this canonical name.

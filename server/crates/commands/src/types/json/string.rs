@@ -21,7 +21,8 @@ const ONES: u64 = u64::MAX / 0xff;
 /// How many bytes precede the first `"`, `\` or control character. It searches eight bytes at a time,
 /// because runs are mostly too short to pay for a call to `memchr`.
 #[inline]
-pub(super) fn plain_len(bytes: &[u8]) -> usize {
+#[must_use]
+pub fn plain_len(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);

@@ -14,6 +14,7 @@ use super::path::Path;
 use super::query::write_number;
 use super::{NO_KEY, NOT_A_STRING, NOT_AN_ARRAY, integer, path_or_root, wrong_arity};
 use crate::Failure;
+use crate::memos::Memo;
 use crate::types::{Outcome, Request};
 
 pub(super) async fn run(
@@ -39,6 +40,14 @@ pub(super) async fn run(
     let document = request.value.ok_or(NO_KEY)?;
     let matches = Path::parse(path)?.select(document, meter).await?;
     let mut edits = Edits::new(request);
+    if let (&[array], Ok(Change::Insert { .. } | Change::Pop { .. })) = (&matches[..], &change)
+        && array.kind() == Kind::Array
+    {
+        edits.array = Some(match request.memo {
+            Some(Memo::Array(known)) if known.start == array.start() => known,
+            _ => array.span(meter).await?,
+        });
+    }
     let reports = match change {
         Ok(change) => change.apply_to_all(&matches, Some(kind), &mut edits, meter).await?,
         Err(failure) if matches.iter().any(|node| node.kind() == kind) => return Err(failure),

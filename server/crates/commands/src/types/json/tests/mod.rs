@@ -72,6 +72,7 @@ impl Key {
             panic!("{} is no valid request", bytes.escape_ascii());
         };
         let request = Request {
+            memo: None,
             name: command.name,
             args: command.args,
             value: self.value.as_deref(),
@@ -99,7 +100,9 @@ impl Key {
                 out.bulk_str(&[before, self.text(), after].concat())
             }
             Ok(Outcome::Store(value)) => self.value = Some(value),
-            Ok(Outcome::Splice(it)) => it.as_list().apply(self.value.as_mut().expect("a document")),
+            Ok(Outcome::Splice(it) | Outcome::SpliceWithMemo(it, _)) => {
+                it.as_list().apply(self.value.as_mut().expect("a document"))
+            }
             Ok(Outcome::Delete) => self.value = None,
         }
         String::from_utf8_lossy(&reply).trim_end_matches("\r\n").replace("\r\n", " ")
@@ -113,4 +116,49 @@ fn for_each_seed(count: u64, test: impl Fn(&mut SmallRng)) {
         let run = std::panic::AssertUnwindSafe(|| test(&mut SmallRng::seed_from_u64(seed)));
         assert!(std::panic::catch_unwind(run).is_ok(), "VELODROME_SEED={seed} replays this");
     }
+}
+
+/// One client keeps its memos, and the other has none, because each command follows a change of the TTL.
+#[test]
+fn memos_about_arrays_change_no_result() {
+    use rand::seq::IndexedRandom;
+
+    let values =
+        ["1", "[]", r#"[[1],{"a":"]"}]"#, r#""\\""#, r#""a\",[\\\"""#, r#"{"b":[",","}"]}"#];
+    for_each_seed(20, |rng| {
+        let mut clients = [(); 2].map(|()| crate::test_client::TestClient::new());
+        let mut send = |words: &[&str]| {
+            clients[1].send("EXPIRE k 100");
+            let mut request = velodrome_protocol::resp::ArgumentBuffer::default();
+            request.push(words.iter().map(|it| it.as_bytes()));
+            let mut replies = [Vec::new(), Vec::new()];
+            clients
+                .iter_mut()
+                .zip(&mut replies)
+                .for_each(|(it, reply)| it.execute(request.all(), reply));
+            assert_eq!(replies[0], replies[1], "{words:?}");
+            String::from_utf8_lossy(&replies[0]).into_owned()
+        };
+        send(&["JSON.SET", "k", "$", r#"{"a":[],"b":[0]}"#]);
+        for _ in 0..100 {
+            let (path, value) =
+                (*["$.a", "$.a", "$.b", "$.*"].choose(rng).unwrap(), *values.choose(rng).unwrap());
+            let requests: [&[&str]; 5] = [
+                &["JSON.ARRAPPEND", "k", path, value],
+                &["JSON.ARRAPPEND", "k", path, value, "2"],
+                &["JSON.ARRINSERT", "k", path, "0", value],
+                &["JSON.ARRPOP", "k", path],
+                &["JSON.ARRPOP", "k", path, "0"],
+            ];
+            send(requests.choose(rng).unwrap());
+        }
+        for value in values {
+            send(&["JSON.ARRAPPEND", "k", ".a", value]);
+            assert_eq!(
+                send(&["JSON.ARRPOP", "k", ".a"]),
+                format!("${}\r\n{value}\r\n", value.len())
+            );
+        }
+        send(&["JSON.GET", "k"]);
+    });
 }
