@@ -10,45 +10,54 @@ use std::time::Instant;
 use clap::{Args, ValueEnum};
 use hashbrown::{HashMap, HashSet};
 use velodrome_commands::file::{Dialect, RdbWriter};
-use velodrome_protocol::resp::{Value, encode_command};
 
 use super::backup::location::{STANDARD_STREAM, require_local, scheme_of};
+use super::cutover::CutoverOptions;
 use super::destination::{Destination, PartialFile, standard_output};
 use super::failover::retrying;
 use super::incompatible::Incompatible;
+use super::items::{Item, ItemReader, UNREADABLE_PAYLOAD};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
+use super::live_export;
 use super::point_in_time::PointInTime;
 use super::progress::Progress;
+use super::server::Url;
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError};
 use crate::table::number;
 use crate::{Failure, unusable, usage_error};
 
-/// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
-const PIPELINE_KEYS_MAX: usize = 2048;
-const PIPELINE_BYTES: usize = 16 << 20;
-/// All requests are sent before a reply is read, so they must fit into the socket's buffers.
-const PIPELINE_NAMES_BYTES: usize = 64 << 10;
 /// Enough keys that some belong to another node.
 const PROBE_KEYS: usize = 32;
-const UNREADABLE_PAYLOAD: &str = "the node has returned a value in an unknown format";
 /// An auxiliary field at the end of a file whose keys are all from one moment.
 pub(super) const POINT_IN_TIME_FIELD: &[u8] = b"velodrome-point-in-time";
 /// The code of the failure of [`Mode::PointInTime`]. It is no exit code: the caller tries again.
 pub(super) const ABORTED: u8 = u8::MAX;
 
-/// Write the keys and functions of a node or a whole cluster to an RDB file
+const URL_VAR: &str = "VELODROME_EXPORT_URL";
+
+/// Copy the keys and functions of a node or a whole cluster to an RDB file, or to a running Redis or Valkey
 #[derive(Args)]
 pub(super) struct Export {
-    /// The file to write, such as dump.rdb, or - for standard output
-    file: PathBuf,
+    /// The file to write, such as dump.rdb, - for standard output, or redis://[[USER]:PASSWORD@]HOST[:PORT]
+    /// [default: the variable VELODROME_EXPORT_URL, which keeps a password off the command line]
+    #[arg(value_name = "FILE|URL")]
+    to: Option<PathBuf>,
     /// The server that will load the file
     #[arg(long = "for", value_name = "SERVER", default_value = "redis7")]
     reader: Reader,
-    /// Leave out keys that need a module, and function libraries that the server cannot run
+    /// Leave out what the server cannot hold, such as keys that need a module
     #[arg(long)]
-    skip_incompatible: bool,
+    pub(super) skip_incompatible: bool,
+    /// Keep copying changed keys to the running server until interrupted
+    #[arg(long)]
+    pub(super) follow: bool,
     #[command(flatten)]
-    node: NodeOptions,
+    pub(super) cutover: CutoverOptions,
+    /// Delete all keys of the running server first. Without this, it must be empty
+    #[arg(long)]
+    pub(super) replace: bool,
+    #[command(flatten)]
+    pub(super) node: NodeOptions,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -90,13 +99,24 @@ pub(super) struct Written {
 }
 
 pub(super) fn execute(export: &Export) -> Result<String, Failure> {
-    if let Some(scheme) = scheme_of(&export.file) {
+    let file = &export.to.clone().or_else(|| std::env::var_os(URL_VAR).map(PathBuf::from));
+    let file = file
+        .as_ref()
+        .ok_or_else(|| usage_error(format!("specify a file or a URL, or set {URL_VAR}")))?;
+    let url = file.to_str().and_then(|it| Url::parse(it.trim()));
+    if let Some(url) = url.filter(|it| it.is_redis && it.database.is_none()) {
+        return live_export::execute(&url, export);
+    } else if let Some(scheme) = scheme_of(file) {
         return Err(usage_error(format!(
-            "an export cannot be written to {scheme}: specify a file, or - for standard output. \
-             velodrome cluster backup writes to S3"
+            "an export cannot be written to {scheme}: specify a file, - for standard output, or \
+             redis://HOST:PORT without a database. velodrome cluster backup writes to S3"
         )));
+    } else if export.follow || export.replace {
+        return Err(usage_error(
+            "--follow and --replace need a running server: use redis://HOST:PORT",
+        ));
     }
-    require_local(&export.file)?;
+    require_local(file)?;
     let dialect = match export.reader {
         Reader::Redis7 => Dialect::Redis7,
         Reader::Redis8 => Dialect::Redis8,
@@ -106,11 +126,11 @@ pub(super) fn execute(export: &Export) -> Result<String, Failure> {
         (RdbWriter::new(dialect), Incompatible::new(dialect, export.skip_incompatible));
     let (mut connection, started) = (export.node.open()?, Instant::now());
     require_whole_keyspace(&mut connection)?;
-    let is_stream = export.file.as_os_str() == STANDARD_STREAM;
-    let name = if is_stream { "standard output".into() } else { export.file.display().to_string() };
+    let is_stream = file.as_os_str() == STANDARD_STREAM;
+    let name = if is_stream { "standard output".into() } else { file.display().to_string() };
     let mut out: Box<dyn Destination> = match is_stream {
         true => Box::new(standard_output().map_err(unusable(&name))?),
-        false => Box::new(PartialFile::create(&export.file).map_err(unusable(&name))?),
+        false => Box::new(PartialFile::create(file).map_err(unusable(&name))?),
     };
     let written = write(
         &mut connection,
@@ -159,7 +179,7 @@ pub(super) fn write(
         point_in_time: None,
         timing: Timing::Fuzzy,
         file: KeyWriter::new(rdb, incompatible),
-        largest_bytes: PIPELINE_BYTES / 16,
+        items: ItemReader::new(),
     };
     let copied = exporter.copy_all((&mut *out, name), shows_progress);
     exporter.end_point_in_time();
@@ -218,8 +238,7 @@ struct Exporter<'a> {
     point_in_time: Option<PointInTime>,
     timing: Timing,
     file: KeyWriter<'a>,
-    /// The size of recent large values.
-    largest_bytes: usize,
+    items: ItemReader,
 }
 
 impl Exporter<'_> {
@@ -269,18 +288,11 @@ impl Exporter<'_> {
         loop {
             let (next, mut names) = retrying(|| scan(self.connection, &cursor, "*"))?;
             loop {
-                let count =
-                    (PIPELINE_BYTES / self.largest_bytes.max(1)).clamp(1, PIPELINE_KEYS_MAX);
-                let fits = |left: &mut usize, name: &Vec<u8>| {
-                    left.checked_sub(name.len()).map(|it| *left = it)
-                };
-                let count =
-                    names.iter().rev().take(count).scan(PIPELINE_NAMES_BYTES, fits).count().max(1);
-                let items = self.read_keys(names.split_off(names.len().saturating_sub(count)))?;
+                let items = self.items.read_some(self.connection, &mut names)?;
                 // If one of them was changed before it was read, this has its earlier value.
                 self.copy_changes()?;
-                for (name, item) in items {
-                    self.file.add(database, &name, Some(&item)).ok_or(UNREADABLE_PAYLOAD)?;
+                for (name, item) in items.iter().filter(|(_, item)| item.is_some()) {
+                    self.file.add(database, name, item.as_ref()).ok_or(UNREADABLE_PAYLOAD)?;
                 }
                 emit(&mut self.file)?;
                 if names.is_empty() {
@@ -292,43 +304,6 @@ impl Exporter<'_> {
             }
             cursor = next;
         }
-    }
-
-    /// Reads the keys that still exist.
-    fn read_keys(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<(Vec<u8>, Item)>, Failure> {
-        self.largest_bytes /= 2;
-        let (mut items, mut failed) = (Vec::new(), Vec::new());
-        self.request(&names)?;
-        for name in names {
-            match self.receive() {
-                Err(RequestError::Rejected(_)) => failed.push(name),
-                item => items.extend(item?.map(|item| (name, item))),
-            }
-        }
-        for name in failed {
-            let item = retrying(|| {
-                self.request(std::slice::from_ref(&name)).and_then(|()| self.receive())
-            });
-            let item = item.map_err(|error| {
-                let Failure { code, text } = error.into();
-                Failure::new(code, format!("cannot read the key {}: {text}", name.escape_ascii()))
-            })?;
-            items.extend(item.map(|item| (name, item)));
-        }
-        Ok(items)
-    }
-
-    fn request(&mut self, names: &[Vec<u8>]) -> Result<(), RequestError> {
-        let mut requests = Vec::new();
-        names.iter().for_each(|name| encode_command(&mut requests, &[b"DUMPITEM", name]));
-        self.connection.send(&requests)
-    }
-
-    fn receive(&mut self) -> Result<Option<Item>, RequestError> {
-        let item = self.connection.receive(Item::parse)?;
-        let len = item.as_ref().map_or(0, |item| item.payload.len());
-        self.largest_bytes = self.largest_bytes.max(len);
-        Ok(item)
     }
 
     /// Writes the keys that have changed so far, as they were at the beginning.
@@ -360,28 +335,6 @@ impl Exporter<'_> {
         if let Some(point_in_time) = self.point_in_time.take() {
             point_in_time.end(self.connection);
         }
-    }
-}
-
-/// A reply to DUMPITEM.
-struct Item {
-    payload: Vec<u8>,
-    expires_at_ms: Option<u64>,
-    client_flags: u32,
-}
-
-impl Item {
-    /// The inner `None` is a key that does not exist.
-    fn parse(reply: &Value<'_>) -> Option<Option<Self>> {
-        let [Value::Bulk(payload), expiry, client_flags] = reply.items() else {
-            return (*reply == Value::Null).then_some(None);
-        };
-        let client_flags = u32::try_from(client_flags.as_count()?).ok()?;
-        Some(Some(Self {
-            payload: payload.to_vec(),
-            expires_at_ms: expiry.as_count(),
-            client_flags,
-        }))
     }
 }
 

@@ -9,15 +9,15 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use clap::Args;
-use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
-use velodrome_config::Address;
 
+use super::cutover::CutoverOptions;
 use super::files;
 use super::follow::follow;
 use super::memcached::Memcached;
 use super::progress::Progress;
 use super::redis::{Position, Redis};
+use super::server::Url;
 use super::sink::Sink;
 use super::target::Target;
 use super::verify::Verifier;
@@ -32,7 +32,7 @@ Examples:
   VELODROME_IMPORT_URL=redis://:password@10.0.0.5 velodrome data import
   velodrome data import redis://10.0.0.5/0 --pattern 'session:*' --rate 20000
   velodrome data import redis://10.0.0.5 --resume import.json
-  velodrome data import redis://10.0.0.5 --follow
+  velodrome data import redis://10.0.0.5 --follow --cutover
   velodrome data import memcached://10.0.0.6:11211 --keep
   velodrome data import /var/lib/redis/dump.rdb
   velodrome data import /var/lib/redis/appendonlydir
@@ -49,7 +49,7 @@ written on both sides.";
 #[command(after_help = AFTER_HELP)]
 pub(super) struct Import {
     /// redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], memcached://HOST[:PORT], or the path of a
-    /// dump.rdb, an append-only file, or a directory with them; rediss:// needs --cacert
+    /// dump.rdb, an append-only file, or a directory with them; rediss:// needs --cacert. HOST may be a Sentinel; if it has several masters, end the URL with #NAME
     /// [default: the variable VELODROME_IMPORT_URL, which keeps a password off the command line]
     #[arg(value_name = "URL|FILE")]
     from: Option<String>,
@@ -66,6 +66,8 @@ pub(super) struct Import {
     /// written on the node stay as they are
     #[arg(long, conflicts_with_all = ["pattern", "rate", "keep", "resume"])]
     follow: bool,
+    #[command(flatten)]
+    cutover: CutoverOptions,
     /// Checkpoint progress in this file, and resume from it if it exists. Redis only; a restart of the
     /// source invalidates the checkpoint, because it changes the SCAN order
     #[arg(long, value_name = "FILE")]
@@ -96,17 +98,6 @@ pub(super) trait Source {
     }
 }
 
-/// A parsed source URL.
-#[derive(Debug, PartialEq)]
-pub(super) struct Url {
-    pub(super) is_redis: bool,
-    pub(super) is_encrypted: bool,
-    pub(super) user: String,
-    pub(super) password: String,
-    pub(super) address: Address,
-    pub(super) database: Option<u64>,
-}
-
 /// The contents of the `--resume` file.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Checkpoint {
@@ -126,7 +117,9 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     let url = Url::parse(from.trim());
     if import.follow {
         return match &url {
-            Some(url) if url.is_redis && url.database.is_none() => follow(url, &import.node),
+            Some(url) if url.is_redis && url.database.is_none() => {
+                follow(url, &import.node, &import.cutover)
+            }
             _ => Err(usage_error(
                 "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT",
             )),
@@ -195,24 +188,6 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     target.finish(progress.started.elapsed())
 }
 
-impl Url {
-    fn parse(text: &str) -> Option<Self> {
-        let (scheme, rest) = text.split_once("://")?;
-        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let (login, host) = host.rsplit_once('@').unwrap_or(("", host));
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let decoded = |text| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
-        let database = if path.is_empty() { None } else { Some(path.parse().ok()?) };
-        let is_redis = match scheme {
-            "redis" | "rediss" => true,
-            "memcached" if login.is_empty() && path.is_empty() => false,
-            _ => return None,
-        };
-        let (user, password, address) = (decoded(user)?, decoded(password)?, Address::parse(host)?);
-        Some(Self { is_redis, is_encrypted: scheme == "rediss", user, password, address, database })
-    }
-}
-
 impl Checkpoint {
     fn of(import: &Import, url: &Url, position: &Position) -> Self {
         let (from, database) = (url.address.to_string(), url.database);
@@ -244,34 +219,5 @@ impl Checkpoint {
         written
             .and_then(|()| fs::rename(&temp_path, path))
             .map_err(|error| format!("{}: {error}", path.display()).into())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn source_urls_are_parsed() {
-        let url = Url::parse("redis://me:p%40ss@cache.example:7000/3").unwrap();
-        assert_eq!((url.user.as_str(), url.password.as_str()), ("me", "p@ss"));
-        assert_eq!(
-            (url.address.to_string().as_str(), url.database),
-            ("cache.example:7000", Some(3))
-        );
-        let url = Url::parse("redis://:secret@[::1]").unwrap();
-        assert_eq!((url.user.as_str(), url.password.as_str(), url.database), ("", "secret", None));
-        assert!(Url::parse("rediss://10.0.0.1").unwrap().is_encrypted);
-        assert!(!Url::parse("memcached://10.0.0.1").unwrap().is_redis);
-        for wrong in [
-            "10.0.0.1:6379",
-            "http://a",
-            "redis://",
-            "redis://a/b",
-            "memcached://a/1",
-            "redis://a:x",
-        ] {
-            assert_eq!(Url::parse(wrong), None, "{wrong}");
-        }
     }
 }

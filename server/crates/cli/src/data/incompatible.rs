@@ -50,14 +50,20 @@ impl Incompatible {
 
     /// Empty if there are none.
     pub(super) fn warning(&self) -> String {
-        let mut text = String::from(match self.is_skipped {
+        let heading = match self.is_skipped {
             _ if self.kinds.is_empty() => "",
             true => "Left out:\n",
             false => {
                 "Warning: a server that cannot load one of these refuses the whole file. \
                  --skip-incompatible leaves them out.\n"
             }
-        });
+        };
+        format!("{heading}{}", self.list())
+    }
+
+    /// A line for each kind.
+    pub(super) fn list(&self) -> String {
+        let mut text = String::new();
         for (kind, Found { count, names }) in &self.kinds {
             let more = if *count > names.len() as u64 { ", …" } else { "" };
             text += &format!("  {kind} ({}): {}{more}\n", number(*count), names.join(", "));
@@ -65,7 +71,7 @@ impl Incompatible {
         text
     }
 
-    fn admit(&mut self, kind: String, name: String) -> bool {
+    pub(super) fn admit(&mut self, kind: String, name: String) -> bool {
         let found = self.kinds.entry(kind).or_default();
         found.count += 1;
         if found.names.len() < NAMES_MAX {

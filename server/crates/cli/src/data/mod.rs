@@ -1,6 +1,7 @@
 //! `velodrome data`: imports, exports and backs up data, and inspects or repairs a data directory offline.
 
 pub(crate) mod backup;
+mod cutover;
 mod destination;
 mod directory;
 mod export;
@@ -11,13 +12,16 @@ mod import;
 pub(crate) mod in_process;
 mod incompatible;
 mod indexes;
+mod items;
 mod keyspace;
+mod live_export;
 mod memcached;
 mod point_in_time;
 mod progress;
 mod rdb;
 mod redis;
 mod replication;
+mod server;
 mod sink;
 mod target;
 mod verify;

@@ -55,9 +55,13 @@ impl PointInTime {
         Ok(())
     }
 
-    /// If this fails, the shards end the export when it has been idle.
-    pub(super) fn end(self, connection: &mut Connection) {
+    /// Ends it while another goes on. If this fails, the shards end it when it has been idle.
+    pub(super) fn release(self, connection: &mut Connection) {
         let _ = connection.call(&["EXPORT", "END", &self.id]);
+    }
+
+    pub(super) fn end(self, connection: &mut Connection) {
+        self.release(connection);
         let _ = connection.call(&["CLIENT", "CONSISTENCY", "DEFAULT"]);
     }
 }

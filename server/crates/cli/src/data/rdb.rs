@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{Cursor, Read};
 use std::path::Path;
 
-use velodrome_commands::file::{Checksum, HEADER_LEN, MAGICS, RdbRecord, parse_record};
+use velodrome_commands::file::{
+    Checksum, HEADER_LEN, MAGICS, RdbRecord, later_version, parse_record,
+};
 use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::glob;
 
@@ -16,6 +18,8 @@ use crate::{Failure, unreadable, usage_error};
 const READ_BYTES: usize = 4 << 20;
 /// Keys between progress and rate-limit checks.
 const PAGE_KEYS: usize = 500;
+/// The start of a file that Valkey 9.2 has compressed.
+const COMPRESSED_MAGIC: &[u8] = b"VCS";
 /// Files of earlier versions end without a checksum.
 const FIRST_HEADER_WITH_CHECKSUM: &[u8] = b"REDIS0005";
 
@@ -31,6 +35,8 @@ pub(super) struct Rdb<'a> {
     buffer_offset: u64,
     checksum: Checksum,
     has_checksum: bool,
+    /// The version of the file, if it may have records that this release does not know.
+    later_version: Option<u16>,
     /// The size of the first database, according to the file's resize hint.
     keys: u64,
     loader: RecordLoader,
@@ -57,16 +63,24 @@ impl<'a> Rdb<'a> {
             buffer_offset: 0,
             checksum: Checksum::default(),
             has_checksum: true,
+            later_version: None,
             keys: 0,
             loader: RecordLoader::default(),
         };
         rdb.read_more()?;
         let has_magic = MAGICS.iter().any(|start| rdb.buffer.starts_with(start));
         if !has_magic || rdb.buffer.len() < HEADER_LEN {
-            let text = "is neither an RDB file nor an append-only file";
+            let text = match rdb.buffer.starts_with(COMPRESSED_MAGIC) {
+                true => {
+                    "is compressed as a whole, which this release cannot read: import from the running \
+                         server, or save the file again after CONFIG SET rdbcompression yes"
+                }
+                false => "is neither an RDB file nor an append-only file",
+            };
             return Err(usage_error(format!("{} {text}", rdb.name)));
         }
         rdb.at = HEADER_LEN;
+        rdb.later_version = later_version(&rdb.buffer[..HEADER_LEN]);
         rdb.has_checksum = rdb.buffer[..HEADER_LEN] >= *FIRST_HEADER_WITH_CHECKSUM;
         let mut rest = &rdb.buffer[HEADER_LEN..];
         while let Some((record, len)) = parse_record(rest) {
@@ -102,8 +116,14 @@ impl<'a> Rdb<'a> {
                 if self.read_more()? {
                     continue;
                 }
-                let what = "is cut off or corrupt, or was written by a newer version,";
-                return Err(self.damaged(what));
+                return Err(match self.later_version {
+                    Some(version) => usage_error(format!(
+                        "{} has RDB version {version}, which is too new for this release: import from the \
+                         running server, without --follow",
+                        self.name
+                    )),
+                    None => self.damaged("is cut off or corrupt"),
+                });
             };
             self.at += len;
             if matches!(record, RdbRecord::End) {

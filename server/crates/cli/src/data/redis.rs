@@ -3,18 +3,17 @@
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use velodrome_commands::file::{object_of, split_payload};
+use velodrome_commands::file::{expiring_hash, is_readable, object_of, split_payload};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use super::import::{Source, Url};
+use super::import::Source;
 use super::indexes::Index;
 use super::keyspace::{libraries, scan};
+use super::server::{self, Url};
 use super::sink::Sink;
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, TlsOptions, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, TlsOptions, strings_of, text_of};
 use crate::{Failure, usage_error};
-
-const PORT: u16 = 6379;
 
 /// A resumable scan position: the remaining databases, the current one first, and the SCAN cursor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -165,12 +164,20 @@ impl Redis {
             encode_command(&mut requests, &elements);
         }
         self.connection.send(&requests).map_err(source_error)?;
-        let now_ms = wall_ms();
+        let (now_ms, mut unreadable) = (wall_ms(), Vec::new());
         for (key, _) in collections {
             let expires_at_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
             let copied = self.connection.receive(|reply| match reply {
                 Value::Bulk(payload) => {
-                    Some(target.object(&key.name, split_payload(payload)?, expires_at_ms))
+                    match split_payload(payload).filter(|(kind, object)| is_readable(*kind, object))
+                    {
+                        Some(value) => return Some(target.object(&key.name, value, expires_at_ms)),
+                        None if key.kind == "hash" => unreadable.push((key, expires_at_ms)),
+                        None => {
+                            target.skip(format!("its {} has an encoding that is too new", key.kind))
+                        }
+                    }
+                    Some(Ok(()))
                 }
                 Value::Array(elements) if !elements.is_empty() => {
                     let elements: Vec<&[u8]> =
@@ -184,7 +191,30 @@ impl Redis {
             });
             copied.map_err(source_error)??;
         }
+        for (key, expires_at_ms) in unreadable {
+            if let Some((kind, object)) = self.read_hash(&key.name).map_err(source_error)? {
+                target.object(&key.name, (kind, &object), expires_at_ms)?;
+            }
+        }
         Ok(())
+    }
+
+    /// Reads a hash with ordinary commands, as an RDB value.
+    fn read_hash(&mut self, name: &[u8]) -> Result<Option<(u8, Vec<u8>)>, RequestError> {
+        let words = self.connection.call_with(&[b"HGETALL", name], strings_of)?;
+        if words.is_empty() {
+            return Ok(None);
+        }
+        let count = (words.len() / 2).to_string();
+        let mut request = vec![b"HPEXPIRETIME", name, b"FIELDS", count.as_bytes()];
+        request.extend(words.iter().step_by(2).map(Vec::as_slice));
+        self.connection.call_with(&request, |times| {
+            let fields = words.chunks_exact(2).zip(times.items());
+            let fields = fields.filter(|(_, time)| **time != Value::Integer(-2));
+            let fields: Vec<_> =
+                fields.map(|(it, time)| (&it[0][..], &it[1][..], time.as_count())).collect();
+            Some((!fields.is_empty()).then(|| expiring_hash(&fields)))
+        })
     }
 }
 
@@ -221,17 +251,8 @@ impl Source for Redis {
     }
 }
 
-/// Connects and authenticates.
 pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure> {
-    let address = url.address.with_port(PORT);
-    let mut connection =
-        Connection::open(&address, url.is_encrypted.then_some(tls)).map_err(source_error)?;
-    if !url.password.is_empty() {
-        let args = ["AUTH", &url.user, &url.password];
-        let args = args.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>();
-        connection.call(&args).map_err(source_error)?;
-    }
-    Ok(connection)
+    server::connect(url, tls, source_error)
 }
 
 pub(super) fn copy_indexes(source: &mut Connection, target: &mut dyn Sink) -> Result<(), Failure> {
@@ -239,7 +260,7 @@ pub(super) fn copy_indexes(source: &mut Connection, target: &mut dyn Sink) -> Re
 }
 
 /// Returns the non-empty databases with their key counts.
-fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
+pub(super) fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
     let info = connection.call(&["INFO", "keyspace"]).map_err(source_error)?;
     let database = |line: &str| {
         let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;

@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::table::number;
 
 /// Expiry times may differ by this much, because of the clocks and of memcached's whole seconds.
-const EXPIRY_TOLERANCE_MS: u64 = 2_000;
+pub(super) const EXPIRY_TOLERANCE_MS: u64 = 2_000;
 /// Keys in one pipeline: few, because the replies contain their values.
 const PIPELINE_KEYS_MAX: usize = 64;
 /// Keys that the report names for each kind of difference.

@@ -5,7 +5,7 @@ use velodrome_protocol::resp::parse_f64;
 
 use super::CHECKSUM;
 use super::compact::int_le;
-use super::module::{MODULE, ModuleValue};
+use super::module::{MODULE, ModuleValue, skip_fields};
 use super::read::{Object, Reader};
 use super::write::{push_number, push_string};
 use crate::Budget;
@@ -15,11 +15,16 @@ pub use super::file_writer::{Dialect, RdbWriter};
 
 /// The magic strings of an RDB file. A version of four or three digits follows.
 pub const MAGICS: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
+/// For each of them, the last known version: those of Redis 8.8 and Valkey 9.1.
+const VERSIONS_MAX: [u16; 2] = [14, 80];
 /// Combined length of the magic string and the version.
 pub const HEADER_LEN: usize = 9;
 
 /// The array of Redis 8.8.
 const ARRAY: u8 = 28;
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
+/// What modules have attached to the next key, since Redis 8.6.
+const KEY_METADATA: u8 = 0xf3;
 const SLOT_INFO: u8 = 0xf4;
 pub(super) const FUNCTION: u8 = 0xf5;
 const MODULE_AUX: u8 = 0xf7;
@@ -102,13 +107,14 @@ pub enum RdbRecord<'a> {
 #[must_use]
 pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
     let (mut from, mut expires_at_ms) = (Reader(bytes), None);
-    // A key may be preceded by its expiry time, and by its idle time or access frequency.
+    // A key may be preceded by its expiry time, its idle time or access frequency, and metadata.
     let kind = loop {
         match from.take(1)?[0] {
             EXPIRE_TIME_MS => expires_at_ms = Some(from.int_le()?.max(0) as u64),
             EXPIRE_TIME => expires_at_ms = Some(int_le(from.take(4)?).max(0) as u64 * 1000),
             IDLE => _ = from.number()?,
             FREQUENCY => _ = from.take(1)?,
+            KEY_METADATA => skip_key_metadata(&mut from)?,
             kind => break kind,
         }
     };
@@ -168,6 +174,19 @@ pub fn object_of(type_name: &str, elements: &[&[u8]]) -> Option<(u8, Vec<u8>)> {
     Some((kind, object))
 }
 
+/// The same for a hash with these fields, values, and expiry times in Unix milliseconds.
+#[must_use]
+pub fn expiring_hash(fields: &[(&[u8], &[u8], Option<u64>)]) -> (u8, Vec<u8>) {
+    let mut object = Vec::new();
+    push_number(fields.len() as u64, &mut object);
+    for (name, value, at_ms) in fields {
+        push_string(name, &mut object);
+        push_string(value, &mut object);
+        object.extend(at_ms.map_or(-1, u64::cast_signed).to_le_bytes());
+    }
+    (VALKEY_EXPIRING_HASH, object)
+}
+
 /// The value of a string key. `None` if it is corrupt.
 #[must_use]
 pub fn string_value(object: &[u8]) -> Option<Vec<u8>> {
@@ -189,7 +208,32 @@ pub fn first_field_expiry_ms(kind: u8, object: &[u8]) -> Option<u64> {
 /// The type and the value in a DUMP payload. `None` if its checksum is wrong.
 #[must_use]
 pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8])> {
-    super::strip_footer(payload)?.split_first().map(|(kind, object)| (*kind, object))
+    let mut from = Reader(super::strip_footer(payload)?);
+    if let Some(rest) = from.0.strip_prefix(&[KEY_METADATA]) {
+        from = Reader(rest);
+        skip_key_metadata(&mut from)?;
+    }
+    from.0.split_first().map(|(kind, object)| (*kind, object))
+}
+
+/// Whether a value has an encoding that this release knows.
+#[must_use]
+pub fn is_readable(kind: u8, object: &[u8]) -> bool {
+    Object::parse(kind, &mut Reader(object)).is_some()
+}
+
+/// The version in a file's header, if it is later than those that this release knows in full.
+#[must_use]
+pub fn later_version(header: &[u8]) -> Option<u16> {
+    MAGICS.iter().zip(VERSIONS_MAX).find_map(|(magic, known)| {
+        let version = str::from_utf8(header.strip_prefix(*magic)?).ok()?.parse().ok()?;
+        (version > known).then_some(version)
+    })
+}
+
+/// Skips the classes of metadata: each has four bytes of name, version and flags, and a module's fields.
+fn skip_key_metadata(from: &mut Reader<'_>) -> Option<()> {
+    (0..from.count()?).try_for_each(|_| from.take(4).and_then(|_| skip_fields(from)))
 }
 
 /// The name of the type in a DUMP payload, if only a module reads it.

@@ -1,16 +1,15 @@
 //! Builds an RDB file from the payloads of DUMP.
 
-use super::STREAM;
+use std::borrow::Cow;
+
 use super::compact::without_padding;
 use super::file::{
     AUX, CLIENT_FLAGS_FIELD, Checksum, EOF, EXPIRE_TIME_MS, FUNCTION, RESIZE_DB, SELECT_DB,
-    split_payload,
+    expiring_hash, object_of, split_payload,
 };
 use super::read::{Object, RawString, Reader};
 use super::write::{EXPIRING_HASH, push_number, push_string};
-
-const HASH: u8 = 4;
-const VALKEY_EXPIRING_HASH: u8 = 22;
+use super::{STREAM, add_footer};
 
 /// Who reads the file. They disagree about hash fields that expire, and about stream values of
 /// three lengths, which the oldest releases of `Redis8` and `Valkey` expect as `Redis7` does.
@@ -90,7 +89,7 @@ impl RdbWriter {
         expires_at_ms: Option<u64>,
         client_flags: u32,
     ) -> Option<()> {
-        let (kind, object) = split_payload(payload)?;
+        let (kind, object) = self.convert(payload)?;
         if client_flags != 0 {
             self.field(CLIENT_FLAGS_FIELD, client_flags.to_string().as_bytes());
         }
@@ -98,22 +97,41 @@ impl RdbWriter {
             self.bytes.push(EXPIRE_TIME_MS);
             self.bytes.extend(at_ms.to_le_bytes());
         }
-        if kind == EXPIRING_HASH && self.dialect != Dialect::Redis8 {
-            return self.convert_hash(name, object);
-        }
         self.bytes.push(kind);
         push_string(name, &mut self.bytes);
-        if kind == STREAM {
-            return self.convert_stream(object);
-        }
-        self.bytes.extend_from_slice(object);
+        self.bytes.extend_from_slice(&object);
         Some(())
     }
 
-    fn convert_stream(&mut self, object: &[u8]) -> Option<()> {
-        let (mut reader, mut is_portable) = (Reader(object), true);
+    /// Whether the reader would get this value without the TTLs of its fields.
+    #[must_use]
+    pub fn loses_field_ttls(&self, payload: &[u8]) -> bool {
+        self.dialect == Dialect::Redis7 && payload.first() == Some(&EXPIRING_HASH)
+    }
+
+    /// The same value as a payload for the reader's RESTORE.
+    pub fn payload<'a>(&mut self, payload: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        Some(match self.convert(payload)? {
+            (_, Cow::Borrowed(_)) => payload.into(),
+            (kind, object) => add_footer([&[kind], &*object].concat()).into(),
+        })
+    }
+
+    /// The type and the value of a payload, in the reader's dialect.
+    fn convert<'a>(&mut self, payload: &'a [u8]) -> Option<(u8, Cow<'a, [u8]>)> {
+        match split_payload(payload)? {
+            (EXPIRING_HASH, object) if self.dialect != Dialect::Redis8 => {
+                self.convert_hash(object).map(|(kind, object)| (kind, object.into()))
+            }
+            (STREAM, object) => Some((STREAM, self.convert_stream(object)?.into())),
+            (kind, object) => Some((kind, object.into())),
+        }
+    }
+
+    fn convert_stream(&mut self, object: &[u8]) -> Option<Vec<u8>> {
+        let (mut reader, mut is_portable, mut out) = (Reader(object), true, Vec::new());
         let nodes = reader.number()?;
-        push_number(nodes, &mut self.bytes);
+        push_number(nodes, &mut out);
         for _ in 0..nodes {
             let (RawString::Plain(id), RawString::Plain(padded)) =
                 (reader.string()?, reader.string()?)
@@ -123,35 +141,31 @@ impl RdbWriter {
             let unpadded = without_padding(padded)?;
             is_portable &= unpadded.len() == padded.len();
             let listpack = if self.dialect == Dialect::Redis7 { padded } else { &unpadded };
-            push_string(id, &mut self.bytes);
-            push_string(listpack, &mut self.bytes);
+            push_string(id, &mut out);
+            push_string(listpack, &mut out);
         }
         self.unportable_streams += u64::from(!is_portable);
-        self.bytes.extend_from_slice(reader.0);
-        Some(())
+        out.extend_from_slice(reader.0);
+        Some(out)
     }
 
-    fn convert_hash(&mut self, name: &[u8], object: &[u8]) -> Option<()> {
+    fn convert_hash(&mut self, object: &[u8]) -> Option<(u8, Vec<u8>)> {
         let Object::ExpiringHash(fields) = Object::parse(EXPIRING_HASH, &mut Reader(object))?
         else {
             return None;
         };
-        let (fields, keeps_times) = (fields.collect::<Vec<_>>(), self.dialect == Dialect::Valkey);
-        self.hashes_made_persistent += u64::from(!keeps_times);
-        self.bytes.push(if keeps_times { VALKEY_EXPIRING_HASH } else { HASH });
-        push_string(name, &mut self.bytes);
-        push_number(fields.len() as u64, &mut self.bytes);
-        for field in fields {
-            let (RawString::Plain(name), RawString::Plain(value), at_ms) = field else {
-                return None;
-            };
-            push_string(name, &mut self.bytes);
-            push_string(value, &mut self.bytes);
-            if keeps_times {
-                self.bytes.extend(if at_ms == 0 { -1 } else { at_ms as i64 }.to_le_bytes());
+        let fields = fields.map(|field| match field {
+            (RawString::Plain(name), RawString::Plain(value), at_ms) => {
+                Some((name, value, (at_ms > 0).then_some(at_ms)))
             }
+            _ => None,
+        });
+        let fields = fields.collect::<Option<Vec<_>>>()?;
+        if self.dialect == Dialect::Valkey {
+            return Some(expiring_hash(&fields));
         }
-        Some(())
+        self.hashes_made_persistent += 1;
+        object_of("hash", &fields.iter().flat_map(|it| [it.0, it.1]).collect::<Vec<_>>())
     }
 
     /// Takes the bytes added since the last call.

@@ -173,6 +173,7 @@ pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>
 pub(crate) fn add_footer(mut object: Vec<u8>) -> Vec<u8> {
     let version = match object.first() {
         Some(&write::EXPIRING_HASH) => VERSION_WITH_FIELD_TTLS,
+        Some(&file::VALKEY_EXPIRING_HASH) => VERSION_MAX,
         Some(&(STREAM | file::FUNCTION)) | None => VERSION,
         _ => VERSION_WITHOUT_STREAMS,
     };
@@ -216,11 +217,11 @@ pub(crate) fn restore(
         _ => Expiry::Px(ttl_ms),
     };
     let item_expiry = item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("restore"))?;
-    let object = strip_footer(payload).filter(|_| has_known_version(payload));
-    let (kind, object) = object.and_then(<[u8]>::split_first).ok_or(CORRUPT_PAYLOAD)?;
+    let object = file::split_payload(payload).filter(|_| has_known_version(payload));
+    let (kind, object) = object.ok_or(CORRUPT_PAYLOAD)?;
     let mut from = Reader(object);
     let mut budget = ctx.result_limit.value_budget();
-    match Object::parse(*kind, &mut from).filter(|_| from.0.is_empty()).ok_or(Corrupt)? {
+    match Object::parse(kind, &mut from).filter(|_| from.0.is_empty()).ok_or(Corrupt)? {
         Object::String(text) => {
             let value = text.read(&mut budget)?;
             // A payload does not say whether INCR wrote it, and a queue must not lose its counter.

@@ -33,19 +33,24 @@ pub(super) struct ModuleValue<'a> {
     fields: Reader<'a>,
 }
 
+/// Skips what a module has written, and the mark of its end.
+pub(super) fn skip_fields(from: &mut Reader<'_>) -> Option<()> {
+    loop {
+        match from.number()? {
+            END => return Some(()),
+            SIGNED | UNSIGNED => _ = from.number()?,
+            FLOAT => _ = from.take(4)?,
+            DOUBLE => _ = from.take(8)?,
+            STRING => _ = from.string()?,
+            _ => return None,
+        }
+    }
+}
+
 impl<'a> ModuleValue<'a> {
     pub(super) fn parse(from: &mut Reader<'a>) -> Option<Self> {
         let value = Self { id: from.number()?, fields: *from };
-        loop {
-            match from.number()? {
-                END => return Some(value),
-                SIGNED | UNSIGNED => _ = from.number()?,
-                FLOAT => _ = from.take(4)?,
-                DOUBLE => _ = from.take(8)?,
-                STRING => _ = from.string()?,
-                _ => return None,
-            }
-        }
+        skip_fields(from).map(|()| value)
     }
 
     /// The name of its type.

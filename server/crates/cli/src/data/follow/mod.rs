@@ -12,6 +12,7 @@ mod copied;
 mod guard;
 mod link;
 mod members;
+mod recent;
 mod round;
 mod source;
 mod write;
@@ -19,12 +20,9 @@ mod writer;
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag;
 use velodrome_commands::file::{RdbRecord, split_payload};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::command::{find, keys_of};
@@ -32,16 +30,19 @@ use velodrome_protocol::resp::ArgumentBuffer;
 
 use self::copied::CopiedKeys;
 use self::link::{BATCH_INTERVAL, Command, Link, Position};
+use self::recent::RecentKeys;
 use self::source::{Copies, Key, KeyCopy, Source};
 use self::write::{Item, Kind, Write};
 use self::writer::{BATCH_KEYS_MAX, Writer};
+use super::cutover::{CutoverOptions, Ending, LAG_MAX};
 use super::failover::is_transient;
-use super::import::{Source as _, Url};
+use super::import::Source as _;
 use super::keyspace::{scan, shown_key};
 use super::progress::Progress;
 use super::rdb::Rdb;
-use super::redis::copy_indexes;
+use super::redis::{connect, copy_indexes};
 use super::replication::{as_client_request, is_repeated_message};
+use super::server::Url;
 use super::sink::{self, Sink, UNSUPPORTED_TYPE};
 use super::target::Target;
 use crate::connection::{NodeOptions, RequestError};
@@ -60,6 +61,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 const REPAIR_KEYS_MAX: usize = 500;
 /// After a repair, the source gets this many times its duration for other work.
 const REPAIR_PAUSE_FACTOR: u32 = 4;
+/// How often the lag is measured before a cutover.
+const LAG_INTERVAL: Duration = Duration::from_millis(100);
 /// How long keys may keep needing repair after the signal to stop.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
@@ -75,11 +78,20 @@ struct Follower<'a> {
     /// Where to resume; `None` if a snapshot is needed.
     position: Option<Position>,
     changes: u64,
-    is_stopped: Arc<AtomicBool>,
+    recent: RecentKeys,
+    /// When the last repair began, and how long it took: that is how far the node is behind.
+    last_repair: (Instant, Duration),
+    ending: Ending,
 }
 
-/// Imports a snapshot, then forwards writes until a signal arrives. Succeeds only if the target then has them all.
-pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
+/// Imports a snapshot, then forwards writes until a signal or the cutover. Succeeds only if the target then has
+/// them all.
+pub(super) fn follow(
+    url: &Url,
+    node: &NodeOptions,
+    cutover: &CutoverOptions,
+) -> Result<String, Failure> {
+    let (own_url, trust) = (url.clone(), node.trust.clone());
     let mut follower = Follower {
         source: Source::new(url, &node.trust),
         writer: Writer::connect(node)?,
@@ -89,20 +101,21 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
         next_repair: Instant::now(),
         position: None,
         changes: 0,
-        is_stopped: Arc::default(),
+        recent: RecentKeys::default(),
+        last_repair: (Instant::now(), Duration::MAX),
+        ending: Ending::new(cutover, Arc::new(move || connect(&own_url, &trust)))?,
     };
     let mut source = follower.source.connect()?;
     copy_indexes(&mut source, &mut follower.writer.target)?;
     let indexes = std::mem::take(&mut follower.writer.target.tally.indexes);
     eprint!("{indexes}");
-    let mut link = Link::open(source, None)?;
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
-        // The second signal ends the process at once.
-        let registered =
-            flag::register_conditional_shutdown(signal, 1, follower.is_stopped.clone())
-                .and_then(|_| flag::register(signal, follower.is_stopped.clone()));
-        registered.map_err(|error| format!("cannot handle signals: {error}"))?;
+    if follower.ending.awaits_cutover() {
+        follower.source.require_primary()?;
+        if indexes.has_failure() {
+            return Err("no cutover, because a search index is missing".into());
+        }
     }
+    let mut link = Link::open(source, None)?;
     let mut unstable_links = 0;
     while unstable_links < UNSTABLE_LINKS_MAX {
         let opened = Instant::now();
@@ -116,9 +129,13 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
                 .trim_end()
                 .into());
             }
-            let changes = number(follower.changes);
+            if follower.ending.held_for().is_some() {
+                follower.source.require_primary()?;
+                follower.recent.compare(&mut follower.source, &mut follower.writer)?;
+            }
+            let (changes, cutover) = (number(follower.changes), follower.ending.succeed());
             return Ok(format!(
-                "Stopped after {changes} changes. The node has every write so far.\n"
+                "Stopped after {changes} changes. The node has every write so far.\n{cutover}"
             ));
         }
         if link.is_lost {
@@ -152,9 +169,7 @@ impl Follower<'_> {
     fn follow_link(&mut self, link: &mut Link) -> Result<bool, Failure> {
         if link.has_snapshot() {
             match self.load_snapshot(link) {
-                Ok(summary) => eprintln!(
-                    "{summary}Now following. To switch, hold the writers, stop this command, and then point them at the node."
-                ),
+                Ok(summary) => eprintln!("{summary}{}", self.ending.advice()),
                 Err(_) if link.is_lost => return Ok(false),
                 Err(failure) => return Err(failure),
             }
@@ -187,7 +202,7 @@ impl Follower<'_> {
             let has_doubts = !self.writer.doubtful.is_empty();
             match stopped {
                 // Even without keys, a repair waits for the source's current offset.
-                None if self.is_stopped.load(Ordering::Relaxed) && self.repairs.is_none() => {
+                None if self.ending.is_due() && self.repairs.is_none() => {
                     stopped = Some(Instant::now());
                     self.begin_repair()?;
                 }
@@ -196,6 +211,7 @@ impl Follower<'_> {
                     return Err("the source is still being written, and some keys may differ: stop its clients first".into());
                 }
                 _ if self.repairs.is_none() && has_doubts => self.begin_repair()?,
+                _ if self.repairs.is_none() && self.is_lag_stale() => self.approach_cutover()?,
                 _ => link.receive(),
             }
             self.repair_if_due(link.position.offset)?;
@@ -203,12 +219,27 @@ impl Follower<'_> {
                 checked = Instant::now();
                 self.writer.on_target(Target::check_evictions)?;
             }
-            if reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
+            // The report would overwrite the question.
+            let may_report = !self.ending.awaits_cutover();
+            if may_report && reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
                 reported = Instant::now();
                 let end = if is_terminal { '\r' } else { '\n' };
                 eprint!("{} changes copied{end}", number(self.changes));
             }
         }
+    }
+
+    fn is_lag_stale(&self) -> bool {
+        self.ending.awaits_cutover() && self.last_repair.0.elapsed() >= LAG_INTERVAL
+    }
+
+    /// Takes the next step if the node has caught up, and measures the lag again.
+    fn approach_cutover(&mut self) -> Result<(), Failure> {
+        self.writer.conflicts.check()?;
+        if self.last_repair.1 < LAG_MAX {
+            self.ending.caught_up()?;
+        }
+        if self.ending.is_due() { Ok(()) } else { self.begin_repair() }
     }
 
     /// Returns the summary.
@@ -219,6 +250,7 @@ impl Follower<'_> {
         unrepaired.iter().for_each(|key| self.copied.record_unrepaired(key));
         self.copied.mark_stale(None);
         (self.position, self.repairs, self.database) = (None, None, 0);
+        self.last_repair.1 = Duration::MAX;
         self.writer.target.tally = Default::default();
         let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
         let (mut progress, mut database) = (Progress::new(rdb.count()), 0);
@@ -326,6 +358,9 @@ impl Follower<'_> {
             _ => {}
         }
         self.copied.record_write(command, &mut write, wall_ms());
+        if self.ending.awaits_cutover() || self.ending.is_due() {
+            self.recent.extend(&write.written);
+        }
         // The keys of a write that is not sent are repaired.
         let len_max = self.writer.target.value_len_max.unwrap_or(usize::MAX);
         let fits =
@@ -361,6 +396,7 @@ impl Follower<'_> {
             (doubtful.take(REPAIR_KEYS_MAX).collect(), Instant::now());
         self.repairs = Some(self.source.copy(&keys)?);
         self.writer.in_repair.extend(keys);
+        self.last_repair.0 = started;
         self.next_repair = Instant::now() + started.elapsed() * REPAIR_PAUSE_FACTOR;
         Ok(())
     }
@@ -369,6 +405,7 @@ impl Follower<'_> {
         let Some(repairs) = self.repairs.take_if(|it| it.offset <= offset) else { return Ok(()) };
         self.writer.flush()?;
         self.writer.in_repair.clear();
+        self.last_repair.1 = self.last_repair.0.elapsed();
         for KeyCopy { key, payload, expires_at_ms } in repairs.keys {
             self.writer.doubtful.remove(&key);
             let Some(payload) = payload else {

@@ -4,8 +4,8 @@ use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::Failure;
 use crate::connection::{Connection, RequestError, TlsOptions, strings_of, text_of};
-use crate::data::import::Url;
 use crate::data::redis::{connect, source_error};
+use crate::data::server::{Url, info_field};
 
 /// A database and the name of a key in it.
 pub(super) type Key = (u64, Vec<u8>);
@@ -36,6 +36,15 @@ impl<'a> Source<'a> {
 
     pub(super) fn connect(&self) -> Result<Connection, Failure> {
         connect(self.url, self.tls)
+    }
+
+    /// A replica would go on with the writes of its primary, although it is held.
+    pub(super) fn require_primary(&mut self) -> Result<(), Failure> {
+        let info = self.ask(|connection| connection.call(&["INFO", "replication"]))?;
+        match info_field(&info, "role") {
+            Some("master") => Ok(()),
+            _ => Err("the source is a replica: --cutover needs the address of its primary".into()),
+        }
     }
 
     /// The keys of a command that Velodrome does not know.
@@ -88,8 +97,7 @@ fn parse_copies(keys: &[Key], replies: &[Value<'_>]) -> Option<Copies> {
     let time_part = |at: usize| text_of(time.items().get(at)?)?.parse::<u64>().ok();
     let now_ms = time_part(0)? * 1000 + time_part(1)? / 1000;
     let info = text_of(info)?;
-    let offset =
-        info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"))?.parse().ok()?;
+    let offset = info_field(&info, "master_repl_offset")?.parse().ok()?;
     let copy = |(key, replies): (&Key, &[Value<'_>])| {
         let payload = match &replies[1] {
             Value::Null => None,

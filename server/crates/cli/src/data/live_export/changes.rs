@@ -1,0 +1,55 @@
+//! Which keys of the nodes have changed. A point-in-time export reports each key that is written after its
+//! beginning, so a chain of overlapping ones misses none.
+
+use std::collections::BTreeMap;
+
+use hashbrown::HashSet;
+
+use crate::Failure;
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError};
+use crate::data::export::ABORTED;
+use crate::data::point_in_time::PointInTime;
+
+/// The names of keys, by database.
+pub(super) type Keys = BTreeMap<u64, HashSet<Vec<u8>>>;
+
+pub(super) struct Changes {
+    export: PointInTime,
+    keys: Keys,
+}
+
+impl Changes {
+    pub(super) fn begin(node: &mut Connection) -> Result<Self, Failure> {
+        Ok(Self { export: PointInTime::begin(node).map_err(aborted)?, keys: Keys::new() })
+    }
+
+    /// Empties the nodes' queues, which hold only so much. Fails with [`ABORTED`] if changes have been missed.
+    pub(super) fn poll(&mut self, node: &mut Connection) -> Result<(), Failure> {
+        let fetched = self.export.fetch_changes(node, |database, name, _| {
+            self.keys.entry(database).or_default().insert(name.to_vec());
+            Some(())
+        });
+        fetched.map_err(aborted)
+    }
+
+    /// The keys that have changed since the last call.
+    pub(super) fn take(&mut self, node: &mut Connection) -> Result<Keys, Failure> {
+        let mut earlier = std::mem::replace(self, Self::begin(node)?);
+        earlier.poll(node)?;
+        earlier.export.release(node);
+        Ok(earlier.keys)
+    }
+
+    pub(super) fn end(self, node: &mut Connection) {
+        self.export.end(node);
+    }
+}
+
+fn aborted(error: RequestError) -> Failure {
+    match error {
+        RequestError::Rejected(text) if !text.starts_with(NOPERM_PREFIX) => {
+            Failure::new(ABORTED, text)
+        }
+        error => error.into(),
+    }
+}
