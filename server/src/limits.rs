@@ -260,6 +260,20 @@ pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(4);
 /// How long a stopping node keeps forwarding requests after that failover.
 pub(crate) const LINGER: Duration = Duration::from_millis(300);
 
+/// How long a node of a cluster takes to stop, at most, without its last snapshot. Each step of the drain has a
+/// share of this.
+pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(9);
+
+/// How long a load balancer gets to see that `/serving` fails, before clients are sent to it.
+pub(crate) const BALANCER_WAIT: Duration = Duration::from_secs(1);
+
+/// How long the clients get to act on a notice, and then the others to finish their commands.
+pub(crate) const MOVE_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);
+
+/// A draining node closes a connection with its next reply, or after this long without a request.
+pub(crate) const DRAIN_IDLE_MS: u64 = 2 * TICK_MS;
+
 /// The largest message batch accepted from another node.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 30;
 

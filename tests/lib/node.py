@@ -14,6 +14,7 @@ started. The module needs only the standard library, except for `Node.client`.
 
 import contextlib
 import dataclasses
+import ipaddress
 import itertools
 import json
 import os
@@ -144,17 +145,26 @@ class NodeConfig:
 
 
 class Node:
-    """A running server. `http=True` also opens an HTTP port, at `http_url`. `env` adds environment variables."""
+    """A running server. `http=True` also opens an HTTP port, at `http_url`. `env` adds environment variables.
+
+    With `after`, it has the ports of that node, on the next loopback address.
+    """
 
     def __init__(
-        self, config: NodeConfig, flags: Sequence[str] = (), *, http: bool = False, env: Mapping[str, str] | None = None
+        self,
+        config: NodeConfig,
+        flags: Sequence[str] = (),
+        *,
+        http: bool = False,
+        env: Mapping[str, str] | None = None,
+        after: "Node | None" = None,
     ) -> None:
         self.config = config
         self.is_velodrome = config.velodrome is not None
-        self.host = HOST
-        self.port = free_port()
-        self.memcached_port = free_port() if self.is_velodrome else 0
-        self.http_port = free_port() if http else 0
+        self.host: str = str(ipaddress.ip_address(after.host) + 1) if after else HOST
+        self.port: int = after.port if after else free_port()
+        self.memcached_port: int = after.memcached_port if after else free_port() if self.is_velodrome else 0
+        self.http_port: int = after.http_port if after else free_port() if http else 0
         # It must be equally far from the Redis port on all nodes, so it takes the cluster port's number.
         self.sentinel_port = self.port + CLUSTER_PORT_OFFSET if config.has_sentinel_port else 0
         if self.sentinel_port:
@@ -276,10 +286,11 @@ class Cluster:
         primaries: str | None = None,
         has_sentinel_port: bool = False,
         replicas: int = 3,
+        has_equal_ports: bool = False,
     ) -> None:
         config = NodeConfig(velodrome=velodrome, shards=shards, has_sentinel_port=has_sentinel_port)
         peer_ports = [free_port() for _ in range(count)]
-        peers = ",".join(f"{HOST}:{port}" for port in peer_ports)
+        peers = ",".join(f"127.0.0.{1 + at * has_equal_ports}:{port}" for at, port in enumerate(peer_ports))
         self.nodes: list[Node] = []
         # The replication factor that `wait_until_healthy` expects.
         self.replicas = replicas
@@ -287,7 +298,8 @@ class Cluster:
             for index, peer_port in enumerate(peer_ports):
                 membership = [f"--node-id=node-{index + 1}", f"--peers={peers}", f"--peer-port={peer_port}"]
                 membership += [f"--primaries={primaries}"] if primaries else []
-                self.nodes.append(Node(config, [*membership, *flags(index)], http=http))
+                after = self.nodes[-1] if has_equal_ports and index else None
+                self.nodes.append(Node(config, [*membership, *flags(index)], http=http, after=after))
             self.wait_until_healthy()
         except BaseException:
             self.close()

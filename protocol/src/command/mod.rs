@@ -26,7 +26,7 @@ pub use route::Route;
 pub use spec::{Arg, FindKeys, KeySpec, Spec};
 pub use table::acl::AclCommand;
 pub use table::bitmaps::{BitAction, BitField, BitFields, BitOp, BitRange, BitUnit, Overflow};
-pub use table::client::{ClientAttribute, ClientCommand, ReplyMode, Tracking};
+pub use table::client::{ClientAttribute, ClientCommand, EndpointType, ReplyMode, Tracking};
 pub use table::client_filter::{ClientFilter, ClientKind, ClientProperty};
 pub use table::cluster::ClusterCommand;
 pub use table::command_log::{CommandLog, SlowlogCommand};

@@ -67,6 +67,7 @@ fn configure(session: &mut Session, command: &ClientCommand<'_>) -> Result<(), S
         }
         ClientCommand::Reply { mode: Mode::On } => session.options_mut().reply_mode = ReplyMode::On,
         ClientCommand::NoEvict { on } => session.profile_mut().no_evict = on,
+        ClientCommand::MaintenanceNotices(wanted) => session.profile_mut().wants_notice = wanted,
         ClientCommand::NoTouch { on } => session.options_mut().no_touch = on,
         ClientCommand::Cost { on } => session.options_mut().reports_cost = on,
         ClientCommand::Consistency { level } => {

@@ -64,6 +64,10 @@ impl Backend for NodeContext {
         self.node_state.is_member()
     }
 
+    fn probe_drain(&self) -> bool {
+        self.node_state.drain.probe()
+    }
+
     fn is_loading(&self) -> bool {
         self.node_state.is_loading()
     }

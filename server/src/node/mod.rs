@@ -5,6 +5,7 @@
 pub(crate) mod compression_worker;
 mod context;
 mod dataset;
+pub(crate) mod drain;
 mod http;
 mod invitation;
 mod listeners;
@@ -55,8 +56,7 @@ use crate::durability::aof::threads::AofThreads;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
 use crate::limits::{
-    AOF_FILE_BYTES_MAX, HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, MEMORY_PER_SHARD_MIN,
-    REPLICA_HEADROOM_SHARE, TICK_MS,
+    AOF_FILE_BYTES_MAX, ITEMS_PER_SHARD_MIN, MEMORY_PER_SHARD_MIN, REPLICA_HEADROOM_SHARE, TICK_MS,
 };
 use crate::mail::event::ShardEvent;
 use crate::node::context::{NodeContext, random_u64};
@@ -240,15 +240,17 @@ impl Node {
             // HTTP would wait in vain for writes that no longer run.
             mailboxes.stop();
         }
-        self.http.take().into_iter().for_each(Http::stop);
-        drop(self.monitor);
-        if let Some(control) = &self.control {
-            tracing::info!(signal, "stopping: failing over to other nodes");
-            control.hand_over(HAND_OVER_MAX);
-            // Other nodes may still have stale routes. Requests that arrive meanwhile are
-            // forwarded.
-            std::thread::sleep(LINGER);
+        match &self.control {
+            Some(control) => {
+                tracing::info!(
+                    signal,
+                    "stopping: failing over to other nodes, and moving the clients"
+                );
+                drain::run(&self.context, control, self.http.take());
+            }
+            None => self.http.take().into_iter().for_each(Http::stop),
         }
+        drop(self.monitor);
         let saved = saved.or_else(|| save_or_stay(false)).expect("it may not stay");
         let snapshot_result =
             saved.and(node_state.snapshots.as_ref().map_or(Ok(()), |it| it.stop()));

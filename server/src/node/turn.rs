@@ -209,11 +209,16 @@ impl<W: Wire> Turn<W> {
     /// Whether the node is stopping and all shards have drained. Until then each keeps running,
     /// because the others may need it for their clients.
     pub(crate) fn stopped(&mut self) -> bool {
+        let drain = &self.shard.env.node_state.drain;
         if !self.mailboxes.stopping() {
+            if drain.is_closing() {
+                self.wire.stop_listening();
+            }
             return false;
         }
         if self.stop_at_ns.is_none() {
-            self.stop_at_ns = Some(mono_ns() + DRAIN_MS_MAX * 1_000_000);
+            let left_ms = drain.time_left().map_or(u64::MAX, |it| it.as_millis() as u64);
+            self.stop_at_ns = Some(mono_ns() + left_ms.min(DRAIN_MS_MAX) * 1_000_000);
             self.wire.stop_listening();
             self.shard.worker.stop(&mut self.wire);
             self.shard.env.streams.end();

@@ -190,6 +190,10 @@ pub(crate) struct Profile {
     /// The user names in its TLS certificate; `None` until its first bytes arrive.
     pub(crate) certificate_names: Option<Vec<String>>,
     pub(crate) no_evict: bool,
+    /// CLIENT MAINT_NOTIFICATIONS, until the notice is sent.
+    pub(crate) wants_notice: Option<velodrome_protocol::command::EndpointType>,
+    /// It has been told to move.
+    pub(crate) is_notified: bool,
     /// CLIENT CAPA REDIRECT. It is only reported: a node forwards requests instead.
     pub(crate) follows_redirects: bool,
     /// Whether the client is in cluster mode; `None` until a request reveals it.
@@ -492,8 +496,7 @@ impl Session {
             && self.options.reply_mode == ReplyMode::On
             && self.queued.is_none()
             && self.watching.is_empty()
-            && self.topics.is_none()
-            && !self.profile.is_monitor
+            && !self.is_listening()
     }
 
     #[inline]

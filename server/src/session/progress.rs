@@ -1,8 +1,7 @@
 //! Whether a client is idle, slow or stuck, from what it has sent and read at each tick.
 
 use crate::limits::{
-    HANDSHAKE_MS_MAX, LEAVING_IDLE_MS, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN,
-    UNREAD_WARN_MS,
+    HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN, UNREAD_WARN_MS,
 };
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -25,30 +24,38 @@ impl Session {
         read_bytes
     }
 
+    /// Whether it waits for messages instead of sending requests.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.profile.is_monitor || self.topics.is_some()
+    }
+
     /// Why the session has timed out, if it has.
     pub(crate) fn timeout(&self, now_ms: u64, timeout_ms: u64) -> Option<&'static str> {
         let since = |then_ms: u64| now_ms.saturating_sub(then_ms);
         let is_slow = self.slow_since_ms.is_some_and(|it| since(it) > OUTPUT_SLOW_MS_MAX);
-        let is_listening = self.profile.is_monitor || self.topics.is_some();
+        let may_idle = self.is_listening() || self.profile.is_http;
         let idle_ms = self.idle_ms(now_ms);
         let may_stay = self.user.is_some() || self.profile.is_on_sentinel_port;
         if is_slow && self.profile.unread_bytes > OUTPUT_SLOW_BYTES && self.topics.is_none() {
             Some("unread output for too long")
         } else if !may_stay && since(self.inbound.active_ms) > HANDSHAKE_MS_MAX {
             Some("no authentication in time")
-        } else if timeout_ms > 0 && idle_ms > timeout_ms && !is_listening && !self.profile.is_http {
+        } else if timeout_ms > 0 && idle_ms > timeout_ms && !may_idle {
             Some("idle")
         } else {
             None
         }
     }
 
-    /// Whether a connection that is leaving can be closed without waiting for another request.
-    pub(crate) fn is_idle_and_leaving(&self, now_ms: u64) -> bool {
-        self.is_leaving && self.idle_ms(now_ms) >= LEAVING_IDLE_MS && self.is_at_rest()
+    /// Closes a connection that is leaving, unless it has been active within `quiet_ms`: then the next reply does.
+    pub(crate) fn leave_if_idle(&mut self, now_ms: u64, quiet_ms: u64, wire: &mut impl Wire) {
+        if self.is_leaving && self.idle_ms(now_ms) >= quiet_ms && self.is_at_rest() {
+            self.close();
+            wire.close(self.conn);
+        }
     }
 
-    fn idle_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.inbound.active_ms.max(self.profile.busy_ms))
     }
 

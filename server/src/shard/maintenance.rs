@@ -97,6 +97,7 @@ impl Shard {
         }
         self.worker.close_overdue(&self.env, wire);
         self.worker.follow_master(&self.env, wire);
+        self.worker.drain(&self.env, wire);
         self.worker.sessions_mut().for_each(|session| session.tick(self.env.ctx.now_ms));
         self.warn_of_unread_replies(wire);
         self.report_clients(wire);

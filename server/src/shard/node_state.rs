@@ -40,6 +40,7 @@ use crate::log::large_writes::Flow;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::remote::CLIENT_BITS;
+use crate::node::drain::Drain;
 use crate::pubsub::counts::RemoteCounts;
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
@@ -132,6 +133,7 @@ pub(crate) struct NodeState {
     pub(crate) pulses: PerShard,
     /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
+    pub(crate) drain: Drain,
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
     /// that they have not processed yet.
     pub(crate) cross_shard_bytes: PerShard,
@@ -181,6 +183,7 @@ impl NodeState {
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             pulses: PerShard::new(shards),
             connections: PerShard::new(shards),
+            drain: Drain::new(shards),
             cross_shard_bytes: PerShard::new(shards),
             lock_waiters: PerShard::new(shards),
             monitors: PerShard::new(shards),

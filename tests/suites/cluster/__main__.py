@@ -17,6 +17,7 @@ import time
 from clients.checks import backends, celery_results, frameworks
 from cluster import (
     backups,
+    cutover,
     databases,
     failover,
     growth,
@@ -28,6 +29,7 @@ from cluster import (
     one_primary,
     operating,
     replicas,
+    restarts,
     roles,
     scripts,
     semantic_caches,
@@ -376,6 +378,8 @@ ISOLATED_CHECKS = {
     "long JSON commands and searches": everywhere(long_work.run),
     **{f"growth: {name}": check for name, check in growth.CHECKS.items()},
     **{f"one server: {name}": check for name, check in messages.CHECKS.items()},
+    **{f"drain: {name}": check for name, check in restarts.CHECKS.items()},
+    **{f"cutover: {name}": check for name, check in cutover.CHECKS.items()},
     "several databases": databases.behave_like_valkey,
     "scripts, Bull and BullMQ through another node": scripts.have_one_cache,
     "unclean failover: takeover": unclean_failover.only_a_pure_cache_takes_over,

@@ -87,6 +87,10 @@ securityContext:
 peers: {{ range $at := until 3 }}{{ if $at }},{{ end }}{{ $name }}-{{ $at }}.{{ $name }}-nodes{{ end }}
 shards: {{ include "velodrome.amount" (include "velodrome.resources" . | fromYaml).requests.cpu | float64 | max 1 | quote }}
 appendonly: {{ ternary "yes" "no" .Values.persistence.enabled | quote }}
+{{- /* Clients outside the cluster could not resolve the Service's name. */}}
+{{- if eq .Values.service.type "ClusterIP" }}
+moving-address: {{ $name }}.{{ .Release.Namespace }}.svc
+{{- end }}
 {{- if .Values.tls.existingSecret }}
 resp-port: "0"
 memcached-port: "0"

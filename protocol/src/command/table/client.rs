@@ -9,6 +9,15 @@ use crate::resp::Args;
 use super::client_filter::{ClientFilter, ClientProperty, FILTERS, INVALID_ID};
 use super::connection::client_name;
 
+/// What a client wants to be told when its node is about to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EndpointType {
+    /// Where to go. A node has one address, whichever kind the client names.
+    Address,
+    /// `none`: only that it must connect again.
+    None,
+}
+
 /// `CLIENT …`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
@@ -27,6 +36,8 @@ pub enum ClientCommand<'a> {
     List(ClientFilter<'a>),
     /// `CAPA capability…`. Unknown capabilities are ignored.
     Capabilities { redirect: bool },
+    /// `MAINT_NOTIFICATIONS ON|OFF [MOVING-ENDPOINT-TYPE type]`; `None` for `OFF`.
+    MaintenanceNotices(Option<EndpointType>),
     /// `KILL filter value …`
     Kill(ClientFilter<'a>),
     /// `KILL addr:port`, the legacy form, which fails if no client matches.
@@ -145,6 +156,12 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("8.0.0", "Records the capabilities of the client library")
     .args(&[Arg::string("capability").multiple()]),
+    Spec::new("client|maint_notifications", -3, ANYTIME, maintenance_notices)
+        .doc("8.0.0", "Asks for a MOVING message before the node stops")
+        .args(&[
+            Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")]),
+            Arg::string("type").after("MOVING-ENDPOINT-TYPE").optional(),
+        ]),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
         .doc("2.4.0", "Lists the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
@@ -302,6 +319,19 @@ fn pause(args: Args<'_>) -> Decoded<'_> {
     }
     let timeout_ms = timeout_ms(args.get(2))?;
     Ok(Command::Client(ClientCommand::Pause { timeout_ms, writes_only }))
+}
+
+fn maintenance_notices(args: Args<'_>) -> Decoded<'_> {
+    const ADDRESSES: [&str; 4] = ["INTERNAL-IP", "INTERNAL-FQDN", "EXTERNAL-IP", "EXTERNAL-FQDN"];
+    let has_type = args.len() == 5 && is(args.get(3), "MOVING-ENDPOINT-TYPE");
+    let endpoint = match has_type.then(|| args.get(4)) {
+        None if args.len() == 3 => EndpointType::Address,
+        Some(name) if ADDRESSES.iter().any(|it| is(name, it)) => EndpointType::Address,
+        Some(name) if is(name, "NONE") => EndpointType::None,
+        _ => return Err(CommandError::Syntax),
+    };
+    let wanted = on_off(args.get(2))?.then_some(endpoint);
+    Ok(Command::Client(ClientCommand::MaintenanceNotices(wanted)))
 }
 
 fn unblock(args: Args<'_>) -> Decoded<'_> {

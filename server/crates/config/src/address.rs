@@ -187,6 +187,36 @@ pub(crate) fn parse_announce(text: &str) -> Result<Option<Address>, String> {
     }
 }
 
+/// Where a stopping node sends the clients that ask for maintenance notifications.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum MovingAddress {
+    /// To another node, if they have connected to this one's advertised address.
+    #[default]
+    Auto,
+    /// Nowhere.
+    Off,
+    /// To a proxy in front of all nodes.
+    Proxy(Address),
+}
+
+impl MovingAddress {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "auto" => Ok(Self::Auto),
+            "off" | "no" | "none" | "false" => Ok(Self::Off),
+            _ => Ok(parse_announce(text)?.map_or(Self::Auto, Self::Proxy)),
+        }
+    }
+
+    pub(crate) fn show(&self) -> String {
+        match self {
+            Self::Auto => "auto".into(),
+            Self::Off => "off".into(),
+            Self::Proxy(address) => address.to_string(),
+        }
+    }
+}
+
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', ' ', '\t', '\n']).filter(|word| !word.is_empty())
 }

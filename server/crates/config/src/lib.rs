@@ -48,7 +48,7 @@ use std::path::PathBuf;
 use velodrome_engine::limits::DICTIONARY_VALUE_BYTES_MAX;
 use velodrome_engine::{Codec, Compression, DatabaseSet, DictionaryMode};
 
-pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
+pub use address::{ANY_ORIGIN, Address, MovingAddress, parse_bind, parse_peers, show_peers};
 pub use bloom::BloomConfig;
 pub use choice::{
     ChannelDefault, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
@@ -245,6 +245,8 @@ pub struct Config {
     pub zone: Option<String>,
     /// The address advertised to cluster clients.
     pub announce: Option<Address>,
+    /// Where a stopping node sends its clients.
+    pub moving_address: MovingAddress,
     /// Whether Redis Cluster clients are supported.
     pub cluster_mode: ClusterMode,
     /// Port for cluster clients; `None` derives it from `resp_port`. See `cluster_port`.
@@ -365,6 +367,7 @@ impl Default for Config {
             on_uncertain: OnUncertain::Close,
             zone: None,
             announce: None,
+            moving_address: MovingAddress::Auto,
             cluster_mode: ClusterMode::Forward,
             cluster_client_port: None,
             port_per_core: false,

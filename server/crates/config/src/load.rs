@@ -608,7 +608,7 @@ mod tests {
                 "cores" => "0-1",
                 "driver" => "epoll",
                 "node-id" => "a",
-                "peers" | "join" | "announce" => "b:1",
+                "peers" | "join" | "announce" | "moving-address" => "b:1",
                 "cors-origins" => "https://a.example",
                 "cluster-mode" => "off",
                 "log-format" => "json",

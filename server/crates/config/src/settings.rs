@@ -8,8 +8,8 @@ use velodrome_engine::{Codec, Policy};
 use velodrome_tuning::limits::SHARDS_MAX;
 
 use super::address::{
-    parse_announce, parse_bind, parse_cores, parse_name, parse_origins, parse_peers, parse_port,
-    show_bind, show_peers,
+    MovingAddress, parse_announce, parse_bind, parse_cores, parse_name, parse_origins, parse_peers,
+    parse_port, show_bind, show_peers,
 };
 use super::choice::{
     self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
@@ -535,7 +535,7 @@ const CPU: [Setting; 5] = [
     ),
 ];
 
-const CLUSTER: [Setting; 21] = [
+const CLUSTER: [Setting; 22] = [
     Setting::new(
         "peers",
         "LIST",
@@ -650,6 +650,14 @@ const CLUSTER: [Setting; 21] = [
         "Address to advertise to Redis Cluster and Sentinel clients if they cannot reach the node's \
          own, for example behind Docker or NAT",
         field!(announce, parse_announce, show_optional),
+    ),
+    Setting::new(
+        "moving-address",
+        "HOST[:PORT]",
+        "Address of the proxy or Service in front of the nodes, where a stopping node sends the clients \
+         that ask for maintenance notifications. auto sends them to another node if they have \
+         connected to this one's own IP address without TLS; off sends them nowhere",
+        field!(moving_address, MovingAddress::parse, |it: MovingAddress| it.show()),
     ),
     Setting::new(
         "cluster-mode",

@@ -48,6 +48,9 @@ pub trait Backend: Send + Sync {
     /// Whether the node has joined a cluster.
     fn is_member(&self) -> bool;
 
+    /// Whether the node is about to stop. It then waits for the load balancer that has been asking.
+    fn probe_drain(&self) -> bool;
+
     /// Whether a shard is still loading its data.
     fn is_loading(&self) -> bool;
 

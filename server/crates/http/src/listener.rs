@@ -43,7 +43,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Backoff after a failed accept, usually caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long in-flight requests may take to finish at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request's client.
 #[derive(Clone, Copy, Debug)]

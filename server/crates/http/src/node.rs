@@ -101,11 +101,14 @@ async fn ready(app: AppState) -> Result<Json<Health>, Problem> {
 }
 
 /// Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
-/// some keys therefore does not take all nodes out of rotation. It also fails on a sick node that is no
-/// primary. Requires no authentication.
+/// some keys therefore does not take all nodes out of rotation. It also fails on a node that is
+/// stopping, and on a sick one that is no primary. Requires no authentication.
 #[utoipa::path(get, path = "/serving", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn serving(app: AppState) -> Result<Json<Health>, Problem> {
+    if app.backend.probe_drain() {
+        return Err(Problem::unavailable("This node is stopping"));
+    }
     if served_groups(&app)? <= GROUP_COUNT / 2 {
         return Err(Problem::unavailable(
             "This node cannot serve most keys: too many nodes are down",

@@ -14,6 +14,7 @@
 pub(crate) mod backlog;
 pub(crate) mod barriers;
 pub(crate) mod clients;
+mod drain;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 pub(crate) mod monitors;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use velodrome_protocol::command::Topic;
 
+use crate::limits::LEAVING_IDLE_MS;
 use crate::pubsub::Publication;
 use crate::sentinel::addresses::Addresses;
 use crate::sentinel::events::Event;
@@ -37,10 +38,7 @@ impl Worker {
         for session in self.sessions.by_conn.iter_mut().flatten() {
             let was_referred = session.profile().sentinel_use == SentinelUse::Referred;
             session.set_leaving(is_demoted && was_referred);
-            if session.is_idle_and_leaving(env.ctx.now_ms) {
-                session.close();
-                wire.close(session.conn());
-            }
+            session.leave_if_idle(env.ctx.now_ms, LEAVING_IDLE_MS, wire);
         }
     }
 
