@@ -191,6 +191,24 @@ impl Cache {
         self.overwrite(key, cmd("DEL").arg(key)).await
     }
 
+    /// Removes all keys that match a glob pattern, such as `user:7:*`, and returns their number.
+    ///
+    /// It takes several requests, and a key that is written meanwhile may stay. After an error, call it again.
+    pub async fn remove_matching(&self, pattern: &str) -> Result<u64, Error> {
+        let (mut cursor, mut removed) = (0_u64, 0);
+        loop {
+            let reply = self.0.store.run(cmd("RM").arg(cursor).arg("MATCH").arg(pattern)).await;
+            // The invalidations may arrive after the reply.
+            self.0.near.iter().for_each(|near| near.clear());
+            let (next, count): (u64, u64) =
+                redis::from_redis_value(reply?).map_err(redis::RedisError::from)?;
+            (cursor, removed) = (next, removed + count);
+            if cursor == 0 {
+                return Ok(removed);
+            }
+        }
+    }
+
     /// Reads several values with `MGET`, in the order of their keys.
     pub async fn get_many<T: DeserializeOwned>(
         &self,

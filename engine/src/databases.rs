@@ -28,6 +28,13 @@ impl DatabaseSet {
         self.0.checked_shr(number.into()).is_some_and(|bits| bits & 1 == 1)
     }
 
+    /// The members of either.
+    #[inline]
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     /// Its members in ascending order.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = u8> + Clone {

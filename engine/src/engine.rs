@@ -70,6 +70,9 @@ pub struct Engine<E: Effects> {
     pub(crate) policy: PolicyState,
     pub(crate) kept_databases: DatabaseSet,
     pub(crate) allowance: Allowance,
+    pub(crate) reserves: crate::eviction::Reserves,
+    /// Reads that have found their key, and that have not, by store.
+    pub(crate) reads: [[u64; 2]; DATABASES_MAX],
     pub(crate) accesses: Accesses,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
@@ -135,6 +138,8 @@ impl<E: Effects> Engine<E> {
             policy: PolicyState::new(config.policy),
             kept_databases: config.kept_databases,
             allowance: Allowance::default(),
+            reserves: Default::default(),
+            reads: Default::default(),
             accesses: Accesses::default(),
             pool: Pool::default(),
             victim: Victim::default(),
@@ -373,6 +378,11 @@ impl<E: Effects> Engine<E> {
         self.evictions
     }
 
+    /// The hits and the misses in a database's items. Unlike [`Stats`], they include commands' own lookups.
+    pub fn reads(&self, db: u8) -> [u64; 2] {
+        self.reads[usize::from(self.hasher.store(db))]
+    }
+
     /// Whether some values are large or compressed.
     #[inline]
     pub fn has_long_values(&self) -> bool {
@@ -417,6 +427,7 @@ impl<E: Effects> Engine<E> {
     pub fn reset_stats(&mut self) {
         self.counters = Stats::default();
         self.evictions = [0; DATABASES_MAX];
+        self.reads = Default::default();
         self.lookups_offset = Lookups::default();
         self.reuse_tracker.reset();
         self.compression.decompression.count.set(0);

@@ -62,7 +62,10 @@ pub use memory::{
     HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, is_job_tag, prefetch,
     prefetch_whole, trim_spare_mappings,
 };
-pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
+pub use ops::{
+    CANDIDATE_UNITS, Condition, Cursor, ExpiryUpdate, Item, Lookups, Search, Stored, ValueRef,
+    Write,
+};
 pub use stats::{Progress, Stats, Work};
 pub use tag::{COUNTER_TAG, is_packed_tag, is_string_tag};
 pub use top_keys::{BigKey, HotKey, HotKeys};

@@ -96,8 +96,8 @@ impl Driver {
         dispatch!(self.listen(socket, listener))
     }
 
-    /// Stops accepting and closes all listening sockets. Connections that the kernel has already
-    /// accepted are still reported. The file of a Unix socket stays; the caller must remove it.
+    /// Stops accepting and closes all listening sockets.
+    /// The file of a Unix socket stays; the caller must remove it.
     pub fn stop_listening(&mut self) {
         dispatch!(self.stop_listening())
     }

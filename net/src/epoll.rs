@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::{Errno, retry_on_intr};
-use rustix::net::{RecvFlags, SocketFlags, accept_with, recv};
+use rustix::net::{RecvFlags, recv};
 use rustix::time::Timespec;
 use socket2::{SockAddr, SockRef};
 
@@ -17,10 +17,9 @@ use crate::connections::{ConnId, Connection, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    ACCEPTS_PER_TURN_MAX, HEAD_BYTES, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
-    RECEIVE_BYTES_THROTTLED_MAX, SEND_SMALL_BYTES_MAX,
+    HEAD_BYTES, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX, RECEIVE_BYTES_THROTTLED_MAX,
+    SEND_SMALL_BYTES_MAX,
 };
-use crate::listeners::is_transient;
 use crate::send_budget::SendBudget;
 use crate::sockets;
 use crate::timers::Due;
@@ -381,21 +380,9 @@ impl EpollDriver {
     }
 
     fn accept(&mut self, hub: &mut Hub, slot: usize) {
-        for _ in 0..ACCEPTS_PER_TURN_MAX {
-            let Some(listener) = hub.listeners.get_mut(slot) else { return };
-            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            match accept_with(&listener.socket, flags) {
-                Ok(socket) => {
-                    let listener = listener.id;
-                    hub.events.push_back(Event::Accepted { listener, socket });
-                }
-                Err(Errno::AGAIN) => return,
-                Err(error) if is_transient(error) => {}
-                Err(error) => {
-                    self.unwatch_listener(hub, slot);
-                    return hub.accept_failed(slot, error);
-                }
-            }
+        if let Err(error) = hub.accept_some(slot) {
+            self.unwatch_listener(hub, slot);
+            hub.accept_failed(slot, error);
         }
     }
 }

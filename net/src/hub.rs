@@ -7,13 +7,14 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::io::Errno;
+use rustix::net::{SocketFlags, accept_with};
 
 use crate::buffers::{BlockWriter, Blocks, Chunk};
 use crate::connections::{ConnId, Connection, Connections, Phase};
 use crate::direct_reads::DirectReads;
 use crate::event::{CloseReason, Event};
-use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX};
-use crate::listeners::{Listeners, is_out_of_descriptors};
+use crate::limits::{ACCEPT_PAUSE_MS, ACCEPTS_PER_TURN_MAX, Limits, OUTPUT_CORK_BYTES_MAX};
+use crate::listeners::{Listeners, is_out_of_descriptors, is_transient};
 use crate::sockets;
 use crate::timers::mono_ns;
 use crate::timers::{Due, Timers};
@@ -387,6 +388,22 @@ impl Hub {
         connection.socket = None;
         connection.output.discard_all();
         self.output_bytes -= std::mem::take(&mut connection.output.accounted_bytes);
+    }
+
+    /// Accepts a few connections, so that a burst of them does not hold up those that are open.
+    pub(crate) fn accept_some(&mut self, slot: usize) -> Result<(), Errno> {
+        let Some(listener) = self.listeners.get_mut(slot) else { return Ok(()) };
+        for _ in 0..ACCEPTS_PER_TURN_MAX {
+            match accept_with(&listener.socket, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
+                Ok(socket) => {
+                    self.events.push_back(Event::Accepted { listener: listener.id, socket })
+                }
+                Err(Errno::AGAIN) => break,
+                Err(error) if is_transient(error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Handles a failed accept: sheds pending connections if descriptors are exhausted, then pauses

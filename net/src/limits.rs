@@ -13,8 +13,8 @@ pub(crate) const SUBMISSIONS_MAX: u32 = 1024;
 pub(crate) const COMPLETIONS_MAX: u32 = 8192;
 /// Maximum events per `epoll_wait`.
 pub(crate) const READY_EVENTS_MAX: usize = 256;
-/// Maximum connections that the epoll driver accepts from one listener per turn.
-pub(crate) const ACCEPTS_PER_TURN_MAX: usize = 64;
+/// Maximum connections that a driver accepts from one listener per turn.
+pub(crate) const ACCEPTS_PER_TURN_MAX: usize = 32;
 /// Maximum connections shed at a time when file descriptors are exhausted.
 pub(crate) const SHED_PER_TURN_MAX: usize = 16;
 /// Maximum bytes that the epoll driver receives from one connection per turn.

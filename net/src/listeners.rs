@@ -11,14 +11,12 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::{fs, io};
 
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, SocketFlags, accept_with, send};
-use rustix::time::Timespec;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::limits::{LISTENERS_MAX, SHED_PER_TURN_MAX};
-use crate::sockets::set_nonblocking;
 
 /// Why a listening socket could not be bound. The message includes the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -159,15 +157,8 @@ impl Listeners {
         let Some(Some(listener)) = self.slots.get(slot) else {
             return false;
         };
-        if !has_pending(&listener.socket) {
-            return false;
-        }
-        // The peer may disconnect between the check and the accept, so the accept must not block.
-        let Ok(before) = set_nonblocking(&listener.socket, true) else {
-            return false;
-        };
+
         let accepted = accept_with(&listener.socket, SocketFlags::CLOEXEC);
-        let _ = set_nonblocking(&listener.socket, before);
         let Ok(socket) = accepted else {
             return false;
         };
@@ -175,11 +166,6 @@ impl Listeners {
         let _ = send(&socket, &self.shed_reply, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
         true
     }
-}
-
-fn has_pending(listener: &OwnedFd) -> bool {
-    let mut fds = [PollFd::new(listener, PollFlags::IN)];
-    matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(1))
 }
 
 fn reserve_descriptor() -> Option<OwnedFd> {

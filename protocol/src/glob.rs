@@ -18,6 +18,21 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     match_pattern(pattern, text, false)
 }
 
+/// The bytes with which every text that matches `pattern` begins.
+#[must_use]
+pub fn literal_prefix(mut pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return prefix,
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                prefix.push(*byte);
+                pattern = rest;
+            }
+        }
+    }
+}
+
 /// Whether `text` matches `pattern`, ignoring ASCII case.
 #[must_use]
 pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {

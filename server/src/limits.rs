@@ -444,6 +444,12 @@ pub(crate) const RESULT_RESERVATION_MS_MAX: u64 = 1_000;
 /// Reads that wait for memory and are tried again in one turn.
 pub(crate) const RESULTS_RESUMED_MAX: usize = 16;
 
+/// Requests in flight for each other shard of the node. The next one waits for all of them, about a time slice.
+pub(crate) const REQUESTS_PER_SHARD_MAX: usize = 1024;
+
+/// Requests to other shards that take this long are limited by their time, not only by their number.
+pub(crate) const SLOW_REQUEST_NS: u64 = 20_000;
+
 /// Requests to other shards that may always be in flight, however large their replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;
 

@@ -384,7 +384,11 @@ impl<E: Effects> Engine<E> {
         }
         let change = Change::Removed { key: record.key(), cause };
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
-        if !record.shape().is_bare() {
+        let is_bare = record.shape().is_bare();
+        if self.reserves.exceeded.contains(hash.store) {
+            self.reduce_reserve_excess(hash.store, at);
+        }
+        if !is_bare {
             self.release_removed(hash, at, cause);
         }
         version

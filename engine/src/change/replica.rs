@@ -38,7 +38,7 @@ impl<E: Effects> Engine<E> {
 
     /// Number of items that the policy may evict.
     pub fn evictable_items(&self) -> u64 {
-        let kept = self.policy.kept_stores();
+        let kept = self.policy.skipped_stores();
         match self.policy.kind {
             Policy::NoEviction => 0,
             volatile if volatile.can_reject_writes() => {
@@ -51,9 +51,11 @@ impl<E: Effects> Engine<E> {
     /// Estimates how much of `bytes` outside kept databases the policy may evict, and would not spare.
     pub(crate) fn evictable_part(&self, bytes: u64) -> u64 {
         let (spared, spared_with_replicas) = self.spared_items();
-        let bytes =
-            bytes.saturating_sub(if spared_with_replicas > 0 { self.job_bytes() } else { 0 });
-        let share = (self.evictable_items() - spared) as f64 / self.cache_items().max(1) as f64;
+        let bytes = bytes.saturating_sub(
+            self.reserved_bytes() + if spared_with_replicas > 0 { self.job_bytes() } else { 0 },
+        );
+        let share =
+            self.evictable_items().saturating_sub(spared) as f64 / self.cache_items().max(1) as f64;
         (bytes as f64 * share) as u64
     }
 

@@ -36,6 +36,7 @@ impl<E: Effects> Engine<E> {
     /// Protects the stores that `map` assigns to the kept databases. A replay passes the map from
     /// its files, which the engine gets only at the end.
     pub fn find_kept_stores(&mut self, map: DatabaseMap) {
+        self.find_reserved_stores(map);
         let stores: DatabaseSet = self.kept_databases.iter().map(|db| map.store(db)).collect();
         if stores == self.policy.kept_stores() {
             return;

@@ -17,7 +17,7 @@
 //! instead of evacuating whole segments in order.
 //!
 //! A *spared* item is evicted only after all others, as long as its kind stays within an allowance
-//! (`spared.rs`).
+//! (`spared.rs`), and not at all while its database is within a reserve (`reserves.rs`).
 //!
 //! With a dictionary, values are compressed before any item is evicted (`compress.rs`).
 //!
@@ -34,6 +34,7 @@ mod items;
 mod kept;
 mod policy;
 mod queues;
+mod reserves;
 mod spared;
 mod victim;
 mod walk;
@@ -46,6 +47,7 @@ pub use estimate::EvictionEstimate;
 pub(crate) use items::Pool;
 pub use policy::Policy;
 pub(crate) use policy::PolicyState;
+pub(crate) use reserves::Reserves;
 pub(crate) use spared::Allowance;
 pub use spared::{JOB_DATA_SHARE, JobUsage};
 pub(crate) use victim::Victim;
@@ -162,7 +164,7 @@ impl<E: Effects> Engine<E> {
     #[inline]
     fn only_growing_collection_left(&self) -> bool {
         self.policy.growing_collection.is_some()
-            && self.index.count(self.policy.kept_stores(), Directory::len) <= 1
+            && self.index.count(self.policy.skipped_stores(), Directory::len) <= 1
     }
 
     /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one

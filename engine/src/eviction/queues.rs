@@ -153,7 +153,9 @@ impl<E: Effects> Engine<E> {
     pub(super) fn is_passed_over(&self, number: u32) -> bool {
         let segment = self.segments.segment(number);
         segment.queue == Queue::Kept && segment.serial > self.policy.unkept_serial
-            || segment.queue == Queue::Spared && self.policy.sparing != Sparing::Nothing
+            || segment.queue == Queue::Spared
+                && (self.policy.sparing != Sparing::Nothing || self.has_reserves())
+                && !self.reserves.have_released(segment.serial)
     }
 
     /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first

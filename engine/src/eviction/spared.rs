@@ -10,12 +10,12 @@
 //! - An engine with nothing else to evict exceeds its quota while the node has memory to free for it.
 //!   Only if there is none does it evict spared items.
 //!
-//! The item limit spares nothing. To give other items an allowance, add them to `Sparing::covers`, and
-//! their counts to `review_sparing` and `has_other_items`.
+//! The item limit spares nothing. Databases with a reserve are spared too (`reserves.rs`).
 
 use rand::Rng;
 
 use crate::change::Effects;
+use crate::databases::DatabaseSet;
 use crate::engine::Engine;
 use crate::eviction::PROTECTED_DEAD_SHARE;
 use crate::eviction::policy::Order;
@@ -26,7 +26,7 @@ use crate::limits::{
 };
 use crate::memory::{Queue, Record, State};
 
-/// Job data is spared up to 1/N of the memory that is not kept.
+/// Job data is spared up to 1/N of the memory that is neither kept nor reserved.
 pub const JOB_DATA_SHARE: u64 = 2;
 /// How often an engine estimates the age of its coldest job data.
 const COLDEST_SAMPLE_MS: u64 = 100;
@@ -76,6 +76,7 @@ pub(crate) struct Allowance {
     job_bytes: u64,
     /// The job data that this engine may still evict.
     excess_bytes: u64,
+    had_reserves: bool,
     /// The usage when a write first exceeded the present quota.
     overdrawn_from_bytes: Option<u64>,
 }
@@ -87,10 +88,12 @@ impl<E: Effects> Engine<E> {
         self.review_sparing(self.segments.now_ms);
     }
 
-    /// Reviews at most once a millisecond, and only if there is job data.
+    /// Reviews at most once a millisecond, and only if there is job data or a reserve.
     #[inline]
     pub(crate) fn maintain_sparing(&mut self, now_ms: u64) {
-        if self.index.has_had_job_items() && now_ms != self.allowance.reviewed_ms {
+        if (self.index.has_had_job_items() || self.has_reserves())
+            && now_ms != self.allowance.reviewed_ms
+        {
             self.review_sparing(now_ms);
         }
     }
@@ -99,11 +102,16 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(super) fn review_sparing(&mut self, now_ms: u64) {
         self.allowance.reviewed_ms = now_ms;
+        if self.has_reserves() {
+            self.review_reserves();
+        }
         let node_bytes = self.limits.sparing_node_bytes;
         let is_enabled = node_bytes > 0 && self.policy.kind.can_evict_all();
         let bytes = if is_enabled && self.index.has_had_job_items() { self.job_bytes() } else { 0 };
         self.policy.sparing = if is_enabled { Sparing::All } else { Sparing::Nothing };
-        if bytes == 0 && self.allowance.job_bytes == 0 {
+        let had_reserves =
+            std::mem::replace(&mut self.allowance.had_reserves, !self.reserves.stores.is_empty());
+        if bytes == 0 && self.allowance.job_bytes == 0 && !had_reserves && !self.has_reserves() {
             return;
         }
         if now_ms >= self.allowance.sampled_ms + COLDEST_SAMPLE_MS || bytes == 0 {
@@ -112,7 +120,8 @@ impl<E: Effects> Engine<E> {
         }
         let node_job_bytes = bytes + self.effects.job_bytes_elsewhere();
         let kept_bytes = self.kept_bytes() + self.effects.kept_bytes_elsewhere();
-        let allowed_bytes = node_bytes.saturating_sub(kept_bytes) / JOB_DATA_SHARE;
+        let allowed_bytes =
+            node_bytes.saturating_sub(kept_bytes + self.reserves.bytes()) / JOB_DATA_SHARE;
         let excess_bytes = node_job_bytes.saturating_sub(allowed_bytes).min(bytes);
         if excess_bytes > 0 {
             self.policy.sparing = self.sparing_with_excess(now_ms);
@@ -139,7 +148,7 @@ impl<E: Effects> Engine<E> {
             (0..SAMPLE_RUN).filter_map(|_| self.large.sample(&mut self.rng)).collect();
         found.retain(|at| !self.is_replica(self.hash_at(*at).slot));
         for _ in 0..EVICTION_SAMPLES / 4 {
-            let kept = self.policy.kept_stores();
+            let kept = self.policy.skipped_stores();
             self.index.sample(&mut self.rng, kept, SAMPLE_RUN, |_, at| found.push(at));
         }
         let records = found.into_iter().map(|at| self.segments.record(at));
@@ -186,28 +195,33 @@ impl<E: Effects> Engine<E> {
     /// Whether any item of a primary slot may be spared.
     #[inline]
     pub(super) fn is_sparing(&self) -> bool {
+        self.is_sparing_jobs() || self.has_reserves() && self.reserved_items() > 0
+    }
+
+    #[inline]
+    fn is_sparing_jobs(&self) -> bool {
         self.policy.sparing != Sparing::Nothing
             && self.index.has_had_job_items()
-            && self.index.job_items(self.policy.kept_stores()).0 > 0
+            && self.index.job_items(self.policy.skipped_stores()).0 > 0
     }
 
     /// Memory of the spared items at the latest review, including replica slots.
     #[inline]
     pub fn spared_bytes(&self) -> u64 {
-        self.allowance.job_bytes.saturating_sub(self.allowance.excess_bytes)
+        self.allowance.job_bytes.saturating_sub(self.allowance.excess_bytes) + self.reserved_bytes()
     }
 
-    /// The numbers of items that are certain to be spared: in primary slots, and in all.
+    /// The numbers of job data items that are certain to be spared: in primary slots, and in all.
     pub(crate) fn spared_items(&self) -> (u64, u64) {
         match self.policy.sparing {
-            Sparing::All => self.index.job_items(self.policy.kept_stores()),
+            Sparing::All => self.index.job_items(self.policy.skipped_stores()),
             Sparing::Above(_) | Sparing::Nothing => (0, 0),
         }
     }
 
     /// Number of items that are neither kept nor certain to be spared, including replica slots.
     pub fn cache_items(&self) -> u64 {
-        self.unkept_items() - self.spared_items().1
+        self.unkept_items() - self.reserved_items() - self.spared_items().1
     }
 
     /// Whether any item may be evicted without resorting to spared ones.
@@ -219,14 +233,18 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Whether a primary slot has an item that is neither kept, job data nor growing.
+    /// Whether a primary slot has an item that is neither kept, reserved, spared job data nor growing.
     fn has_other_items(&self) -> bool {
-        let kept = self.policy.kept_stores();
-        let others = self.index.count(kept, Directory::len) - self.index.job_items(kept).0;
+        let kept = self.policy.skipped_stores();
+        let spares_jobs = self.is_sparing_jobs();
+        let others =
+            self.evictable_items() - if spares_jobs { self.index.job_items(kept).0 } else { 0 };
         let growing = self.policy.growing_collection.and_then(|it| self.large.record_address(it));
         let is_other = |at| {
             let record = self.segments.record(at);
-            !record.is_job_data() && !kept.contains(record.shape().store())
+            let is_spared =
+                spares_jobs && record.is_job_data() || kept.contains(record.shape().store());
+            !is_spared && self.policy.is_evictable(record)
         };
         others > u64::from(growing.is_some_and(is_other))
     }
@@ -298,9 +316,10 @@ impl<E: Effects> Engine<E> {
 
     /// How far writes may exceed the quota; 0 if the node cannot find `bytes` more for this engine.
     fn overdraft_bytes_max(&self, bytes: u64) -> u64 {
-        let kept = self.policy.kept_stores();
+        let kept = self.policy.skipped_stores();
         let (jobs, jobs_with_replicas) = self.index.job_items(kept);
-        let replicas = self.unkept_items() - self.index.count(kept, Directory::len);
+        let replicas =
+            self.unkept_items() - self.reserved_items() - self.index.count(kept, Directory::len);
         // The primaries of replica slots evict when this engine reports a shortage.
         let needed_bytes = match replicas > jobs_with_replicas - jobs {
             true => self.limit_for_job_bytes(self.spared_bytes()),
@@ -324,14 +343,23 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The last resort: evicts the coldest item, or one of the coldest, although it is spared. Returns
+    /// The last resort: evicts the coldest item, or one of the coldest, although it is spared job data. Returns
     /// whether there was one.
     pub(super) fn evict_spared(&mut self, now_ms: u64) -> bool {
-        self.is_sparing() && self.evict_any_one(now_ms)
+        self.is_sparing_jobs() && self.evict_unreserved(now_ms)
     }
 
-    /// `evict_one` without sparing any item.
+    /// `evict_one` for the item limit, which only takes reserved items if there are no others.
     pub(crate) fn evict_any_one(&mut self, now_ms: u64) -> bool {
+        self.evict_unreserved(now_ms) || {
+            self.policy.set_reserved_stores(DatabaseSet::NONE);
+            let has_evicted = self.evict_unreserved(now_ms);
+            self.review_reserves();
+            has_evicted
+        }
+    }
+
+    fn evict_unreserved(&mut self, now_ms: u64) -> bool {
         let sparing = core::mem::take(&mut self.policy.sparing);
         let has_evicted = self.evict_one(now_ms);
         // Unless that has ended the excess.

@@ -165,7 +165,9 @@ impl<E: Effects> Engine<E> {
         shortlist.push(most_dead);
         let is_sparing = self.is_sparing();
         if is_sparing {
-            shortlist.retain(|number| self.segments.segment(*number).queue != Queue::Spared);
+            shortlist.retain(|it| {
+                self.segments.segment(*it).queue != Queue::Spared || !self.is_passed_over(*it)
+            });
         }
         let estimates = shortlist.into_iter();
         let estimates: Vec<_> =
@@ -282,7 +284,7 @@ impl<E: Effects> Engine<E> {
         let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
             let (segments, policy) = (&self.segments, &self.policy);
-            self.index.sample(&mut self.rng, policy.kept_stores(), SAMPLE_RUN, |_, at| {
+            self.index.sample(&mut self.rng, policy.skipped_stores(), SAMPLE_RUN, |_, at| {
                 work.items += 1;
                 let record = segments.record(at);
                 scores.extend(policy.can_evict(record).then(|| policy.score(record)));

@@ -167,7 +167,7 @@ impl<E: Effects> Engine<E> {
                 _ if is_kept => Queue::Kept,
                 _ if queue.is_compressed() => compressed,
                 _ if !is_primary => Queue::Replicas,
-                Queue::Spared if rule == SurvivalRule::KeepAll && self.is_job_data(at) => queue,
+                Queue::Spared if rule == SurvivalRule::KeepAll && self.may_be_spared(at) => queue,
                 _ if rule == SurvivalRule::ByUses || queue.is_reserved() => Queue::Survivors,
                 _ => queue,
             };
@@ -180,7 +180,7 @@ impl<E: Effects> Engine<E> {
             self.segments.set_front(number, offset);
             return WalkOutcome::Blocked;
         }
-        if shape.has_extra()
+        if (shape.has_extra() || self.has_reserves() && !expired)
             && let Some(outcome) = self.spare((hash, at), rule, work)
         {
             return outcome;
@@ -199,8 +199,9 @@ impl<E: Effects> Engine<E> {
     }
 
     #[cold]
-    fn is_job_data(&self, at: Address) -> bool {
-        self.segments.record(at).is_job_data()
+    fn may_be_spared(&self, at: Address) -> bool {
+        let record = self.segments.record(at);
+        record.is_job_data() || self.policy.reserved_stores().contains(record.shape().store())
     }
 
     /// Keeps the record at `at` in `Queue::Spared` instead of evicting it, if it is spared.
@@ -216,9 +217,10 @@ impl<E: Effects> Engine<E> {
             return None;
         }
         let (shape, score) = (record.shape(), self.policy.score(record));
-        let has_ended = self.policy.sparing == Sparing::All && rule != SurvivalRule::KeepAll;
-        if has_ended && self.segments.queue_of(at) == Queue::Spared {
-            let (number, offset) = self.segments.locate(at);
+        let has_ended =
+            !matches!(self.policy.sparing, Sparing::Above(_)) && rule != SurvivalRule::KeepAll;
+        let (number, offset) = self.segments.locate(at);
+        if has_ended && self.segments.queue_of(at) == Queue::Spared && self.is_passed_over(number) {
             self.segments.set_front(number, offset);
             return Some(WalkOutcome::Spared);
         }

@@ -272,4 +272,4 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-const _: () = assert!(stack::BYTES + 2 * curve::BYTES + prefixes::BYTES <= 64_000);
+const _: () = assert!(stack::BYTES + 2 * curve::BYTES + prefixes::BYTES <= 64 << 10);

@@ -41,11 +41,11 @@ fn counted_bytes(shape: Shape) -> u64 {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Memory of the job data outside kept databases, including replica slots.
+    /// Memory of the job data outside kept and reserved databases, including replica slots.
     pub fn job_bytes(&self) -> u64 {
         let of =
             |store: u8| self.job_record_bytes[usize::from(store)] + self.large.job_bytes(store);
-        let kept: u64 = self.policy.kept_stores().iter().map(of).sum();
+        let kept: u64 = self.policy.skipped_stores().iter().map(of).sum();
         (0..DATABASES_MAX as u8).map(of).sum::<u64>() - kept
     }
 

@@ -6,6 +6,7 @@
 mod access;
 mod collection;
 mod edit;
+mod filtered_scan;
 mod item;
 mod rename;
 mod scan;
@@ -15,6 +16,7 @@ use core::num::NonZeroU64;
 
 pub use access::Lookups;
 pub(crate) use collection::Edit;
+pub use filtered_scan::{CANDIDATE_UNITS, Search};
 pub use item::{Item, ValueRef};
 pub use scan::Cursor;
 pub(crate) use scan::collect;
@@ -118,6 +120,7 @@ impl<E: Effects> Engine<E> {
         if let Some(at) = found {
             if !self.segments.record(at).is_expired(now_ms) {
                 self.counters.hits += 1;
+                self.reads[usize::from(key.store) % crate::limits::DATABASES_MAX][0] += 1;
                 self.mark_read(at);
                 return Some(self.item(at));
             }
@@ -126,6 +129,7 @@ impl<E: Effects> Engine<E> {
             }
         }
         self.counters.misses += 1;
+        self.reads[usize::from(key.store) % crate::limits::DATABASES_MAX][1] += 1;
         None
     }
 

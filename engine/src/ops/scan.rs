@@ -39,7 +39,7 @@ impl Cursor {
         usize::try_from(self.0 >> FRAGMENT_BITS).unwrap_or(SLOT_COUNT)
     }
 
-    fn fragment(self) -> u32 {
+    pub(super) fn fragment(self) -> u32 {
         (self.0 & ((1 << FRAGMENT_BITS) - 1)) as u32
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Cursor, Engine, SLOT_COUNT, Write};
+use velodrome_engine::{Cursor, Engine, SLOT_COUNT, Search, Write};
 
 use crate::support::{self, START_MS, engine, key, seed};
 
@@ -108,4 +108,48 @@ fn sampling_keys_select_engines_in_proportion_to_their_items() {
     let [few, many] = &mut engines;
     let drawn = (0..20_000).filter(|_| few.sampling_key(1) < many.sampling_key(1)).count();
     assert!((4_700..5_300).contains(&drawn), "{drawn} of 20000, not a quarter");
+}
+
+/// The two kinds of scan take turns with one cursor, while tables grow.
+#[test]
+fn a_filtered_scan_finds_what_the_plain_one_does() {
+    let mut rng = SmallRng::seed_from_u64(seed(42));
+    for (tag, wanted, units_max) in
+        [("{t}", 7, 500), ("", 1, 16_384), ("", 1000, 100), ("{t}", usize::MAX, 1)]
+    {
+        let (mut engine, prefix) = (engine(64 << 20, None, ()), format!("{tag}a"));
+        for number in 0..6000 {
+            set(&mut engine, &format!("{tag}{}:{number}", ["a", "ab", "b", ""][number % 4]), 5);
+        }
+        let is_match = |key: &[u8]| key.starts_with(prefix.as_bytes()) && !key.ends_with(b"0");
+        let mut expected: Vec<_> =
+            scan(&mut engine, 100, &mut |_| {}).into_keys().filter(|it| is_match(it)).collect();
+        let (mut cursor, mut found) = (Some(Cursor::default()), Vec::new());
+        while let Some(at) = cursor {
+            let matches = &|key: &[u8], _: &velodrome_engine::Item<'_>| !key.ends_with(b"0");
+            let mut search =
+                Search { prefix: prefix.as_bytes(), matches, wanted, units: 0, units_max };
+            let before = found.len();
+            cursor = match rng.random_bool(0.8) {
+                true => {
+                    engine.scan_filtered(1, (at, SLOT_COUNT), &mut search, START_MS, &mut |key| {
+                        found.push(key.to_vec())
+                    })
+                }
+                false => engine.scan(1, at, 1, START_MS, &mut |key, _, _| {
+                    found.extend(is_match(key).then(|| key.to_vec()))
+                }),
+            };
+            assert!(
+                found.len() - before <= wanted.saturating_add(1)
+                    && cursor.is_none_or(|next| next > at)
+            );
+            (0..5).for_each(|_| {
+                set(&mut engine, &format!("{tag}new:{}", rng.random_range(0..20_000)), 5)
+            });
+        }
+        found.sort();
+        expected.sort();
+        assert!(found == expected && found.len() > 2000, "{tag} {wanted}: {} keys", found.len());
+    }
 }

@@ -301,3 +301,45 @@ fn job_data_is_counted_through_any_change() {
     while engine.maintain(START_MS + 60_000, 100).more {}
     assert_eq!((engine.job_bytes(), engine.cache_items()), (0, 0));
 }
+
+#[test]
+fn a_reserve_holds_under_every_policy_and_its_excess_competes() {
+    const RESERVE: u64 = MEMORY / 4;
+    for policy in Policy::ALL.into_iter().filter(|it| *it != Policy::NoEviction) {
+        let mut engine = sparing((), |it| it.policy = policy);
+        engine.set_reserves(std::array::from_fn(|db| if db == 2 { RESERVE } else { 0 }));
+        let put = |engine: &mut Engine<()>, db: u8, numbers: std::ops::Range<u64>| {
+            for number in numbers {
+                let expiry = ExpiryUpdate::At(LATER.unwrap().saturating_add(number));
+                let (name, now_ms) = (number.to_string(), START_MS + number / 10);
+                let write = Write { expiry, ..Write::plain(PAGE) };
+                engine
+                    .set(&key(&hasher(), db, name.as_bytes()), write, now_ms)
+                    .expect("no write is refused");
+                engine.maintain(now_ms, 1);
+            }
+        };
+        put(&mut engine, 2, 0..1500);
+        put(&mut engine, 0, 1500..30_000);
+        assert_eq!((engine.len(2), engine.evictions()[2]), (1500, 0), "{policy:?}");
+
+        put(&mut engine, 2, 30_000..50_000);
+        // The others need not prefer old keys to new ones that are just as unused.
+        let evicts_old_keys =
+            [Policy::Lru, Policy::Fifo, Policy::Ttl, Policy::VolatileLru].contains(&policy);
+        assert!(
+            engine.database_bytes(2) > if evicts_old_keys { MEMORY / 2 } else { RESERVE },
+            "{policy:?}"
+        );
+        put(&mut engine, 0, 50_000..110_000);
+        let share = engine.database_bytes(2) as f64 / RESERVE as f64;
+        assert!((0.99..1.3).contains(&share), "{policy:?}: {share}");
+
+        engine.set_reserves([0; 16]);
+        put(&mut engine, 0, 110_000..170_000);
+        assert!(
+            !evicts_old_keys || engine.database_bytes(2) < RESERVE / 2,
+            "{policy:?}: nothing stays spared"
+        );
+    }
+}

@@ -13,7 +13,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use io_uring::types::{Napi, Timespec};
-use rustix::io::Errno;
 use socket2::SockAddr;
 
 use self::receive_ring::{GROUP, ReceiveRing};
@@ -26,7 +25,6 @@ use crate::limits::{
     DROP_ROUNDS_MAX, HEAD_BYTES, Limits, RECEIVE_PIECE_BYTES, SEND_BLOCKING_BYTES_MAX,
     SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX, SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
 };
-use crate::listeners::is_transient;
 use crate::send_budget::SendBudget;
 use crate::sockets;
 use crate::timers::Due;
@@ -108,19 +106,19 @@ impl UringDriver {
         socket: OwnedFd,
         listener_id: u16,
     ) -> io::Result<()> {
-        sockets::set_nonblocking(&socket, false)?;
+        sockets::set_nonblocking(&socket, true)?;
         let slot = hub.listeners.insert(socket, listener_id)?;
         self.arm_accept(hub, slot);
         Ok(())
     }
 
-    /// Queues a multishot accept for a listener, unless one is in flight.
+    /// Waits for a connection on a listener, unless it does already. A multishot accept would take a whole burst.
     fn arm_accept(&mut self, hub: &mut Hub, slot: usize) {
         if let Some(listener) = hub.listeners.get_mut(slot)
             && !listener.armed
         {
             listener.armed = true;
-            self.ring.accept(listener.socket.as_raw_fd(), Token::Accept(slot as u32));
+            self.ring.await_connection(listener.socket.as_raw_fd(), Token::Accept(slot as u32));
         }
     }
 
@@ -358,7 +356,7 @@ impl UringDriver {
             Token::Receive(conn) => self.received(hub, conn, completion),
             Token::Readable(conn) => self.readable(hub, conn),
             Token::Send(conn) => self.sent(hub, conn, completion.result),
-            Token::Accept(slot) => self.accepted(hub, slot as usize, completion),
+            Token::Accept(slot) => self.accepted(hub, slot as usize),
             Token::Connect(conn) => self.connected(hub, conn, completion.result),
             Token::Eventfd => {
                 hub.waker.drain();
@@ -499,27 +497,16 @@ impl UringDriver {
         hub.mark_dirty(conn);
     }
 
-    /// Handles an accept completion, and re-arms the multishot accept if it has ended.
-    fn accepted(&mut self, hub: &mut Hub, slot: usize, completion: Completion) {
+    /// Takes the connections of a listener that has become readable, and waits for more.
+    fn accepted(&mut self, hub: &mut Hub, slot: usize) {
         let Some(listener) = hub.listeners.get_mut(slot) else { return };
-        let listener_id = listener.id;
-        let stopping = listener.stopping;
-        listener.armed = completion.more();
-        if completion.result >= 0 {
-            let socket = ring::accepted_socket(completion.result);
-            hub.events.push_back(Event::Accepted { listener: listener_id, socket });
-        }
-        if completion.more() {
-            return;
-        }
-        if stopping {
+        listener.armed = false;
+        if listener.stopping {
             return hub.listeners.remove(slot);
         }
-        let error = Errno::from_raw_os_error(-completion.result.min(0));
-        if completion.result >= 0 || is_transient(error) || error == Errno::CANCELED {
-            self.arm_accept(hub, slot);
-        } else {
-            hub.accept_failed(slot, error);
+        match hub.accept_some(slot) {
+            Ok(()) => self.arm_accept(hub, slot),
+            Err(error) => hub.accept_failed(slot, error),
         }
     }
 
@@ -530,11 +517,7 @@ impl UringDriver {
         for _ in 0..DROP_ROUNDS_MAX {
             let timeout = Duration::from_millis(10);
             let entered = self.ring.enter(Sleep::For(timeout), 1);
-            while let Some(completion) = self.ring.next_completion() {
-                if matches!(completion.token, Token::Accept(_)) && completion.result >= 0 {
-                    drop(ring::accepted_socket(completion.result));
-                }
-            }
+            while self.ring.next_completion().is_some() {}
             if entered.is_err() {
                 return false;
             }

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::ptr::NonNull;
 use std::time::Duration;
 
@@ -173,8 +173,8 @@ impl Ring {
         self.outstanding
     }
 
-    pub(crate) fn accept(&mut self, listener: RawFd, token: Token) {
-        let entry = opcode::AcceptMulti::new(Fd(listener)).flags(libc::SOCK_CLOEXEC).build();
+    pub(crate) fn await_connection(&mut self, listener: RawFd, token: Token) {
+        let entry = opcode::PollAdd::new(Fd(listener), libc::POLLIN as u32).build();
         self.queue(entry, token);
     }
 
@@ -342,13 +342,6 @@ impl Drop for Ring {
             drop(Box::from_raw(self.ring.as_ptr()));
         }
     }
-}
-
-/// The socket returned by an accept.
-pub(crate) fn accepted_socket(result: i32) -> OwnedFd {
-    assert!(result >= 0);
-    // SAFETY: the kernel has just created this descriptor, and it has no other owner.
-    unsafe { OwnedFd::from_raw_fd(result) }
 }
 
 fn timespec(duration: Duration) -> Timespec {

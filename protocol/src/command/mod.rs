@@ -224,6 +224,8 @@ pub enum Command<'a> {
     Keys { pattern: &'a [u8] },
     /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
     Scan(Scan<'a>),
+    /// `RM cursor [MATCH pattern] [TYPE type] [COUNT n]`
+    Remove(Scan<'a>),
     /// `RANDOMKEY`
     RandomKey,
     /// `OBJECT …`

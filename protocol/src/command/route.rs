@@ -133,6 +133,7 @@ impl<'a> Command<'a> {
             | Self::Function(FunctionCommand::Kill | FunctionCommand::Stats)
             | Self::Keys { .. }
             | Self::Scan(Scan { slot: None, .. })
+            | Self::Remove(_)
             | Self::RandomKey
             | Self::DbSize
             | Self::FlushDb { .. }

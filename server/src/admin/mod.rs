@@ -339,7 +339,7 @@ pub(crate) fn run_on_every_shard(
     match command {
         Command::Info { .. } => out.bulk_str(&shard.info_report()),
         Command::Memcached(MemcachedCommand::Flush { at }) => {
-            match shard.store.flush_at(&shard.env, *at) {
+            match shard.store.flush_at(&shard.env, caller.db, *at) {
                 Ok(()) => out.ok(),
                 Err(text) => out.error(text),
             }

@@ -467,15 +467,24 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
         field(text, &format!("db{db}"), value);
     }
     // Some tools take any line of this section for a database.
-    let kept_databases = context.shard.env.config.keep_databases;
-    if kept_databases.is_empty() && context.shard.env.config.colocate_databases.is_empty() {
+    let (config, sum) = (&context.shard.env.config, &context.sum);
+    if config.keep_databases.is_empty()
+        && config.colocate_databases.is_empty()
+        && config.reserves.is_empty()
+    {
         return;
     }
-    let sizes = (0_u8..).zip(context.sum.database_bytes).zip(context.sum.database_evicted);
-    for ((db, bytes), evicted) in sizes.filter(|((_, bytes), _)| *bytes > 0) {
-        let kept = u8::from(kept_databases.contains(db));
-        let value = format!("bytes={bytes},evicted={evicted},kept={kept}");
-        field(text, &format!("memory_db{db}"), value);
+    for (db, reserve) in context.shard.store.engine().reserves().into_iter().enumerate() {
+        let (bytes, kept) =
+            (sum.database_bytes[db], u8::from(config.keep_databases.contains(db as u8)));
+        let (evicted, hits, misses) =
+            (sum.database_evicted[db], sum.database_hits[db], sum.database_misses[db]);
+        if bytes > 0 || reserve > 0 {
+            let value = format!(
+                "bytes={bytes},evicted={evicted},kept={kept},reserve={reserve},hits={hits},misses={misses}"
+            );
+            field(text, &format!("memory_db{db}"), value);
+        }
     }
 }
 

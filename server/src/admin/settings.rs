@@ -106,6 +106,16 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
     if config.max_memory != before.max_memory {
         check_memory_limit(shard, config).map_err(|reason| failure("maxmemory", reason))?;
     }
+    let shares = |it: &Config| (it.reserves.clone(), it.keep_databases, it.keep_memory);
+    if shares(config) != shares(before) {
+        let bytes = match config.max_memory == before.max_memory {
+            true => node_state.memory_bytes_max.load(Ordering::Relaxed),
+            false => memory_bytes_max(shard, config),
+        };
+        config
+            .excessive_reserves(bytes)
+            .map_or(Ok(()), |reason| Err(failure("reserve-databases", reason)))?;
+    }
     let has_password = node_state.users.get().anonymous_user().is_none();
     if config.bind != before.bind
         && let Some(reason) =

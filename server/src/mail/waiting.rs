@@ -31,6 +31,8 @@ pub(crate) enum Reason {
     /// It is a `PUBLISH`, and another node is behind with this shard's messages. Its acknowledgement
     /// ends the wait, or the loss of its link.
     Messages,
+    /// It is slow, and other shards have enough such work from this one. Their replies end the wait, or a tick.
+    Shards,
 }
 
 /// How long one request has waited for stores.
@@ -65,7 +67,7 @@ pub(crate) struct Waiting {
 impl Reason {
     /// Whether the wait can be long, so that `INFO` and `CLIENT LIST` show the client as blocked.
     pub(crate) fn is_long(self) -> bool {
-        !matches!(self, Self::Store(_) | Self::ResultMemory(_))
+        !matches!(self, Self::Store(_) | Self::ResultMemory(_) | Self::Shards)
     }
 }
 

@@ -80,6 +80,7 @@ impl NodeContext {
         }
         node_state.resp_port = config.resp_port;
         node_state.config_file = config_file;
+        config.excessive_reserves(memory_bytes_max).map_or(Ok(()), Err)?;
         node_state.machine_memory_bytes = machine_bytes;
         node_state.usable_memory_bytes = usable_memory.unwrap_or(u64::MAX);
         let client_bytes = node_state.client_memory_bytes_max(&config, memory_bytes_max);

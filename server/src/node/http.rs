@@ -13,6 +13,7 @@ use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::prometheus::Identity;
+use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_tls::Certificates;
@@ -62,6 +63,10 @@ impl Backend for NodeContext {
 
     fn is_member(&self) -> bool {
         self.node_state.is_member()
+    }
+
+    fn reading(&self, at_ms: u64) -> MetricsReading {
+        self.node_state.read_metrics(at_ms)
     }
 
     fn probe_drain(&self) -> bool {

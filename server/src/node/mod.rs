@@ -5,7 +5,7 @@
 pub(crate) mod compression_worker;
 mod context;
 mod dataset;
-pub(crate) mod drain;
+mod drain;
 mod http;
 mod invitation;
 mod listeners;

@@ -7,7 +7,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange};
 use velodrome_ring::colocation::database_slot;
 
 use crate::admin;
-use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
+use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX, SLOW_REQUEST_NS};
 use crate::mail::batch::{Caller, ForwardedRequest, Scope, makes_calls};
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::waiting::Reason;
@@ -77,6 +77,15 @@ impl Shard {
                 }
                 return;
             }
+        }
+        if let expected_ns @ SLOW_REQUEST_NS.. = self.env.metrics.command_times.recent_ns(spec)
+            && to != self.env.id
+        {
+            let others = self.env.node_state.shard_count() - 1;
+            if !self.env.budget.admit_slow_request(expected_ns, self.env.mail.outstanding, others) {
+                return self.park(session, Reason::Shards);
+            }
+            session.inbound_mut().used_ns += expected_ns;
         }
         let reply_index = session.reserve_reply(to, false);
         let is_large = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;

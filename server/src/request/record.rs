@@ -20,6 +20,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
 use velodrome_transactions::{Reply, Source};
 
+use crate::mail::batch::makes_calls;
 use crate::mail::batch::{Message, NO_SLOT, Request};
 use crate::mail::client::{Client, Identity};
 use crate::mail::packed_exec;
@@ -242,10 +243,30 @@ impl Shard {
         wire: &impl Wire,
     ) {
         let id = self.env.id;
-        if let Some(measured) = self.measure(id, session.db(), timed, (spec, args), wire)
+        let measured = self.measure(id, session.db(), timed, (spec, args), wire);
+        if let (Some(timed), Some(user)) = (timed, session.user()) {
+            // A script is charged where it runs. The time of any other forwarded command is a guess.
+            let times = &mut self.env.metrics.command_times;
+            let guess = || if makes_calls(spec) { 0 } else { times.recent_ns(spec) };
+            let took_ns = measured.map_or_else(guess, |it| it.took_ns);
+            times.charge(&user.name, took_ns * u64::from(timed.weight));
+        }
+        if let Some(measured) = measured
             && self.env.thresholds.are_reached(measured, args)
         {
             self.record_if_notable((id, &session.client(id).identity), spec, measured, args);
+        }
+    }
+
+    /// Counts the time of a script or a transaction for its user.
+    pub(crate) fn charge_client(
+        &mut self,
+        client: Option<&Arc<Client>>,
+        spec: &Spec,
+        took_ns: u64,
+    ) {
+        if let Some(user) = client.filter(|_| makes_calls(spec)).and_then(|it| it.user.as_ref()) {
+            self.env.metrics.command_times.charge(&user.name, took_ns);
         }
     }
 

@@ -130,7 +130,10 @@ impl Shard {
         }
         let origin = Origin { caller: request.caller, client, client_shard: from, reach };
         let only_reads = call.spec.flags.contains(flags::READONLY);
-        match self.try_at_once(call, &origin, wire) {
+        let began_ns = wire.now_ns();
+        let ran = self.try_at_once(call, &origin, wire);
+        self.charge_client(client, call.spec, wire.now_ns().saturating_sub(began_ns));
+        match ran {
             Ok((mut reply, Some(deferral))) => {
                 // Only a client of this node can share the values of a deferred reply.
                 self.flatten_reply(&mut reply, request.caller.proto, only_reads);

@@ -15,8 +15,10 @@ pub(crate) struct Inbound {
     pub(crate) pending: Received,
     /// When the pending bytes started waiting.
     pub(crate) leftover: Backlog,
-    /// The last turn in which any of its requests ran.
-    pub(crate) served_turn: u64,
+    /// Its place in the order in which connections are served.
+    pub(crate) due_ns: u64,
+    /// The time that its requests have taken in this turn, as far as it is measured.
+    pub(crate) used_ns: u64,
     /// Its position among this turn's inputs.
     pub(crate) input: Option<usize>,
     /// It is in the shard's backlog.

@@ -182,6 +182,8 @@ pub(crate) struct Profile {
     pub(crate) export_permit: Option<Sender<()>>,
     /// It connected to the memcached port.
     pub(crate) is_memcached: bool,
+    /// `--memcached-user`, on that port.
+    pub(crate) anonymous_user: Option<String>,
     pub(crate) is_on_sentinel_port: bool,
     pub(crate) sentinel_use: SentinelUse,
     /// The name by which it has asked for the master, unless that is `--sentinel-master`.

@@ -38,6 +38,11 @@ pub(crate) struct TurnBudget {
     is_paused: bool,
     /// Time spent on compression and decompression in the current slice.
     slice_codec_ns: u64,
+    /// The expected time of the slow requests at other shards, and how many requests were there at the last review.
+    slow_ns: u64,
+    slow_outstanding: usize,
+    /// A request waits until that is less.
+    has_slow_waiters: bool,
 }
 
 impl Default for TurnBudget {
@@ -57,6 +62,9 @@ impl Default for TurnBudget {
             slice_expired: false,
             is_paused: false,
             slice_codec_ns: 0,
+            slow_ns: 0,
+            slow_outstanding: 0,
+            has_slow_waiters: false,
         }
     }
 }
@@ -66,15 +74,49 @@ impl TurnBudget {
         if self.produced_bytes > 0 {
             self.last_reply_ns = Some(now_ns);
         }
+
         self.turns += 1;
         self.produced_bytes = 0;
         self.began_ns = now_ns;
         self.begin_slice(now_ns);
     }
 
-    /// The number of this turn.
-    pub(crate) fn turn(&self) -> u64 {
-        self.turns
+    /// When this turn began, but later than for any earlier turn, however coarse the clock is.
+    pub(crate) fn stamp_ns(&self) -> u64 {
+        self.began_ns + self.turns
+    }
+
+    /// Whether a slow request may join the `outstanding` ones at `others` shards. They serve in order, so
+    /// all of their work delays the next request of a modest client.
+    pub(crate) fn admit_slow_request(
+        &mut self,
+        expected_ns: u64,
+        outstanding: usize,
+        others: usize,
+    ) -> bool {
+        let is_admitted = self.slow_ns < TURN_SLICE_NS_MAX * others as u64;
+        if is_admitted {
+            (self.slow_ns, self.slow_outstanding) = (self.slow_ns + expected_ns, outstanding + 1);
+        }
+        self.has_slow_waiters |= !is_admitted;
+        is_admitted
+    }
+
+    /// Takes the work of the slow requests to shrink with the number of all. Returns whether waiting ones should
+    /// try again.
+    #[inline]
+    pub(crate) fn review_slow_requests(&mut self, outstanding: usize) -> bool {
+        if self.slow_outstanding == 0 {
+            return false;
+        }
+        let before = std::mem::replace(&mut self.slow_outstanding, outstanding);
+        self.slow_ns = self.slow_ns * outstanding.min(before) as u64 / before as u64;
+        (outstanding < before || self.slow_ns == 0) && std::mem::take(&mut self.has_slow_waiters)
+    }
+
+    /// Keeps a request that waits for a lock from holding up the others for more than a tick.
+    pub(crate) fn forget_slow_requests(&mut self) {
+        self.slow_ns = 0;
     }
 
     /// Starts one of the turn's time slices.

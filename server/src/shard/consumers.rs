@@ -166,6 +166,10 @@ impl Effects for Consumers {
         self.memory.publish_job_usage(usage, needed_bytes);
     }
 
+    fn exchange_store_bytes(&mut self, store: u8, bytes: u64) -> u64 {
+        self.memory.exchange_store_bytes(store, bytes)
+    }
+
     fn job_bytes_elsewhere(&self) -> u64 {
         self.memory.job_bytes_elsewhere()
     }

@@ -15,8 +15,9 @@ use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
-    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES,
+    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES, REQUESTS_PER_SHARD_MAX,
 };
+use crate::mail::waiting::Reason;
 use crate::mail::waiting::Waited;
 use crate::session::Session;
 use crate::session::input::Inbound;
@@ -36,8 +37,7 @@ use crate::shard::worker::users::log_in_by_certificate;
 #[derive(Debug)]
 pub(crate) struct Input {
     conn: ConnId,
-    /// The last turn in which any of its requests ran.
-    served_turn: u64,
+    due_ns: u64,
     bytes: Received,
     /// When its requests started waiting.
     since_ns: u64,
@@ -165,15 +165,19 @@ impl Shard {
     /// connections it has reached.
     pub(crate) fn serve(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) -> usize {
         let received = inputs.len();
+        if self.env.budget.review_slow_requests(self.env.mail.outstanding) {
+            self.worker.resume(&mut self.env, |reason| reason == Reason::Shards);
+        }
         self.take_backlog(inputs, wire);
         if inputs.is_empty() {
             return 0;
         }
+        let is_contended =
+            self.worker.clients_mut().backlog.begin_turn(inputs.len(), inputs.len() > received);
         if inputs.len() > received {
-            // The turn may be too short for all. Serve the least recently served first, and on a
-            // tie the backlog before new input.
+            // The turn may be too short for all. On a tie, the backlog goes before new input.
             inputs.rotate_left(received);
-            inputs.sort_by_key(|input| input.served_turn);
+            inputs.sort_by_key(|input| input.due_ns);
         }
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
         let mut requests = std::mem::take(&mut self.batch_buffers.requests);
@@ -192,8 +196,12 @@ impl Shard {
             }
             budget -= requests.len();
             let shared = self.batch_buffers.share_if_many(&mut arguments);
-            commands +=
-                self.execute(inputs, shared.as_deref().unwrap_or(&arguments), &requests, wire);
+            commands += self.execute(
+                inputs,
+                shared.as_deref().unwrap_or(&arguments),
+                (&requests, is_contended),
+                wire,
+            );
             self.batch_buffers.end_sharing();
             if is_full(&requests, batch_max) {
                 self.env.budget.check_time(wire.now_ns());
@@ -211,7 +219,9 @@ impl Shard {
     /// Whether further requests may be sent to other shards. Those that wait for locks do not count,
     /// or their connections would hold up all others.
     fn has_window(&self) -> bool {
-        let (awaited, window) = (self.awaited(), self.env.budget.window());
+        let others = self.env.node_state.shard_count().max(2) - 1;
+        let (awaited, window) =
+            (self.awaited(), self.env.budget.window().min(REQUESTS_PER_SHARD_MAX * others));
         awaited < window || awaited < window + self.env.node_state.lock_waiters.of(self.env.id)
     }
 
@@ -282,12 +292,12 @@ impl Shard {
         }
     }
 
-    /// Runs a batch of requests, and returns how many have run.
+    /// Runs a batch of requests, and returns how many have run. If connections compete, it measures their time.
     fn execute(
         &mut self,
         inputs: &mut [Input],
         arguments: &ArgBuf,
-        requests: &[ParsedRequest],
+        (requests, is_contended): (&[ParsedRequest], bool),
         wire: &mut impl Wire,
     ) -> usize {
         let mut prepared = recycle_vec(std::mem::take(&mut self.batch_buffers.prepared));
@@ -301,7 +311,7 @@ impl Shard {
         if self.store.is_replicated() {
             self.prefetch_logs(&mut prepared);
         }
-        let (mut first, mut commands) = (0, 0);
+        let (mut first, mut commands, mut clock_ns) = (0, 0, is_contended.then(|| wire.now_ns()));
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
             if first > 0 && self.env.budget.is_exhausted() {
@@ -315,6 +325,12 @@ impl Shard {
             commands += self.execute_run(input, run, &prepared[first..], wire);
             if large_request.is_some() {
                 self.store.engine_mut().end_offer();
+            }
+            if let Some(clock_ns) = &mut clock_ns
+                && let Some(session) = self.worker.session(input.conn)
+            {
+                let began_ns = std::mem::replace(clock_ns, wire.now_ns());
+                session.inbound_mut().used_ns += clock_ns.saturating_sub(began_ns);
             }
             first += run.len();
         }
@@ -498,8 +514,7 @@ impl Shard {
 
     /// Keeps what did not run for a later turn.
     fn keep_rest(&mut self, input: Input, wire: &mut impl Wire) {
-        let (conn, poll, turn) =
-            (input.conn, self.env.metrics.poll_times.latest, self.env.budget.turn());
+        let (conn, poll) = (input.conn, self.env.metrics.poll_times.latest);
         // The connection may have been closed while its requests ran.
         let Some(session) = self.worker.session(conn) else {
             return self.store.release_input(input.bytes);
@@ -525,11 +540,18 @@ impl Shard {
         let (pending, large_request) = input.bytes.into_rest(input.executed_len.get());
         let runnable_bytes = if awaits_bytes { 0 } else { pending.len() };
         inbound.leftover.advance(input.executed_len.get(), runnable_bytes, poll);
-        if input.executed_len.get() > 0 {
-            inbound.served_turn = turn;
-        }
         inbound.pending = pending;
         inbound.awaits_bytes = awaits_bytes;
+        if input.executed_len.get() > 0 {
+            inbound.due_ns = self.env.budget.stamp_ns();
+            if let used_ns @ 1.. = std::mem::take(&mut inbound.used_ns) {
+                let delay_ns = self.worker.clients().backlog.delay_ns(used_ns);
+                self.worker
+                    .session(conn)
+                    .into_iter()
+                    .for_each(|it| it.inbound_mut().due_ns += delay_ns);
+            }
+        }
         if let Some(large_request) = large_request {
             self.store.engine_mut().release_large(large_request);
             self.end_large_request(conn, wire);
@@ -607,7 +629,7 @@ impl Input {
     fn new(conn: ConnId, inbound: &Inbound, bytes: Received, since_ns: u64) -> Self {
         Self {
             conn,
-            served_turn: inbound.served_turn,
+            due_ns: inbound.due_ns,
             bytes,
             since_ns,
             executed_len: Cell::new(0),

@@ -24,7 +24,7 @@ const CACHE_SHARE_MIN: u64 = 4;
 /// Primaries do not evict for a replica whose limit is more than this many times too small.
 pub(crate) const UNDERSIZED_FACTOR: u64 = 8;
 
-/// Applies `keep-databases`, `keep-memory-max` and the sparing of queues. Their limits depend on `maxmemory`.
+/// Applies `keep-databases`, `keep-memory-max`, `reserve-databases` and the sparing of queues. Their limits depend on `maxmemory`.
 pub(crate) fn configure(engine: &mut Engine, env: &Env) {
     update_limit(engine, env);
     engine.set_kept_databases(env.config.keep_databases, env.ctx.now_ms);
@@ -40,6 +40,11 @@ pub(crate) fn update_limit(engine: &mut Engine, env: &Env) {
     let kept_bytes_max = lowest_limit(env, node_bytes, |bytes| env.config.kept_bytes_max(bytes));
     let sparing_node_bytes =
         if env.config.spares_queues() { lowest_limit(env, node_bytes, |bytes| bytes) } else { 0 };
+    if engine.has_reserves() || !env.config.reserves.is_empty() {
+        let reserve =
+            |db: usize| lowest_limit(env, node_bytes, |bytes| env.config.reserve_bytes(bytes)[db]);
+        engine.set_reserves(std::array::from_fn(reserve));
+    }
     let kept_item_bytes_min = env.config.max_items.map_or(0, |items| node_bytes / items.max(1));
     engine.effects_mut().memory.is_undersized = is_undersized(env, env.node_state.node, node_bytes);
     let limits =
@@ -101,9 +106,11 @@ pub(crate) fn is_beside_cache(engine: &Engine) -> bool {
     is_enabled(engine) && !engine.policy().can_reject_writes()
 }
 
-/// Whether any shard of the node has job data that eviction spares.
-pub(crate) fn has_job_data(engine: &Engine) -> bool {
-    engine.spared_bytes() > 0 || engine.effects().memory.job_bytes_elsewhere() > 0
+/// Whether any shard of the node may have items that eviction spares.
+pub(crate) fn has_spared_items(engine: &Engine) -> bool {
+    engine.has_reserves()
+        || engine.spared_bytes() > 0
+        || engine.effects().memory.job_bytes_elsewhere() > 0
 }
 
 /// The kept databases if they have reached their limit, and otherwise none.

@@ -99,6 +99,10 @@ impl Shard {
         self.worker.follow_master(&self.env, wire);
         self.worker.drain(&self.env, wire);
         self.worker.sessions_mut().for_each(|session| session.tick(self.env.ctx.now_ms));
+        for (user, ns) in self.env.metrics.command_times.take_by_user() {
+            *self.env.node_state.user_ns.lock().entry(user).or_default() += ns;
+        }
+        self.env.budget.forget_slow_requests();
         self.warn_of_unread_replies(wire);
         self.report_clients(wire);
         self.wake_unstalled(wire);

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
-use velodrome_engine::limits::MEMORY_BYTES_MIN;
+use velodrome_engine::limits::{DATABASES_MAX, MEMORY_BYTES_MIN};
 use velodrome_engine::{EvictionEstimate, JobUsage};
 
 use crate::limits::MEMORY_REQUEST_MS_MAX;
@@ -70,6 +70,8 @@ pub(crate) struct Pool {
     kept_bytes: CachePadded<AtomicU64>,
     /// That of the job data, likewise.
     job_bytes: CachePadded<AtomicU64>,
+    /// That of each store with a reserve.
+    store_bytes: CachePadded<[AtomicU64; DATABASES_MAX]>,
     /// By shard.
     job_data: OnceLock<Box<[CachePadded<PublishedJobData>]>>,
     /// The request is for a value that fits only if spared items are evicted.
@@ -233,9 +235,10 @@ pub(crate) struct PoolHandle {
     pub(crate) shards: u64,
     /// The node has too little memory to limit the cluster (`replica_memory.rs`).
     pub(super) is_undersized: bool,
-    /// This shard's parts of the pool's `kept_bytes` and `job_bytes`.
+    /// This shard's parts of the pool's `kept_bytes`, `job_bytes` and `store_bytes`.
     published_kept_bytes: u64,
     published_job_bytes: u64,
+    published_store_bytes: [u64; DATABASES_MAX],
     shard: usize,
 }
 
@@ -267,6 +270,12 @@ impl PoolHandle {
             own.coldest_used_ms.store(usage.coldest_used_ms.unwrap_or(0), Relaxed);
             own.needed_bytes.store(needed_bytes, Relaxed);
         }
+    }
+
+    pub(super) fn exchange_store_bytes(&mut self, store: u8, bytes: u64) -> u64 {
+        let total = &self.pool.store_bytes[usize::from(store)];
+        publish(total, &mut self.published_store_bytes[usize::from(store)], bytes);
+        total.load(Relaxed).saturating_sub(bytes)
     }
 
     fn job_data_elsewhere(&self) -> impl Iterator<Item = &PublishedJobData> {

@@ -21,6 +21,7 @@ mod commit_records;
 pub(crate) mod consumers;
 mod contention;
 pub(crate) mod deliver;
+pub(crate) mod drain;
 pub(crate) mod env;
 pub(crate) mod exports;
 mod forwarded;

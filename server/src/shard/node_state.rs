@@ -40,12 +40,12 @@ use crate::log::large_writes::Flow;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::remote::CLIENT_BITS;
-use crate::node::drain::Drain;
 use crate::pubsub::counts::RemoteCounts;
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
 use crate::shard::added_addresses::AddedAddresses;
 use crate::shard::client_budget::ClientUsage;
+use crate::shard::drain::Drain;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
 use crate::transaction::busy::BusyScripts;
@@ -134,6 +134,8 @@ pub(crate) struct NodeState {
     /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
     pub(crate) drain: Drain,
+    /// The time of each user's commands, as the shards have added it at their ticks.
+    pub(crate) user_ns: Mutex<BTreeMap<Arc<str>, u64>>,
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
     /// that they have not processed yet.
     pub(crate) cross_shard_bytes: PerShard,
@@ -442,7 +444,14 @@ impl NodeState {
 
     /// The metrics that the shards have published.
     pub(crate) fn read_metrics(&self, at_ms: u64) -> MetricsReading {
-        MetricsReading::take(&self.gauges, self.memory_bytes_max.load(Ordering::Relaxed), at_ms)
+        let reading = MetricsReading::take(
+            &self.gauges,
+            self.memory_bytes_max.load(Ordering::Relaxed),
+            at_ms,
+        );
+        let user_us =
+            self.user_ns.lock().iter().map(|(user, ns)| (user.to_string(), ns / 1000)).collect();
+        MetricsReading { user_us, ..reading }
     }
 
     pub(crate) fn shard_count(&self) -> usize {

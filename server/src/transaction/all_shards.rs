@@ -3,23 +3,21 @@
 use velodrome_acl::audit::is_audited;
 use velodrome_commands::{self as commands, Failure};
 use velodrome_config::Consistency;
-use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, Keys, Route, Scan, Topic, Tracking, flags,
+    ClientCommand, Command, ConfigCommand, Keys, Route, Topic, Tracking, flags,
 };
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
-use velodrome_ring::colocation::Slots;
 use velodrome_ring::indexes::IndexEdit;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
-use crate::mail::batch::{Caller, NO_SLOT, Scope};
+use crate::mail::batch::{Caller, Scope};
 use crate::mail::groups::GroupSet;
 use crate::mail::step::Abort;
 use crate::pubsub::Publication;
-use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::attempt::Attempt;
 use crate::transaction::combine::{combine, needs_shard};
-use crate::transaction::exchange::{Action, LocalCommand, View};
+use crate::transaction::exchange::{Action, LocalCommand};
 use crate::transaction::job::{
     cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
     needs_all_primaries, runs_on_any_node, scope_of, uses_other_slots,
@@ -27,9 +25,8 @@ use crate::transaction::job::{
 use crate::transaction::plan::Isolation;
 use crate::transaction::relocation;
 use crate::transaction::rounds::Origin;
-use crate::transaction::sweep::CURSOR_MASK;
 use crate::transaction::wait::Wait;
-use crate::transaction::{clients, primaries, search};
+use crate::transaction::{clients, primaries, scan, search};
 
 pub(super) const REPLICA_DOWN: &str =
     "NOQUORUM Consistency ALL needs every replica, and one is down; nothing was written";
@@ -113,7 +110,8 @@ pub(super) async fn run(
             }
         }
         Command::Search(command) => Box::pin(search::run(attempt, call, *command, reply)).await?,
-        Command::Scan(options) => scan(attempt, call, options, reply).await?,
+        Command::Scan(options) => scan::scan(attempt, call, options, reply).await?,
+        Command::Remove(options) => Box::pin(scan::remove(attempt, call, options, reply)).await?,
         Command::Config(ConfigCommand::Set { pairs })
             if cluster_wide_count(
                 &call.command,
@@ -293,116 +291,4 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     }
     compose(attempt, call, parts, reply).await;
     Ok(())
-}
-
-/// Adjacent slots of one shard.
-#[derive(Clone, Copy, Debug)]
-struct Run {
-    from: Cursor,
-    shard: u16,
-    /// The slot after the last one.
-    end: usize,
-}
-
-/// `SCAN`: the keys in the order of their slots, so a cursor means the same on every node, and slots
-/// may move between two pages. While a page is short, twice as many runs of slots are asked.
-///
-/// ```text
-///   slots    │ run of shard 2 │ run of shard 0 │ run of shard 5 │ …
-///   round 1  ├──── page ──────┤
-///   round 2                   ├──── page ──────┼──── page ──┤   the next cursor
-/// ```
-async fn scan(
-    attempt: &mut Attempt,
-    call: &Call<'_>,
-    options: &Scan<'_>,
-    reply: &mut Reply,
-) -> Result<(), Failure> {
-    attempt.rounds.require(&LockSet::whole(Mode::Shared));
-    // It promises no snapshot, so even in a script it covers other nodes.
-    let scope = attempt.origin.caller.scope;
-    let (mut keys, mut count, mut width) = (Vec::new(), 0, 1);
-    let mut runs = runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), scope, 1);
-    while let Some(last) = runs.last().copied() {
-        let lacking = options.count.saturating_sub(count as u64).max(1);
-        let pages = ask_runs(attempt, call, &runs, lacking).await?;
-        let mut next = last.from;
-        for (page, run) in pages.iter().zip(&runs) {
-            next = take_page(Encoded(page), run, attempt.slots(), &mut keys, &mut count);
-            if next != Cursor::at(run.end) {
-                break;
-            }
-        }
-        width *= 2;
-        runs = runs_from(attempt.rounds.view(), next, scope, width);
-        if count as u64 >= options.count || next.slot() < last.end {
-            break;
-        }
-    }
-    let mut out = reply.encoder(attempt.proto());
-    out.array(2);
-    out.bulk_str(&runs.first().map_or(0, |run| run.from.0).to_string());
-    out.array(count);
-    out.encoded(&keys);
-    Ok(())
-}
-
-/// The next `width` runs of slots among those that a client sees.
-fn runs_from(view: &View, mut from: Cursor, scope: Scope, width: usize) -> Vec<Run> {
-    let mut runs = Vec::new();
-    while runs.len() < width && from.slot() < SLOT_COUNT {
-        let (shard, end) =
-            (view.routes.shard_of(from.slot() as u16), view.routes.end_of_run(from.slot()));
-        if scope == Scope::Cluster || view.routes.within(scope, &view.shard).contains(&shard) {
-            runs.push(Run { from, shard, end });
-        }
-        from = Cursor::at(end);
-    }
-    runs
-}
-
-/// Asks each run's shard for a page of up to `count` keys.
-async fn ask_runs(
-    attempt: &mut Attempt,
-    call: &Call<'_>,
-    runs: &[Run],
-    count: u64,
-) -> Result<Vec<Vec<u8>>, Failure> {
-    if runs.iter().any(|run| !attempt.rounds.view().reaches(run.shard)) {
-        return attempt.exchange.abort(Abort::Unserved).await;
-    }
-    for run in runs {
-        let [from, count, slot] =
-            [run.from.0, count, run.from.slot() as u64].map(|it| it.to_string());
-        // If an option is given twice, the last one counts.
-        let options = [b"COUNT", count.as_bytes(), b"SLOT", slot.as_bytes()];
-        let words = [b"SCAN", from.as_bytes()].into_iter().chain(call.args.slice(2).iter());
-        attempt.rounds.add_command((run.shard, NO_SLOT), attempt.origin, words.chain(options));
-    }
-    let pages = attempt.collect_replies().await;
-    attempt.retry_if_unserved(&pages).await;
-    let failure = pages.iter().find_map(|page| failure_of(page));
-    failure.map_or(Ok(pages), Err)
-}
-
-/// Appends the keys that a shard has found in its run, and returns where to go on.
-fn take_page(
-    page: Encoded<'_>,
-    run: &Run,
-    slots: Slots,
-    keys: &mut Vec<u8>,
-    count: &mut usize,
-) -> Cursor {
-    let mut page = page.elements();
-    let cursor = page.next().and_then(|cursor| cursor.text().parse::<u64>().ok()).unwrap_or(0);
-    let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
-    let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
-    for key in page.next().unwrap_or(Encoded(b"")).elements() {
-        // A shard with other routes may end its run at a later slot.
-        if Cursor::at(slots.of(key.bulk()).into()) < next {
-            keys.extend_from_slice(key.0);
-            *count += 1;
-        }
-    }
-    next
 }

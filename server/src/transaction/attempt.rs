@@ -427,7 +427,8 @@ impl Transaction for Attempt {
     }
 
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
-        self.has_flushed |= call.spec.flags.contains(flags::WRITE);
+        self.has_flushed |=
+            call.spec.flags.contains(flags::WRITE) && !matches!(call.command, Command::Remove(_));
         if let Err(failure) = all_shards::run(self, call, reply).await {
             reply.encoder(self.proto()).error(&failure);
         }

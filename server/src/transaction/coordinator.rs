@@ -519,7 +519,7 @@ fn refusal(job: &Job, text: &str) -> String {
 
 fn unserved_error(job: &Job) -> &'static str {
     match job.command() {
-        Some((_, Command::Scan(_))) => UNSERVED,
+        Some((_, Command::Scan(_) | Command::Remove(_))) => UNSERVED,
         _ if job.is_on_all_keys() && job.may_write() => INCOMPLETE_WRITE,
         _ if job.is_on_all_keys() => INCOMPLETE_READ,
         _ => UNSERVED,

@@ -243,6 +243,7 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>, slots: Slots) -> Lock
         (Command::Eval { keys, .. }, _) => all(keys, mode_of(spec)),
         (Command::Watch { keys }, _) => all(keys, Mode::Shared),
         (Command::Scan(_), _) => LockSet::whole(Mode::Shared),
+        (Command::Remove(_), _) => LockSet::whole(Mode::Exclusive),
         _ if let Some(target) = slot_in_other_database(command, slots) => {
             slots_of(command, slots).chain([target]).map(|slot| (slot, Mode::Exclusive)).collect()
         }
@@ -389,6 +390,7 @@ pub(crate) fn runs_on_any_node(command: &Command<'_>) -> bool {
                 | Command::Keys { .. }
                 | Command::RandomKey
                 | Command::Scan(_)
+                | Command::Remove(_)
                 | Command::Publish { .. }
                 | Command::Ping { .. }
                 | Command::Echo { .. }
@@ -464,6 +466,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::Client(ClientCommand::CostGet)
             | Command::Keys { .. }
             | Command::Scan(_)
+            | Command::Remove(_)
             | Command::RandomKey
             | Command::FlushAll { .. }
             | Command::FlushDb { .. }

@@ -56,6 +56,7 @@ pub(crate) mod relocation;
 pub(crate) mod reply_size;
 mod rounds;
 pub(crate) mod runtime;
+mod scan;
 mod search;
 pub(crate) mod side_effects;
 mod spanning;

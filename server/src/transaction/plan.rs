@@ -58,7 +58,9 @@ pub(super) fn plan(
             && !is_relaxed;
         let is_always_atomic = matches!(
             command,
-            Command::SwapDb { .. } | Command::Export(ExportCommand::Begin { .. })
+            Command::SwapDb { .. }
+                | Command::Remove(_)
+                | Command::Export(ExportCommand::Begin { .. })
         );
         if routes.is_clustered() && (is_snapshot || is_always_atomic) {
             // Under load, a lock on all keys is never free at once.

@@ -1,14 +1,19 @@
 //! Commands in progress that look at every item of a shard: KEYS, KEYTREE, and SWAPDB in a cluster.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use velodrome_commands::TreeLevel;
-use velodrome_engine::{Cursor, Item};
+use velodrome_engine::{CANDIDATE_UNITS, Cursor, Effects, Engine, Item, SLOT_COUNT, Search};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_ring::colocation::Slots;
+use velodrome_ring::hash_tag;
+
+use crate::limits::SCAN_STEP_ITEMS_MAX;
 
 /// The part of a `SCAN` cursor that says where it stands.
 pub(crate) const CURSOR_MASK: u64 = (1 << 44) - 1;
@@ -57,6 +62,43 @@ impl Sweep {
         };
         Self { cursor: Cursor(0), found, bytes: SweptBytes::new(node_bytes) }
     }
+
+    /// Looks at some more items. Returns where to continue, or `None` at the end.
+    pub(crate) fn step(
+        &mut self,
+        engine: &mut Engine<impl Effects>,
+        (db, slots): (u8, Slots),
+        now_ms: u64,
+    ) -> Option<Cursor> {
+        match &mut self.found {
+            Found::Keys { pattern, count, elements } => {
+                let slots = slots_matching(Some(pattern), slots);
+                let mut search = Search {
+                    prefix: &glob::literal_prefix(pattern),
+                    matches: &|key, _| glob::matches(pattern, key),
+                    wanted: usize::MAX,
+                    units: 0,
+                    units_max: SCAN_STEP_ITEMS_MAX * CANDIDATE_UNITS,
+                };
+                let range = (self.cursor.max(Cursor::at(slots.start)), slots.end);
+                engine.scan_filtered(db, range, &mut search, now_ms, &mut |key| {
+                    Encoder::new(elements, Proto::Resp2).bulk(key);
+                    *count += 1;
+                })
+            }
+            Found::Tree(level) => {
+                let mut visit = |key: &[u8], item: &Item<'_>, bytes| level.visit(key, item, bytes);
+                engine.scan(db, self.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit)
+            }
+        }
+    }
+}
+
+/// The slots of the keys that may match a pattern: only one, if it begins with a whole hash tag.
+pub(crate) fn slots_matching(pattern: Option<&[u8]>, slots: Slots) -> Range<usize> {
+    let prefix = glob::literal_prefix(pattern.unwrap_or_default());
+    let slot = (hash_tag(&prefix).len() < prefix.len()).then(|| usize::from(slots.of(&prefix)));
+    slot.map_or(0..SLOT_COUNT, |slot| slot..slot + 1)
 }
 
 impl SweptBytes {
@@ -79,18 +121,6 @@ impl Drop for SweptBytes {
 }
 
 impl Found {
-    pub(crate) fn visit(&mut self, key: &[u8], item: &Item<'_>, bytes: u64) {
-        match self {
-            Self::Keys { pattern, count, elements } => {
-                if glob::matches(pattern, key) {
-                    Encoder::new(elements, Proto::Resp2).bulk(key);
-                    *count += 1;
-                }
-            }
-            Self::Tree(level) => level.visit(key, item, bytes),
-        }
-    }
-
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Keys { elements, .. } => elements.len(),

@@ -36,6 +36,7 @@ from cluster import (
     sentinel,
     sentinel_comparison,
     settings,
+    sharing,
     spared,
     unclean_failover,
 )
@@ -380,6 +381,7 @@ ISOLATED_CHECKS = {
     **{f"one server: {name}": check for name, check in messages.CHECKS.items()},
     **{f"drain: {name}": check for name, check in restarts.CHECKS.items()},
     **{f"cutover: {name}": check for name, check in cutover.CHECKS.items()},
+    **{f"sharing: {name}": check for name, check in sharing.CHECKS.items()},
     "several databases": databases.behave_like_valkey,
     "scripts, Bull and BullMQ through another node": scripts.have_one_cache,
     "unclean failover: takeover": unclean_failover.only_a_pure_cache_takes_over,

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-import redis
+import redis  # type: ignore[import-not-found, unused-ignore]
 
 from harness import equal, eventually, raises
 from node import Cluster, Node, NodeConfig, ServerProcess, free_port
@@ -35,7 +35,9 @@ def command(node: Node, *words: str) -> list[str]:
 
 
 def data(node: Node, *words: str, answer: str = "") -> tuple[int, str]:
-    done = subprocess.run(command(node, *words), input=answer, capture_output=True, text=True, timeout=WAIT_MAX_S)
+    done = subprocess.run(
+        command(node, *words), check=False, input=answer, capture_output=True, text=True, timeout=WAIT_MAX_S
+    )
     return done.returncode, done.stdout + done.stderr
 
 

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from cluster.job_queues import CLIENTS
 from cluster.operating import http_get
@@ -136,7 +136,7 @@ def only_certain_addresses_are_sent(velodrome: str) -> None:
         proxy = {b"cache.example:%d" % cluster[2].port}
         # redis-py would keep its port, on which no other node listens.
         for node, usual, of_redis_py in zip(cluster.nodes, [others, set(), proxy], [set(), set(), proxy], strict=True):
-            expected = [
+            expected: list[tuple[RawClient, Collection[bytes | None]]] = [
                 (asking(node, "internal-ip"), usual),
                 (asking(node, "external-fqdn", "redis-py"), of_redis_py),
                 (asking(node, "none"), {None}),
@@ -147,7 +147,9 @@ def only_certain_addresses_are_sent(velodrome: str) -> None:
                 with client:
                     notices = rest_of(client)
                 equal(len(notices), int(bool(addresses)), notices)
-                assert all(isinstance(it, list) and it[0] == b"MOVING" and it[3] in addresses for it in notices), notices
+                assert all(isinstance(it, list) and it[0] == b"MOVING" and it[3] in addresses for it in notices), (
+                    notices
+                )
             cluster.wait_until_healthy()
 
 

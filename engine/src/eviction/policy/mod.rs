@@ -170,6 +170,8 @@ pub(crate) struct PolicyState {
     pub(crate) has_replica_slots: bool,
     /// The stores of the kept databases.
     kept_stores: DatabaseSet,
+    /// The stores of the databases that are within their reserves.
+    reserved_stores: DatabaseSet,
     /// Up to this serial, segments of `Queue::Kept` may have records that are no longer kept.
     pub(super) unkept_serial: u64,
     /// Whether there are replica slots or kept databases, which have queues of their own.
@@ -230,6 +232,21 @@ impl PolicyState {
     #[inline]
     pub(crate) fn kept_stores(&self) -> DatabaseSet {
         self.kept_stores
+    }
+
+    #[inline]
+    pub(super) fn reserved_stores(&self) -> DatabaseSet {
+        self.reserved_stores
+    }
+
+    pub(super) fn set_reserved_stores(&mut self, stores: DatabaseSet) {
+        self.reserved_stores = stores;
+    }
+
+    /// The stores of which nothing may be evicted now.
+    #[inline]
+    pub(crate) fn skipped_stores(&self) -> DatabaseSet {
+        self.kept_stores.union(self.reserved_stores)
     }
 
     pub(super) fn set_kept_stores(&mut self, stores: DatabaseSet) {
@@ -351,7 +368,8 @@ impl PolicyState {
 
     #[inline]
     pub(super) fn is_spared(&self, record: Record<'_>) -> bool {
-        record.shape().has_extra() && self.sparing.covers(record, || self.score(record))
+        self.reserved_stores.contains(record.shape().store())
+            || record.shape().has_extra() && self.sparing.covers(record, || self.score(record))
     }
 
     /// Whether this is the collection that the current write is adding to, which must not be

@@ -251,6 +251,27 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::integer("count").after("COUNT").optional(),
         Arg::string("type").after("TYPE").optional().since("6.0.0"),
     ]),
+    Spec::new("rm", -2, WRITE, |args| {
+        let scan = scan_options(args, |_, _| Ok(false))?;
+        let has_count = args.slice(2).iter().step_by(2).any(|it| is(it, "COUNT"));
+        Ok(Command::Remove(Scan {
+            count: if has_count { scan.count } else { REMOVE_COUNT_DEFAULT },
+            ..scan
+        }))
+    })
+    .doc(
+        "7.2.4",
+        "Deletes the keys that SCAN would return, and replies with the cursor and their number",
+    )
+    .complexity("O(1) per call, O(N) for a full iteration")
+    .categories(&["keyspace", "dangerous"])
+    .tips(&["nondeterministic_output", "request_policy:special"])
+    .args(&[
+        Arg::integer("cursor"),
+        Arg::pattern("pattern").after("MATCH").optional(),
+        Arg::integer("count").after("COUNT").optional(),
+        Arg::string("type").after("TYPE").optional(),
+    ]),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
         .doc("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
         .complexity("O(N) with N the number of keys in the database")
@@ -475,6 +496,9 @@ pub(super) fn scan_options(
     }
     Ok(scan)
 }
+
+/// The default COUNT of RM.
+const REMOVE_COUNT_DEFAULT: u64 = 1000;
 
 /// The default COUNT of KEYTREE.
 const TREE_COUNT_DEFAULT: u64 = 1000;

@@ -17,7 +17,7 @@ use velodrome_monitoring::alerts::{self, Alert, NOT_JOINED};
 use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::cluster_stats::ClusterStats;
 use velodrome_monitoring::health::{Diagnosis, GaugesReply};
-use velodrome_monitoring::sizes::SizingReport;
+use velodrome_monitoring::sizes::{SizingReport, UNREAD_PREFIX_CURE};
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
 
@@ -152,6 +152,8 @@ struct NodeInfo {
     is_waiting: bool,
     /// `None` if the node cannot report its alerts to this user.
     diagnosis: Option<Diagnosis>,
+    /// The time of each user's commands.
+    user_us: BTreeMap<String, u64>,
     /// The transactions that often span nodes.
     hot_transactions: Vec<HotTransaction>,
     /// The metrics of all nodes, if the user may read them.
@@ -194,7 +196,8 @@ impl NodeInfo {
         let commands = connection.call(&["LATENCY", "COMMANDS"]);
         let commands = permitted(commands, "LATENCY COMMANDS", &mut denied)?;
         let memory = connection.call(&["MEMORY", "DOCTOR"]);
-        let diagnosis = permitted(fresh_diagnosis(connection), "GAUGES", &mut denied)?;
+        let (diagnosis, user_us) =
+            permitted(fresh_diagnosis(connection), "GAUGES", &mut denied)?.unzip();
         let is_spread = |it: &Status| it.nodes.iter().filter(|node| node.primaries > 0).count() > 1;
         let hot_transactions = match cluster.as_ref().is_some_and(is_spread) {
             true => permitted(HotTransaction::query(connection), "HOTKEYS", &mut denied)?,
@@ -208,6 +211,7 @@ impl NodeInfo {
         Ok(Self {
             is_open: is_open.unwrap_or(false),
             diagnosis,
+            user_us: user_us.unwrap_or_default(),
             hot_transactions: hot_transactions.unwrap_or_default(),
             settings: settings.unwrap_or_else(|| assumed_settings(&info)),
             info,
@@ -234,8 +238,10 @@ impl NodeInfo {
     }
 }
 
-/// The node's next diagnosis, which includes all that has happened so far.
-fn fresh_diagnosis(connection: &mut Connection) -> Result<Diagnosis, RequestError> {
+/// The node's next diagnosis, which includes all that has happened so far, and the time by user.
+fn fresh_diagnosis(
+    connection: &mut Connection,
+) -> Result<(Diagnosis, BTreeMap<String, u64>), RequestError> {
     let parse = |reply: &Value<'_>| serde_json::from_slice::<GaugesReply>(reply.as_bytes()?).ok();
     let GaugesReply { reading, mut diagnosis } = connection.call_with(&["GAUGES"], parse)?;
     for _ in 0..DIAGNOSIS_POLLS_MAX {
@@ -245,7 +251,7 @@ fn fresh_diagnosis(connection: &mut Connection) -> Result<Diagnosis, RequestErro
         std::thread::sleep(DIAGNOSIS_POLL_INTERVAL);
         diagnosis = connection.call_with(&["GAUGES"], parse)?.diagnosis;
     }
-    Ok(diagnosis)
+    Ok((diagnosis, reading.user_us))
 }
 
 /// Turns a permission error into `None` and records the denied command.
@@ -280,6 +286,8 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
         smallest_node,
         clients,
         exposed_without_password,
+        open_memcached_port,
+        unread_prefix,
         driver_fallback,
         hit_ratio,
         slow,
@@ -402,6 +410,42 @@ fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
+fn open_memcached_port(node_info: &NodeInfo) -> Option<Finding> {
+    let (user, db) = (node_info.setting("memcached-user"), node_info.setting("memcached-database"));
+    (!user.is_empty()).then(|| {
+        finding(
+            Severity::Note,
+            format!("The memcached port is open: any client that reaches it acts as {user} in database {db}."),
+            "Let only the application reach that port, or remove memcached-user.",
+        )
+    })
+}
+
+/// Reports keys that push others out and are hardly read.
+fn unread_prefix(node_info: &NodeInfo) -> Option<Finding> {
+    let problem = node_info
+        .sizes
+        .as_ref()?
+        .unread_prefix()
+        .filter(|_| node_info.info_number("evicted_keys") > 0)?;
+    let is_cured =
+        ["s3fifo", "lfu"].iter().any(|it| node_info.setting("maxmemory-policy").contains(it))
+            || !node_info.setting("reserve-databases").is_empty();
+    (!is_cured)
+        .then(|| finding(Severity::Slight, problem, UNREAD_PREFIX_CURE).explaining("hit-ratio"))
+}
+
+/// Names the user who takes most of the commands' time, if there are several.
+fn busiest_user(node_info: &NodeInfo) -> Option<String> {
+    let (user, us) =
+        node_info.user_us.iter().max_by_key(|it| it.1).filter(|_| node_info.user_us.len() > 1)?;
+    let percent = us * 100 / node_info.user_us.values().sum::<u64>().max(1);
+    Some(format!(
+        " The user {} takes {percent} % of the commands' time.",
+        crate::table::sanitise(user)
+    ))
+}
+
 /// Reports the nodes whose `requirepass` or `aclfile` is not what the cluster goes by.
 fn unapplied_users(settings: &SettingsReport) -> Vec<Finding> {
     let mut nodes = BTreeMap::<_, Vec<&str>>::new();
@@ -436,7 +480,7 @@ fn hit_ratio(node_info: &NodeInfo) -> Option<Finding> {
     let threshold: f64 = node_info.setting("alert-hit-ratio").parse().unwrap_or(0.0);
     let ratio = hits as f64 / reads.max(1) as f64;
     let has_queues = node_info.diagnosis.as_ref().is_some_and(|it| it.has_queues);
-    (!has_queues && reads >= CALLS_MIN && ratio < threshold).then(|| {
+    (!has_queues && reads >= CALLS_MIN && ratio < threshold && unread_prefix(node_info).is_none()).then(|| {
         let fix_hint = match (node_info.info_number("evicted_keys"), &node_info.sizes) {
             (0, _) => {
                 "Nothing was evicted: check that clients write keys after a miss, and check their TTLs."
@@ -475,7 +519,11 @@ fn slow(node_info: &NodeInfo) -> Option<Finding> {
     (!slow.is_empty()).then(|| {
         finding(
             Severity::Serious,
-            format!("Slow commands block the other clients of their shard: {}.", slow.join(", ")),
+            format!(
+                "Slow commands block the other clients of their shard: {}.{}",
+                slow.join(", "),
+                busiest_user(node_info).unwrap_or_default()
+            ),
             "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.",
         )
     })

@@ -3,7 +3,7 @@
 //! Each replies for this shard only. The shard that received the command merges the replies.
 
 use velodrome_engine::limits::SCAN_ITEMS_MAX as ENGINE_STEP_ITEMS_MAX;
-use velodrome_engine::{Cursor, Engine, Item};
+use velodrome_engine::{CANDIDATE_UNITS, Cursor, Engine, Item, Search};
 use velodrome_protocol::command::{ClusterCommand, Command, Scan};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -90,17 +90,25 @@ fn slot_keys(
     out.bulks(keys.iter());
 }
 
+/// What one filtered `SCAN` may spend, which takes about a time slice.
+pub const SCAN_UNITS: usize = 16_384;
+
+/// The keys that show whether a filter rejects any.
+const FIRST_STEP_ITEMS: usize = 16;
+
 /// The keys of a reply to `SCAN`.
 #[derive(Debug, Default)]
 pub struct Page {
     /// The keys that passed the filters, as bulk strings.
     encoded: Vec<u8>,
     key_count: usize,
+    /// What a filtered scan has spent.
+    units: usize,
 }
 
 impl Page {
-    /// Scans about `scan.count` items of this shard, from a cursor to the start of a slot;
-    /// `scan.cursor` is ignored. Returns where to continue, or `None` if it has reached that slot.
+    /// Scans this shard from a cursor to the start of a slot, until it has about `scan.count` keys or has spent
+    /// its budget; `scan.cursor` is ignored. Returns where to continue, or `None` if it has reached that slot.
     pub fn scan(
         &mut self,
         engine: &mut Engine<impl CommandEffects>,
@@ -110,17 +118,23 @@ impl Page {
         ctx: &ExecContext,
     ) -> Option<Cursor> {
         let count = scan.count.clamp(1, SCAN_ITEMS_MAX as u64) as usize;
-        let matches_filters = |key: &[u8], item: &Item<'_>| {
+        let matches = |key: &[u8], item: &Item<'_>| {
             let of_type = |name: &[u8]| name.eq_ignore_ascii_case(object::type_of(item).as_bytes());
             scan.type_name.is_none_or(of_type)
                 && scan.pattern.is_none_or(|pattern| glob::matches(pattern, key))
         };
         let (mut out, mut scanned) = (Encoder::new(&mut self.encoded, Proto::Resp2), 0);
-        while scanned < count {
-            let (step, before) = ((count - scanned).min(ENGINE_STEP_ITEMS_MAX), scanned);
+        // If all keys match, these steps read no more of them than the page needs.
+        while scanned < count && self.key_count == scanned {
+            let step = (count - scanned).min(if scanned == 0 {
+                FIRST_STEP_ITEMS
+            } else {
+                ENGINE_STEP_ITEMS_MAX
+            });
+            let before = scanned;
             let mut visit = |key: &[u8], item: &Item<'_>, _| {
-                scanned += 1;
-                if matches_filters(key, item) {
+                (scanned, self.units) = (scanned + 1, self.units + 1);
+                if matches(key, item) {
                     out.bulk(key);
                     self.key_count += 1;
                 }
@@ -129,7 +143,23 @@ impl Page {
             // A step that finds only expired keys counts as well, which bounds the loop.
             scanned = scanned.max(before + 1);
         }
-        Some(cursor)
+        if self.key_count >= count {
+            return Some(cursor);
+        }
+        let mut search = Search {
+            prefix: &glob::literal_prefix(scan.pattern.unwrap_or_default()),
+            matches: &matches,
+            wanted: count - self.key_count,
+            units: self.units,
+            units_max: SCAN_UNITS.max(count * CANDIDATE_UNITS),
+        };
+        let next =
+            engine.scan_filtered(db, (cursor, end_slot), &mut search, ctx.now_ms, &mut |key| {
+                out.bulk(key);
+                self.key_count += 1;
+            });
+        self.units = search.units;
+        next
     }
 
     /// How many keys it has.
@@ -144,12 +174,15 @@ impl Page {
         self.encoded.len()
     }
 
-    /// Writes the reply.
-    pub fn write(&self, cursor: u64, out: &mut Encoder<'_>) {
-        out.array(2);
+    /// Writes the reply. A coordinator also learns what the page has cost.
+    pub fn write(&self, cursor: u64, is_for_coordinator: bool, out: &mut Encoder<'_>) {
+        out.array(2 + usize::from(is_for_coordinator));
         out.bulk_str(&cursor.to_string());
         out.array(self.key_count);
         out.encoded(&self.encoded);
+        if is_for_coordinator {
+            out.integer(self.units as i64);
+        }
     }
 }
 

@@ -64,7 +64,7 @@ pub use growth::{
     growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_grow_database,
     may_need_memory, moves_element, written_database,
 };
-pub use keyspace::{Page, on_shard};
+pub use keyspace::{Page, SCAN_UNITS, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use memos::Memos;
 pub use multi_key::{
@@ -81,7 +81,8 @@ pub use types::keys::PackedRun;
 pub use types::long::{LongPacked, may_be_long_on_short_value};
 pub use types::run::{Earlier, Reversal};
 pub use types::{
-    BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, modules, plain_len,
+    BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, module_types, modules,
+    plain_len,
 };
 
 use access::Access;

@@ -65,12 +65,14 @@ const CLUSTER_WIDE: &[(&str, Sharing)] = &[
     (COLOCATE_DATABASES, Sharing::Always),
     (KEEP_DATABASES, Sharing::Always),
     ("keep-memory-max", Sharing::Always),
+    ("reserve-databases", Sharing::Always),
     (UNCLEAN_FAILOVER, Sharing::Always),
 ];
 
 /// The settings that need a restart, and by which clients would notice which node they use.
-const COMPARED_IMMUTABLE: [&str; 6] = [
+const COMPARED_IMMUTABLE: [&str; 7] = [
     "databases",
+    "memcached-database",
     "consistency",
     "read-preference",
     "on-uncertain",

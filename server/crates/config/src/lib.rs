@@ -30,6 +30,7 @@ mod redis_conf;
 mod redis_directives;
 mod redis_files;
 pub mod redis_names;
+mod reserves;
 mod rewrite;
 pub mod rules;
 mod save;
@@ -204,6 +205,12 @@ pub struct Config {
     pub colocate_databases: DatabaseSet,
     /// Their memory limit; see `kept_bytes_max`.
     pub keep_memory: MemoryLimit,
+    /// The memory below which a database is not evicted.
+    pub reserves: reserves::Reserves,
+    /// The database of the memcached ports.
+    pub memcached_database: u8,
+    /// As whom their clients act until they log in.
+    pub memcached_user: Option<String>,
     /// The compression codec.
     pub compression: CompressionChoice,
     /// The codec's level; `None` means the codec's default.
@@ -347,6 +354,9 @@ impl Default for Config {
             keep_databases: DatabaseSet::NONE,
             colocate_databases: DatabaseSet::NONE,
             keep_memory: kept::LIMIT_DEFAULT,
+            reserves: reserves::Reserves::new(),
+            memcached_database: 0,
+            memcached_user: None,
             compression: CompressionChoice::None,
             compression_level: None,
             compression_threshold: settings::COMPRESSION_THRESHOLD_DEFAULT,

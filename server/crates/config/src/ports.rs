@@ -76,6 +76,18 @@ pub(crate) fn restrict_unnamed(loaded: &mut Loaded, arguments: &Arguments) {
                        remove it, or name them with core-ports";
         loaded.problems.push(problem.into());
     }
+    let is_memcached_unnamed =
+        matches!(loaded.origins["memcached-port"], Origin::Default | Origin::DefaultOf(_));
+    if config.memcached_user.is_some()
+        && is_exposed
+        && config.memcached_port != 0
+        && !memcached
+        && is_memcached_unnamed
+    {
+        let problem = "memcached-user: other hosts could use the memcached port without a password: set \
+                       memcached-port explicitly if that is intended";
+        loaded.problems.push(problem.into());
+    }
     let has_probes_only = config.http_port != 0 && config.http_port_serves_only_probes();
     if has_probes_only {
         let notice = "http-port serves only health checks and metrics: the API needs http-tls-port";

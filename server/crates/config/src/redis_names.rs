@@ -35,6 +35,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("colocate-databases", Mutable("colocate-databases")),
     ("keep-databases", Mutable("keep-databases")),
     ("keep-memory-max", Mutable("keep-memory-max")),
+    ("reserve-databases", Mutable("reserve-databases")),
     ("unclean-failover", Mutable("unclean-failover")),
     ("compression", Mutable("compression")),
     ("compression-level", Mutable("compression-level")),
@@ -73,6 +74,8 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("availability-zone", Immutable("zone")),
     ("port", Immutable("resp-port")),
     ("memcached-port", Immutable("memcached-port")),
+    ("memcached-database", Immutable("memcached-database")),
+    ("memcached-user", Immutable("memcached-user")),
     ("http-port", Immutable("http-port")),
     ("unixsocket", Immutable("unix-socket")),
     ("databases", Immutable("databases")),
@@ -229,9 +232,10 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
                 address::parse_bind(&bind_list(value.split_whitespace())).map(|it| next.bind = it)
             }
             // Their values may look like integers without being ones.
-            ("colocate-databases" | "keep-databases" | "keep-memory-max", _) => {
-                (settings::named(known).set)(&mut next, value)
-            }
+            (
+                "colocate-databases" | "keep-databases" | "keep-memory-max" | "reserve-databases",
+                _,
+            ) => (settings::named(known).set)(&mut next, value),
             (_, Mutable(setting)) => {
                 let is_number = |text: &str| text.parse::<i64>().is_ok();
                 let is_type_error = is_number(&show(config, known, &parameter))
@@ -271,6 +275,9 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     if let Some(reason) = kept::invalid_databases(&next) {
         return Err(failed("keep-databases", &reason));
+    }
+    if let Some(reason) = crate::reserves::invalid_databases(&next) {
+        return Err(failed("reserve-databases", &reason));
     }
     if let Some(reason) = rules::missing_colocated_database(&next) {
         return Err(failed("colocate-databases", &reason));

@@ -258,6 +258,9 @@ pub fn violations(config: &Config) -> Vec<String> {
         certificate_user_without_certificates(config),
         invalid_compression_level(config),
         kept::invalid_databases(config),
+        crate::reserves::invalid_databases(config),
+        (config.memcached_database >= config.databases)
+            .then(|| "memcached-database: there is no such database: raise databases".into()),
         missing_colocated_database(config),
         kept::limit_above_max_memory(config),
         kept::limit_without_unit(config),

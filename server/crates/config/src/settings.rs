@@ -62,7 +62,7 @@ pub(crate) fn named(name: &str) -> &'static Setting {
     find(name).expect("the setting exists").0
 }
 
-const NETWORK: [Setting; 8] = [
+const NETWORK: [Setting; 10] = [
     Setting::new(
         "bind",
         "ADDR",
@@ -82,6 +82,19 @@ const NETWORK: [Setting; 8] = [
         "PORT",
         "TCP port for the memcached protocol; 0 disables it",
         field!(memcached_port, parse_port),
+    ),
+    Setting::new(
+        "memcached-database",
+        "N",
+        "The only database that memcached clients can reach; the same on every node",
+        field!(memcached_database, |text| parse_integer(text, 0, DATABASES_MAX - 1)),
+    ),
+    Setting::new(
+        "memcached-user",
+        "NAME",
+        "ACL user as whom memcached clients act without logging in, even if there is a password. \
+         Anyone who reaches a memcached port then has that user's rights in --memcached-database",
+        field!(memcached_user, parse_memcached_user, show_optional),
     ),
     Setting::new(
         "http-port",
@@ -397,7 +410,7 @@ const CLIENTS: [Setting; 25] = [
     ),
 ];
 
-const MEMORY: [Setting; 11] = [
+const MEMORY: [Setting; 12] = [
     Setting::new(
         "max-memory",
         "SIZE",
@@ -460,6 +473,14 @@ const MEMORY: [Setting; 11] = [
          At the limit their writes get OOM. What they do not use is the cache's",
         field!(keep_memory, kept::parse_limit, MemoryLimit::show),
     ),
+    Setting::new(
+        "reserve-databases",
+        "LIST",
+        "Memory below which a database is not evicted, such as 2=25%,3=1gb. Above it, the database is \
+         evicted like any other. What it does not use is the others'",
+        field!(reserves, crate::reserves::parse, crate::reserves::show),
+    )
+    .kind(Kind::List),
     Setting::new(
         "default-ttl",
         "SECONDS",
@@ -1036,5 +1057,14 @@ fn parse_threshold(text: &str) -> Result<i64, String> {
         Ok(-1)
     } else {
         size::parse(text).map(|bytes| bytes.try_into().unwrap_or(i64::MAX))
+    }
+}
+
+fn parse_memcached_user(text: &str) -> Result<Option<String>, String> {
+    match text.trim() {
+        "default" => {
+            Err("the user default would open everything: create one for these clients".into())
+        }
+        name => Ok((!name.is_empty()).then(|| name.into())),
     }
 }

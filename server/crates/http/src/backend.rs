@@ -81,7 +81,5 @@ pub trait Backend: Send + Sync {
     }
 
     /// The metrics of all shards as last published.
-    fn reading(&self, at_ms: u64) -> MetricsReading {
-        MetricsReading::take(self.gauges(), self.memory_bytes_max(), at_ms)
-    }
+    fn reading(&self, at_ms: u64) -> MetricsReading;
 }

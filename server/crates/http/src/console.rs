@@ -37,7 +37,8 @@ const UNSUPPORTED: [&str; 16] = [
     "client|reply",
 ];
 /// Commands that can lose data, stop the node or block other clients.
-const DANGEROUS: [&str; 10] = [
+const DANGEROUS: [&str; 11] = [
+    "rm",
     "flushall",
     "flushdb",
     "swapdb",

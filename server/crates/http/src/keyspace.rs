@@ -152,8 +152,9 @@ async fn scan(
     if cursor.parse::<u64>().is_err() {
         return Err(Problem::bad_request("cursor must come from the previous response"));
     }
-    let mut step = if pattern == b"*" { limit.min(STEP) } else { STEP };
+    let mut step = STEP;
     for _ in 0..STEPS_MAX {
+        step = step.min(limit - found.len());
         let count = step.to_string();
         let args: [&[u8]; 6] =
             [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];

@@ -5,6 +5,8 @@
 //! weight N. A shard times every call if it is lightly loaded, if the slow log threshold is very
 //! low, or if the client has enabled CLIENT COST.
 
+use std::sync::Arc;
+
 use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
 use velodrome_protocol::resp::Args;
 
@@ -91,6 +93,10 @@ pub struct CommandTimes {
     fast_args_max: Box<[u8]>,
     /// The same, but only for commands that have been timed once.
     sampled_args_max: Box<[u8]>,
+    /// By `Spec::id`: a moving average of the time that a call takes.
+    recent_ns: Box<[u32]>,
+    /// The time by user, since it was last taken.
+    by_user: Vec<(Arc<str>, u64)>,
 }
 
 impl Default for CommandTimes {
@@ -115,6 +121,8 @@ impl Default for CommandTimes {
             time_all: false,
             fast_args_max,
             sampled_args_max: vec![0; SPEC_COUNT].into_boxed_slice(),
+            recent_ns: vec![0; SPEC_COUNT].into_boxed_slice(),
+            by_user: Vec::new(),
         }
     }
 }
@@ -208,6 +216,28 @@ impl CommandTimes {
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();
         times.sum_ns += took_ns * calls;
         times.latencies.add(queued_ns, took_ns, calls);
+        let recent_ns = &mut self.recent_ns[usize::from(spec.id)];
+        *recent_ns = *recent_ns - *recent_ns / 4 + u32::try_from(took_ns).unwrap_or(u32::MAX) / 4;
+    }
+
+    /// How long the next call of a command is likely to take.
+    #[inline]
+    #[must_use]
+    pub fn recent_ns(&self, spec: &Spec) -> u64 {
+        self.recent_ns[usize::from(spec.id)].into()
+    }
+
+    /// Counts time for a user.
+    pub fn charge(&mut self, user: &Arc<str>, ns: u64) {
+        match self.by_user.iter_mut().find(|it| Arc::ptr_eq(&it.0, user)) {
+            Some((_, sum_ns)) => *sum_ns += ns,
+            None => self.by_user.push((user.clone(), ns)),
+        }
+    }
+
+    /// Takes the time by user.
+    pub fn take_by_user(&mut self) -> impl ExactSizeIterator<Item = (Arc<str>, u64)> {
+        self.by_user.drain(..)
     }
 
     /// Resets all timings.

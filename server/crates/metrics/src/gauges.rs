@@ -37,6 +37,10 @@ macro_rules! metrics {
             pub database_bytes: Counters<DATABASES_MAX>,
             /// Items evicted from each database.
             pub database_evicted: Counters<DATABASES_MAX>,
+            /// Hits and misses in each database.
+            pub database_hits: Counters<DATABASES_MAX>,
+            /// See `database_hits`.
+            pub database_misses: Counters<DATABASES_MAX>,
             /// Calls of each command.
             pub calls: CallGauges,
             /// Failed calls of each command.
@@ -77,6 +81,10 @@ macro_rules! metrics {
             pub database_bytes: [u64; DATABASES_MAX],
             /// Items evicted from each database.
             pub database_evicted: [u64; DATABASES_MAX],
+            /// Hits and misses in each database.
+            pub database_hits: [u64; DATABASES_MAX],
+            /// See `database_hits`.
+            pub database_misses: [u64; DATABASES_MAX],
             /// Command latency, including queue time.
             pub total: Buckets,
             /// Execution time only.
@@ -98,6 +106,8 @@ macro_rules! metrics {
                 self.hashes_with_field_ttl.publish(metrics.hashes_with_field_ttl);
                 self.database_bytes.publish(metrics.database_bytes);
                 self.database_evicted.publish(metrics.database_evicted);
+                self.database_hits.publish(metrics.database_hits);
+                self.database_misses.publish(metrics.database_misses);
                 self.total.publish(metrics.total.0);
                 self.executed.publish(metrics.executed.0);
                 self.errors.publish(metrics.errors.0);
@@ -114,6 +124,8 @@ macro_rules! metrics {
                     hashes_with_field_ttl: self.hashes_with_field_ttl.read(),
                     database_bytes: self.database_bytes.read(),
                     database_evicted: self.database_evicted.read(),
+                    database_hits: self.database_hits.read(),
+                    database_misses: self.database_misses.read(),
                     total: Buckets(self.total.read()),
                     executed: Buckets(self.executed.read()),
                     errors: ErrorCounts(self.errors.read()),
@@ -134,6 +146,8 @@ macro_rules! metrics {
                     self.hashes_with_field_ttl[db] += other.hashes_with_field_ttl[db];
                     self.database_bytes[db] += other.database_bytes[db];
                     self.database_evicted[db] += other.database_evicted[db];
+                    self.database_hits[db] += other.database_hits[db];
+                    self.database_misses[db] += other.database_misses[db];
                 }
                 self.total.merge(&other.total);
                 self.executed.merge(&other.executed);
@@ -468,6 +482,8 @@ impl Snapshot {
             expires: std::array::from_fn(|at| engine.len_with_ttl(db(at))),
             database_bytes: std::array::from_fn(|at| engine.database_bytes(db(at))),
             database_evicted: engine.evictions(),
+            database_hits: std::array::from_fn(|at| engine.reads(db(at))[0]),
+            database_misses: std::array::from_fn(|at| engine.reads(db(at))[1]),
             ..Self::default()
         }
     }

@@ -20,6 +20,9 @@ pub struct MetricsReading {
     pub memory_max_bytes: u64,
     /// The metrics of each shard.
     pub shards: Vec<Snapshot>,
+    /// The estimated time of each user's commands, in microseconds.
+    #[serde(default)]
+    pub user_us: std::collections::BTreeMap<String, u64>,
 }
 
 impl MetricsReading {
@@ -29,6 +32,7 @@ impl MetricsReading {
             at_ms,
             memory_max_bytes,
             shards: gauges.iter().map(|shard| shard.snapshot()).collect(),
+            user_us: Default::default(),
         }
     }
 
@@ -41,7 +45,7 @@ impl MetricsReading {
         let earliest_ms = self.at_ms.saturating_sub(IDLE_PUBLISH_MS);
         let times_ms = self.shards.iter().map(|shard| shard.published_ms.max(earliest_ms));
         sum.published_ms = times_ms.sum::<u64>() / self.shards.len().max(1) as u64;
-        Self { shards: vec![sum], ..*self }
+        Self { shards: vec![sum], user_us: Default::default(), ..*self }
     }
 }
 
@@ -254,7 +258,7 @@ mod tests {
     use super::*;
 
     fn reading(at_ms: u64, shards: Vec<Snapshot>) -> MetricsReading {
-        MetricsReading { at_ms, memory_max_bytes: 1 << 30, shards }
+        MetricsReading { at_ms, memory_max_bytes: 1 << 30, shards, user_us: Default::default() }
     }
 
     fn shard(published_ms: u64, commands: u64) -> Snapshot {

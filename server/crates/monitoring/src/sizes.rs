@@ -28,6 +28,10 @@ pub struct ShardCurves {
     pub curves: HitRatioCurves,
 }
 
+/// What keeps unread keys from pushing out others.
+pub const UNREAD_PREFIX_CURE: &str = "Without more memory, --eviction s3fifo evicts unread keys first; a named policy \
+    spares no queues, so put those in --keep-databases. Or give the other keys a database with --reserve-databases.";
+
 /// The predicted hit ratio of this node at other cache sizes.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -80,7 +84,7 @@ pub struct SizeGoal {
 #[serde(rename_all = "camelCase")]
 #[schema(as = PrefixWorth)]
 pub struct PrefixUsage {
-    /// The key name up to the first colon; empty for all other keys.
+    /// The key name up to the colon after which keys differ; empty for all other keys.
     pub prefix: String,
     /// The estimated number of keys.
     pub items: u64,
@@ -104,6 +108,25 @@ impl SizingReport {
         Some(Self::of(&shards, limit_bytes))
     }
 
+    /// A sentence on the prefix that takes much of the memory and gets almost none of the hits, if other keys
+    /// miss meanwhile.
+    pub fn unread_prefix(&self) -> Option<String> {
+        let is_unread =
+            |it: &&PrefixUsage| it.memory_share >= 0.3 && it.hit_share <= it.memory_share / 10.0;
+        let misses = |it: &PrefixUsage| {
+            it.hit_share >= 0.1 && it.hit_ratio.is_some_and(|ratio| ratio < 0.95)
+        };
+        let unread = self.prefixes.iter().filter(|it| !it.prefix.is_empty()).find(is_unread)?;
+        (self.reads as f32 >= READS_MIN && self.prefixes.iter().any(misses)).then(|| {
+            format!(
+                "Keys that begin with '{}' take {:.0} % of the memory, and get {:.0} % of the hits.",
+                crate::names::printable(unread.prefix.as_bytes()),
+                unread.memory_share * 100.0,
+                unread.hit_share * 100.0
+            )
+        })
+    }
+
     fn of(shards: &[HitRatioCurves], limit_bytes: u64) -> Self {
         let reads: f32 = shards.iter().map(|it| it.reads).sum();
         let by_bytes =
@@ -116,7 +139,7 @@ impl SizingReport {
             SizeGoal { hit_ratio, bytes, items }
         });
         let hit_ratio = shards.iter().map(|it| it.hits).sum::<f32>() / reads.max(1.0);
-        Self {
+        let mut report = Self {
             reads: reads as u64,
             hit_ratio,
             limit_bytes,
@@ -126,7 +149,11 @@ impl SizingReport {
             by_items,
             goals: goals.into(),
             prefixes: prefix_usage(shards),
+        };
+        if let Some(problem) = report.unread_prefix() {
+            report.advice = format!("{problem} {UNREAD_PREFIX_CURE}");
         }
+        report
     }
 }
 

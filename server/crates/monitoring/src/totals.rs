@@ -92,7 +92,13 @@ mod tests {
         shard.total.add(us, commands);
         (
             NodeId(node),
-            MetricsReading { at_ms, memory_max_bytes: 100, shards: vec![shard; 2] }.summed(),
+            MetricsReading {
+                at_ms,
+                memory_max_bytes: 100,
+                shards: vec![shard; 2],
+                user_us: Default::default(),
+            }
+            .summed(),
         )
     }
 

@@ -93,35 +93,35 @@ impl Store {
     }
 
     /// memcached `flush_all`: removes all items in database 0, now or later.
-    pub(crate) fn flush_at(&mut self, env: &Env, at: Expiry) -> Result<(), &'static str> {
-        self.check_flush(env)?;
+    pub(crate) fn flush_at(&mut self, env: &Env, db: u8, at: Expiry) -> Result<(), &'static str> {
+        self.check_flush(env, db)?;
         let now_ms = env.ctx.now_ms;
         self.flush_at_ms =
-            Some(memcached_expiry_time(at, &env.ctx).map_or(now_ms, NonZeroU64::get));
+            Some((db, memcached_expiry_time(at, &env.ctx).map_or(now_ms, NonZeroU64::get)));
         self.flush_if_due(env);
         Ok(())
     }
 
     pub(crate) fn flush_if_due(&mut self, env: &Env) {
-        if self.flush_at_ms.take_if(|at_ms| *at_ms <= env.ctx.now_ms).is_some()
-            && self.check_flush(env).is_ok()
+        if let Some((db, _)) = self.flush_at_ms.take_if(|(_, at_ms)| *at_ms <= env.ctx.now_ms)
+            && self.check_flush(env, db).is_ok()
         {
-            self.engine.flush(Some(0));
+            self.engine.flush(Some(db));
         }
     }
 
     /// Applications clear their memcached cache routinely, which must not empty a kept database. The
     /// refusal is logged, because with `noreply` or a delay the client does not see it.
-    fn check_flush(&mut self, env: &Env) -> Result<(), &'static str> {
+    fn check_flush(&mut self, env: &Env, db: u8) -> Result<(), &'static str> {
         const REFUSAL: &str =
-            "ERR flush_all is refused, because database 0 is kept: use FLUSHDB to empty it";
-        if !self.engine.kept_databases().contains(0) {
+            "ERR flush_all is refused, because its database is kept: use FLUSHDB to empty it";
+        if !self.engine.kept_databases().contains(db) {
             return Ok(());
         }
         if self.id == 0 && env.ctx.now_ms >= self.next_flush_warning_ms {
             self.next_flush_warning_ms = env.ctx.now_ms + 60_000;
             tracing::warn!(
-                "memcached's flush_all was refused, because database 0 is kept: move the kept data to \
+                "memcached's flush_all was refused, because database {db} is kept: move the kept data to \
                  another database, or empty this one with FLUSHDB"
             );
         }

@@ -369,7 +369,7 @@ impl Store {
     /// items.
     fn has_evictable_replicas(&self) -> bool {
         self.is_replicated()
-            && (kept::is_beside_cache(&self.engine) || kept::has_job_data(&self.engine))
+            && (kept::is_beside_cache(&self.engine) || kept::has_spared_items(&self.engine))
             && self.engine.cache_items() > 0
     }
 

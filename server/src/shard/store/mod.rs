@@ -68,7 +68,7 @@ pub(crate) struct Store {
     handover: Handover,
     engine: Engine,
     /// When a delayed memcached `flush_all` is due.
-    flush_at_ms: Option<u64>,
+    flush_at_ms: Option<(u8, u64)>,
     /// Before this time, a refused `flush_all` is not logged again.
     next_flush_warning_ms: u64,
     /// The system clock was stepped, so the expiry times on disk are stale.

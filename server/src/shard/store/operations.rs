@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use velodrome_commands::{self as commands, ExecContext, Failure, Operation};
 use velodrome_config::Consistency;
-use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
+use velodrome_engine::{Cursor, Effects, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::group_of;
 
 use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
-    OVERDRAFT_BYTES_MIN, OVERDRAFT_SHARE, SCAN_STEP_ITEMS_MAX, SWEEP_STEPS_PER_TURN_MAX,
-    UNCOMMITTED_BYTES_MAX, VALUE_BYTES_PER_OP_MAX,
+    OVERDRAFT_BYTES_MIN, OVERDRAFT_SHARE, SWEEP_STEPS_PER_TURN_MAX, UNCOMMITTED_BYTES_MAX,
+    VALUE_BYTES_PER_OP_MAX,
 };
 use crate::mail::batch::{Caller, Request};
 use crate::mail::step::{Op, OpResult};
@@ -24,6 +24,7 @@ use crate::shard::exports;
 use crate::shard::store::Store;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
+use crate::transaction::sweep::slots_matching;
 use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep};
 
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
@@ -205,9 +206,7 @@ impl Store {
         wire: &impl Wire,
     ) -> bool {
         for _ in 0..SWEEP_STEPS_PER_TURN_MAX {
-            let mut visit =
-                |key: &[u8], item: &Item<'_>, bytes| sweep.found.visit(key, item, bytes);
-            let next = self.engine.scan(db, sweep.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
+            let next = sweep.step(&mut self.engine, (db, env.routes.slots(db)), now_ms);
             let is_too_much =
                 !env.client_budget.allows_sweep(sweep.bytes.set(sweep.found.held_bytes()));
             match (&sweep.found, next) {
@@ -253,12 +252,13 @@ impl Store {
         ctx: &ExecContext,
         out: &mut Encoder<'_>,
     ) -> Range<u16> {
-        let from = Cursor(scan.cursor & CURSOR_MASK);
-        let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
-        let mut page = commands::Page::default();
-        let next = page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
+        let cursor = Cursor(scan.cursor & CURSOR_MASK);
+        let end = env.routes.end_of_run(cursor.slot().min(SLOT_COUNT - 1));
+        let slots = slots_matching(scan.pattern, env.routes.slots(caller.db));
+        let (from, mut page) = (cursor.max(Cursor::at(slots.start)), commands::Page::default());
+        let next = page.scan(&mut self.engine, scan, (from, end.min(slots.end)), caller.db, ctx);
         let next = next.unwrap_or(Cursor::at(end));
-        page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, out);
+        page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, scan.slot.is_some(), out);
         from.slot().min(end) as u16..end.min(next.slot() + 1) as u16
     }
 

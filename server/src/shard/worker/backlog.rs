@@ -1,5 +1,9 @@
-//! The connections with requests that an earlier turn has left over, and how many of them a turn
+//! The connections with requests that an earlier turn has left over, their order, and how many of them a turn
 //! takes on.
+//!
+//! While the shard has more work than time, each connection is charged the time of its requests. It is next due
+//! when all others that wait could have had as much. So a modest client goes before those that flood the shard,
+//! and equal ones take turns.
 //!
 //! A turn that runs out of time puts back what it has taken, and parses it again later. So it takes
 //! little more than the last turn has served. Otherwise each turn would cost more with every
@@ -14,12 +18,18 @@ use crate::limits::COMMANDS_PER_BATCH_MAX;
 /// A turn takes this many connections beyond its estimate.
 const SPARE_CONNECTIONS: usize = 8;
 const COMMANDS_PER_BATCH_MIN: usize = 4;
+/// Less time in a turn is free, so that noise does not reorder many equal clients.
+const FREE_NS: u64 = 10_000;
+/// However much time a connection has used, it is due again after this long.
+const DELAY_NS_MAX: u64 = 50_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    /// Sorted by the last turn that has served each connection.
+    /// Sorted by when each connection is due.
     waiting: VecDeque<(u64, ConnId)>,
     connections_max: usize,
+    /// The connections of this turn, and those that wait.
+    rivals: usize,
     /// How many commands the last turn had time for, if that was less than a batch.
     expected_commands: Option<usize>,
 }
@@ -37,22 +47,40 @@ pub(crate) struct Served {
 
 impl Default for Backlog {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), connections_max: usize::MAX, expected_commands: None }
+        Self {
+            waiting: VecDeque::new(),
+            connections_max: usize::MAX,
+            rivals: 0,
+
+            expected_commands: None,
+        }
     }
 }
 
 impl Backlog {
-    /// Adds a connection that was last served in turn `served_turn`.
-    pub(crate) fn push(&mut self, served_turn: u64, conn: ConnId) {
-        let at = self.waiting.partition_point(|(turn, _)| *turn <= served_turn);
-        self.waiting.insert(at, (served_turn, conn));
+    pub(crate) fn push(&mut self, due_ns: u64, conn: ConnId) {
+        let at = self.waiting.partition_point(|(other_ns, _)| *other_ns <= due_ns);
+        self.waiting.insert(at, (due_ns, conn));
+    }
+
+    /// For how long a connection that has used this much of a turn lets others go first.
+    #[inline]
+    pub(crate) fn delay_ns(&self, used_ns: u64) -> u64 {
+        if used_ns < FREE_NS { 0 } else { (2 * used_ns * self.rivals as u64).min(DELAY_NS_MAX) }
+    }
+
+    /// Begins a turn with this many connections. Returns whether they compete for its time.
+    #[inline]
+    pub(crate) fn begin_turn(&mut self, connections: usize, have_waited: bool) -> bool {
+        self.rivals = connections + self.waiting.len();
+        have_waited && self.rivals > 1
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The least recently served connection, unless a turn that has `taken` has enough.
+    /// The connection that is due first, unless a turn that has `taken` has enough.
     #[inline]
     pub(crate) fn pop(&mut self, taken: usize) -> Option<ConnId> {
         self.waiting.pop_front_if(|_| taken < self.connections_max).map(|(_, conn)| conn)
@@ -89,12 +117,22 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_served_connection_comes_first() {
+    fn the_connection_that_is_due_first_comes_first() {
         let mut backlog = Backlog::default();
-        for (served_turn, index) in [7, 3, 7, 0, 3].into_iter().zip(0..) {
-            backlog.push(served_turn, ConnId::new(1, index));
+        for (due_ns, index) in [7, 3, 7, 0, 3].into_iter().zip(0..) {
+            backlog.push(due_ns, ConnId::new(1, index));
         }
         assert_eq!(take(&mut backlog), [3, 1, 4, 0, 2]);
+    }
+
+    #[test]
+    fn a_flooding_connection_waits_longer_than_a_round_of_its_equals() {
+        let mut backlog = Backlog::default();
+        assert!(!backlog.begin_turn(51, false), "the last turn had time for all");
+        assert!(backlog.begin_turn(51, true));
+        assert_eq!(backlog.delay_ns(2_000), 0);
+        assert!(backlog.delay_ns(200_000) > 50 * 200_000);
+        assert_eq!(backlog.delay_ns(5_000_000_000), DELAY_NS_MAX);
     }
 
     #[test]

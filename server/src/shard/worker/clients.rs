@@ -88,10 +88,14 @@ impl Worker {
         {
             profile.sentinel_use = SentinelUse::Referred;
         }
-        let user = self.first_user(&profile);
+        profile.anonymous_user = env.config.memcached_user.clone().filter(|_| profile.is_memcached);
+        let (user, is_memcached) = (self.first_user(&profile), profile.is_memcached);
         let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
         session.options_mut().scope = scope;
+        if is_memcached {
+            session.options_mut().db = env.config.memcached_database;
+        }
         if self.sessions.by_conn.len() <= conn.index() {
             self.sessions.by_conn.resize_with(conn.index() + 1, || None);
         }
@@ -148,10 +152,10 @@ impl Worker {
     /// Puts a connection that may continue into the backlog.
     pub(crate) fn wake(&mut self, conn: ConnId) {
         let Some(session) = self.session(conn) else { return };
-        let Inbound { paused, ref pending, in_backlog, served_turn, .. } = *session.inbound();
+        let Inbound { paused, ref pending, in_backlog, due_ns, .. } = *session.inbound();
         if (paused || !pending.is_empty()) && !in_backlog && !session.is_stalled() {
             session.inbound_mut().in_backlog = true;
-            self.sessions.backlog.push(served_turn, conn);
+            self.sessions.backlog.push(due_ns, conn);
         }
     }
 

@@ -8,13 +8,13 @@ use velodrome_protocol::command::EndpointType;
 use velodrome_ring::NodeId;
 
 use crate::limits::{DRAIN_IDLE_MS, LEAVING_IDLE_MS};
-use crate::node::drain::Stage;
 use crate::sentinel::addresses::{Addresses, joined};
 use crate::sentinel::referrals::host_of;
 use crate::sentinel::topology::{Instance, Topology};
 use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
+use crate::shard::drain::Stage;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 

@@ -46,6 +46,8 @@ impl Worker {
         let names = profile.certificate_names.as_deref().unwrap_or_default();
         let user = if profile.is_http {
             Some(&*HTTP_USER)
+        } else if let (Some(name), []) = (&profile.anonymous_user, names) {
+            self.access.users.get(name).filter(|user| user.is_enabled)
         } else {
             initial_user(&self.access.users, names)
         };

@@ -707,6 +707,7 @@ impl Shard {
             took_ns = now_ns.saturating_sub(began_ns);
             let queued_ns = began_ns.saturating_sub(since_ns);
             self.record_timing(job.client_shard, spec, Timing { queued_ns, took_ns, weight: 1 });
+            self.charge_client(job.client.as_ref(), spec, took_ns);
         }
         let mut exec = ArgumentBuffer::default();
         let args = match &job.work {

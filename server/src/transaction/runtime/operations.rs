@@ -235,6 +235,7 @@ impl Shard {
             }
             None if let Command::Scan(scan) = command => {
                 let slots = self.store.scan(&self.env, &caller, scan, &ctx, &mut out);
+                self.env.budget.check_time(wire.now_ns());
                 self.note_range_read(participant, &caller, slots)?;
                 None
             }

@@ -9,8 +9,8 @@ import time
 import urllib.parse
 from collections.abc import Callable
 
-import pymemcache
-import redis
+import pymemcache  # type: ignore[import-not-found, unused-ignore]
+import redis  # type: ignore[import-not-found, unused-ignore]
 
 THREADS = 4
 
@@ -52,7 +52,13 @@ def main() -> None:
             try:
                 increment()
                 times.append(time.monotonic() - began)
-            except Exception as error:
+            except (
+                OSError,
+                AssertionError,
+                http.client.HTTPException,
+                redis.RedisError,
+                pymemcache.MemcacheError,
+            ) as error:
                 errors.append(repr(error))
 
     threads = [threading.Thread(target=work, args=[make()]) for _ in range(THREADS)]

@@ -2,6 +2,7 @@
 //!
 //! On a terminal it runs full-screen until `q` is pressed. Otherwise it prints one line per interval.
 
+mod databases;
 mod feed;
 mod lists;
 mod screen;
@@ -44,6 +45,9 @@ pub(super) struct Top {
     /// Print the predicted hit ratio at other memory limits, and memory and hits by key prefix
     #[arg(long)]
     sizes: bool,
+    /// Print the memory, reserve, hits and evictions of each database
+    #[arg(long, conflicts_with = "sizes")]
+    databases: bool,
     /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
@@ -61,6 +65,13 @@ pub(super) fn run(top: &Top) -> Result<String, Failure> {
         return Ok(match top.json {
             true => serde_json::to_string(&sizes)? + "\n",
             false => sizes::report(&sizes),
+        });
+    }
+    if top.databases {
+        let databases = databases::query(&mut top.node.open()?)?;
+        return Ok(match top.json {
+            true => serde_json::to_string(&databases)? + "\n",
+            false => databases::report(&databases),
         });
     }
     let interval = Duration::from_secs(top.interval.into());

@@ -42,6 +42,13 @@ fn payload_of_key(client: &mut TestClient) -> Vec<u8> {
     velodrome_protocol::resp::Encoded(&reply).bulk().to_vec()
 }
 
+fn digest_of_key(client: &mut TestClient) -> u128 {
+    let payload = payload_of_key(client);
+    file::split_payload(&payload)
+        .and_then(|(kind, object)| file::digest(kind, object, 0))
+        .expect("a value")
+}
+
 #[test]
 fn dump_and_restore_round_trip() {
     for fill in FILLS {
@@ -55,9 +62,11 @@ fn dump_and_restore_round_trip() {
             // Skip the version, which changes with every write.
             item.escape_ascii().to_string().split_once(":-1").expect("an item").1.to_owned()
         };
-        let before = value(&mut client);
+        let (before, digest) = (value(&mut client), digest_of_key(&mut client));
         assert_eq!(restore(&mut client, &payload), "+OK\r\n", "{fill}");
-        assert_eq!(value(&mut client), before, "{fill}");
+        assert_eq!(digest_of_key(&mut client), digest, "{fill}");
+        // XADD does not share the field names of a first entry, but RESTORE does.
+        assert!(fill.starts_with("XADD") || value(&mut client) == before, "{fill}");
     }
 }
 
@@ -207,10 +216,15 @@ fn long_collections_are_restored_in_chunks() {
             Collection::read(kind, seed, &edits.to_flat(seed)).append_to(&mut in_order);
             in_order
         };
+        let stream = (kind == Kind::Stream).then(|| digest_of_key(&mut client));
         let chunks: Vec<_> = restore_payloads(kind, &flat_form).collect();
         assert_eq!(chunks.len(), 3, "{kind:?}");
         for (chunk, option) in chunks.iter().zip([&b"REPLACE"[..], b"APPEND", b"APPEND"]) {
             assert_eq!(restore_as(&mut client, chunk, option), "+OK\r\n", "{kind:?}");
+        }
+        if let Some(before) = stream {
+            assert_eq!(digest_of_key(&mut client), before);
+            continue;
         }
         let key = crate::transfer::hash_key(&client.engine, 0, b"k");
         let found = look_up_for_write(&client.engine, &key, kind, &client.ctx);

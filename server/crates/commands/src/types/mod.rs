@@ -109,6 +109,11 @@ pub fn is_packed_type(name: &str) -> bool {
     TYPES.iter().any(|it| it.name == name)
 }
 
+/// The name of each packed type, with that of the Redis module that has it.
+pub fn module_types() -> impl ExactSizeIterator<Item = (&'static str, &'static str)> {
+    TYPES.iter().map(|it| (it.name, it.module.0))
+}
+
 /// The names and versions of the Redis modules whose commands are built in.
 pub fn modules() -> impl ExactSizeIterator<Item = (&'static str, i64)> {
     TYPES.iter().map(|it| it.module)

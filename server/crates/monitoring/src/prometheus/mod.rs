@@ -216,6 +216,15 @@ fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
         .series(by_db(&sum.database_bytes, ""));
     all.counter("velodrome_database_evicted_items_total", "Items evicted from a database")
         .series(by_db(&sum.database_evicted, ""));
+    all.counter("velodrome_database_hits_total", "Reads of a database that found their key")
+        .series(by_db(&sum.database_hits, ""));
+    all.counter("velodrome_database_misses_total", "Reads of a database that did not")
+        .series(by_db(&sum.database_misses, ""));
+    all.gauge("velodrome_database_reserve_bytes", "Memory below which a database is not evicted")
+        .series(by_db(&scrape.config.reserve_bytes(reading.memory_max_bytes), ""));
+    let seconds = |(user, us): (&String, &u64)| (vec![("user", user.clone())], *us as f64 / 1e6);
+    all.counter("velodrome_user_command_seconds_total", "Estimated time of a user's commands")
+        .series(reading.user_us.iter().map(seconds));
     all.gauge("velodrome_kept_bytes", "Memory of the kept databases").set(sum.kept_bytes);
     all.gauge("velodrome_kept_limit_bytes", "Memory limit of the kept databases")
         .set(scrape.config.kept_bytes_max(reading.memory_max_bytes));

@@ -1,9 +1,10 @@
 //! The Redis or Valkey that an export writes to: what it can hold, and how keys get there.
 
 use velodrome_commands::file::{Dialect, RdbWriter, module_type};
+use velodrome_commands::module_types;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use crate::connection::{Connection, RequestError, TlsOptions};
+use crate::connection::{Connection, RequestError, TlsOptions, text_of};
 use crate::data::incompatible::Incompatible;
 use crate::data::items::{Item, NamedItem, UNREADABLE_PAYLOAD};
 use crate::data::keyspace::shown_key;
@@ -12,14 +13,11 @@ use crate::data::server::{Url, connect, info_field};
 use crate::table::number;
 use crate::{Failure, usage_error};
 
-/// The types that need a module, each with a command of it.
-const MODULES: [(&str, &str); 2] = [("ReJSON-RL", "JSON.GET"), ("MBbloom--", "BF.EXISTS")];
-
 pub(super) struct Target {
     pub(super) connection: Connection,
     pub(super) dialect: Dialect,
     converter: RdbWriter,
-    /// The types of [`MODULES`] that it has.
+    /// The types of modules that it has.
     modules: Vec<&'static str>,
     evictions_before: u64,
 }
@@ -38,12 +36,15 @@ impl Target {
             true => Dialect::Redis8,
             false => Dialect::Redis7,
         };
-        let mut modules = Vec::new();
-        for (name, command) in MODULES {
-            // Valkey's module for Bloom filters has another type.
-            let may_match = name != MODULES[1].0 || info_field(&info, "valkey_version").is_none();
-            modules.extend((may_match && has_command(&mut connection, command)?).then_some(name));
-        }
+        let names =
+            |list: &Value<'_>| list.items().iter().map(|it| text_of(it.field("name")?)).collect();
+        // A server that refuses the command is taken to have none. Valkey's module is "json" where Redis's is "ReJSON".
+        let loaded: Vec<String> =
+            connection.call_with(&["MODULE", "LIST"], names).unwrap_or_default();
+        let is_loaded = |module: &str| {
+            loaded.iter().any(|it| module.to_lowercase().ends_with(&it.to_lowercase()))
+        };
+        let modules = module_types().filter(|it| is_loaded(it.1)).map(|it| it.0).collect();
         let (converter, evictions_before) = (RdbWriter::new(dialect), evictions(&info));
         Ok(Self { connection, dialect, converter, modules, evictions_before })
     }
@@ -63,7 +64,7 @@ impl Target {
     }
 
     pub(super) fn holds_every_value(&self) -> bool {
-        self.modules.len() == MODULES.len() && self.dialect != Dialect::Redis7
+        self.modules.len() == module_types().len() && self.dialect != Dialect::Redis7
     }
 
     /// Notes a key that it cannot hold as it is. Returns whether it can hold it in some way.
@@ -142,6 +143,9 @@ pub(super) fn target_error(failure: RequestError) -> Failure {
         RequestError::Io { address, error } => usage_error(format!("cannot reach Redis at {address}: {error}")),
         RequestError::Rejected(text) if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") => {
             "the target requires a valid password: set VELODROME_EXPORT_URL to redis://:PASSWORD@HOST".into()
+        }
+        RequestError::Rejected(text) if text.starts_with("NOREPLICAS") => {
+            "the target refuses writes, as after a cutover: run CONFIG SET min-replicas-to-write 0 there".into()
         }
         RequestError::Rejected(text) => format!("the target rejected a command: {text}").into(),
     }
