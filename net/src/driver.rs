@@ -357,7 +357,7 @@ impl Drop for Driver {
 
 fn unavailable_reason(error: &io::Error) -> String {
     format!(
-        "io_uring is refused ({error}): allow the system calls {SYSTEM_CALLS} \
-         (a container's seccomp profile, or sysctl kernel.io_uring_disabled=0)"
+        "io_uring is refused ({error}): it needs Linux 6.1 or newer, and you must allow the system \
+         calls {SYSTEM_CALLS} (a container's seccomp profile, or sysctl kernel.io_uring_disabled=0)"
     )
 }

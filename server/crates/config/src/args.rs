@@ -42,27 +42,19 @@ pub(crate) struct Arguments {
 }
 
 /// The settings that `-h` shows.
-const COMMON: [&str; 20] = [
+const COMMON: [&str; 12] = [
     "bind",
     "resp-port",
     "memcached-port",
     "http-port",
-    "tls-port",
-    "tls-cert-file",
-    "tls-key-file",
     "requirepass",
     "max-memory",
     "eviction",
-    "colocate-databases",
-    "keep-databases",
-    "shards",
     "peers",
     "join",
     "cluster-secret-file",
-    "node-id",
     "data-dir",
     "appendonly",
-    "log-level",
 ];
 
 /// Flags that are not in the settings table.
@@ -216,7 +208,7 @@ fn command(is_help_short: bool) -> Command {
         )
         .disable_help_flag(true)
         .disable_version_flag(true)
-        .after_help(AFTER_HELP);
+        .after_help(if is_help_short { EXAMPLES.to_owned() } else { [VARIABLES, EXAMPLES, MORE_EXAMPLES].concat() });
     for (heading, setting) in flags() {
         command = command.arg(
             flag(setting, heading, &defaults)
@@ -247,25 +239,31 @@ fn command(is_help_short: bool) -> Command {
         .arg(general("version", ArgAction::Version, "Print the version").short('V'))
 }
 
-const AFTER_HELP: &str = "\
+const VARIABLES: &str = "\
 Flags override environment variables, which override the file. Every flag has a variable:
 --max-memory is VELODROME_MAX_MEMORY. PORT, NODE_ID, MAX_SIZE, MAX_MEMORY_MB, DEFAULT_TTL,
 CACHE_NODES, HEALTH_CHECK_INTERVAL and VIRTUAL_NODES are also accepted, except with a redis.conf or
 a memcached.conf.
 
+";
+
+const EXAMPLES: &str = "\
 Examples:
   velodrome                                      standalone node on 127.0.0.1:6379
-  velodrome --shards 4 --max-memory 4gb          four shards, 4 GiB of data
   velodrome --bind 0.0.0.0 --config node.toml    accept remote clients; password set in the file
-  velodrome --peers 10.0.0.1,10.0.0.2,10.0.0.3   three-node cluster; run this on each host
   velodrome /etc/redis/redis.conf                start from an existing Redis configuration
-  velodrome -p 11211 -m 1024                     start with memcached's flags
   velodrome local                                three-node test cluster on this host
+  velodrome doctor                               diagnose a node and its host";
+
+const MORE_EXAMPLES: &str = "
+  velodrome --shards 4 --max-memory 4gb          four shards, 4 GiB of data
+  velodrome -p 11211 -m 1024                     start with memcached's flags
   velodrome top                                  live per-shard activity
   velodrome keys --tree                          memory usage by key prefix
-  velodrome doctor                               diagnose a node and its host
   velodrome cluster status                       cluster membership and node health
-  velodrome tune check                           check kernel and host settings";
+  velodrome tune check                           check kernel and host settings
+  velodrome --bind 0.0.0.0 --config node.toml --cluster-secret-file secret --peers a,b,c
+                                                 three-node cluster; run this on the hosts a, b, c";
 
 fn action(setting: &Setting) -> ArgAction {
     if setting.kind == Kind::List { ArgAction::Append } else { ArgAction::Set }
@@ -388,6 +386,7 @@ mod tests {
         let shown =
             flags().map(|(_, it)| it.name).filter(|it| help.contains(&format!("\n      --{it} ")));
         assert_eq!(shown.collect::<Vec<_>>(), COMMON);
+        assert!(help.lines().count() <= 60, "{help}");
     }
 
     #[test]

@@ -87,16 +87,15 @@ fn translation(letter: char) -> Option<Translation> {
         'P' | 'f' | 'n' | 'D' | 'R' | 'b' | 'a' | 'N' => Ignored(true),
         'e' => Restricted(&[], "to keep the items across restarts, set --data-dir and --save"),
         'U' => Restricted(&["0"], "UDP is not supported: expected 0"),
-        'B' => Restricted(
-            &["auto", "ascii"],
-            "only the text protocol is supported: expected ascii or auto",
-        ),
+        'B' => Restricted(&["ascii", "binary", "auto"], "expected ascii, binary or auto"),
         's' => Restricted(
             &[],
             "memcached clients must use TCP: --unix-socket serves only Redis clients",
         ),
         'Y' => Restricted(&[], "define users in --aclfile"),
-        'S' => Restricted(&[], "SASL is not supported: define users in --aclfile"),
+        'S' => {
+            Restricted(&[], "SASL needs no flag: set --requirepass, or define users in --aclfile")
+        }
         'F' => Restricted(&[], "restrict flush_all with ACL rules in --aclfile"),
         'Z' => Restricted(&[], TLS_ADVICE),
         _ => return None,
@@ -265,7 +264,7 @@ mod tests {
         assert_eq!(extracted.remaining, ["-port", "8081", "--shards", "2", "-h"]);
         for (line, fragment) in [
             ("-U 11211", "-U 11211: UDP is not supported"),
-            ("-S", "-S: SASL is not supported"),
+            ("-S", "-S: SASL needs no flag"),
             ("-s /run/memcached.sock", "-s: memcached clients must use TCP"),
             ("-e /dev/shm/items", "-e: to keep the items"),
             ("-o modern,ssl_verify_mode=2", "-o ssl_verify_mode: for TLS"),
