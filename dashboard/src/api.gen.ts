@@ -222,7 +222,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists this node's or the cluster's Redis and memcached client connections. */
+        /** Lists this node's or the cluster's client connections. */
         get: operations["get_clients"];
         put?: never;
         post?: never;
@@ -291,7 +291,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Says what a leave would move, or what forgetting a node would risk. The message is empty if there is nothing to add. */
+        get: operations["get_cluster_nodes_name_operation"];
         put?: never;
         /** Fails over a node, makes it leave the cluster, cancels a leave, or forgets a failed node. */
         post: operations["post_cluster_nodes_name_operation"];
@@ -610,6 +611,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/keys/edit": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Changes one element of a collection, or a JSON document, unless another client has done so. */
+        post: operations["post_keys_edit"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/keys/tree": {
         parameters: {
             query?: never;
@@ -713,7 +731,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix. */
+        /**
+         * Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix. If one node is the
+         *     primary of all keys, the figures are its.
+         */
         get: operations["get_memory_sizes"];
         put?: never;
         post?: never;
@@ -975,8 +996,8 @@ export interface paths {
         };
         /**
          * Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
-         *     some keys therefore does not take all nodes out of rotation. It also fails on a sick node that is no
-         *     primary. Requires no authentication.
+         *     some keys therefore does not take all nodes out of rotation. It also fails on a node that is
+         *     stopping, and on a sick one that is no primary. Requires no authentication.
          */
         get: operations["get_serving"];
         put?: never;
@@ -1039,9 +1060,26 @@ export interface paths {
         head?: never;
         /**
          * Changes settings atomically. Cluster-wide ones change on all nodes; the others last until this
-         *     node restarts.
+         *     node restarts. With `cluster=true`, the other nodes follow once this one has accepted the change.
          */
         patch: operations["patch_settings"];
+        trace?: never;
+    };
+    "/settings/preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Says how a change of settings would be understood, and how much it would evict. */
+        post: operations["post_settings_preview"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/slow-log": {
@@ -1256,7 +1294,10 @@ export interface components {
             core: number;
             /** Format: int64 */
             db: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description 0 for an HTTP client, which cannot be throttled or disconnected.
+             */
             id: number;
             /** Format: int64 */
             idleMs: number;
@@ -1266,7 +1307,7 @@ export interface components {
             /** Format: int64 */
             memoryBytes: number;
             name: string;
-            /** @description The node that it is connected to. Ids are unique only within a node. */
+            /** @description The node that it is connected to. */
             node: string;
             /** Format: int64 */
             outputBytesPerS: number;
@@ -1404,6 +1445,31 @@ export interface components {
              */
             pending: number;
         };
+        /** @description What a node's databases hold. */
+        Contents: {
+            /**
+             * Format: int64
+             * @description The size of the compressed values before compression.
+             */
+            compressedRawBytes: number;
+            /**
+             * Format: int64
+             * @description Their size as stored.
+             */
+            compressedStoredBytes: number;
+            /** @description Those that are in use or have a reserve. */
+            databases: components["schemas"]["DatabaseUsage"][];
+            /**
+             * Format: int64
+             * @description The memory of the kept databases.
+             */
+            keptBytes: number;
+            /**
+             * Format: int64
+             * @description Their limit.
+             */
+            keptLimitBytes: number;
+        };
         /** @description The node that handled this request. */
         Coordinator: {
             /** Format: int32 */
@@ -1461,6 +1527,41 @@ export interface components {
             /** @description Mean queueing time of a request, in microseconds. */
             queuedUs: number[];
         };
+        /** @description One database on one node. */
+        DatabaseUsage: {
+            /**
+             * Format: int64
+             * @description The memory of its items, including replicas.
+             */
+            bytes: number;
+            /** @description Its number. */
+            db: number;
+            /**
+             * Format: int64
+             * @description Items evicted.
+             */
+            evicted: number;
+            /**
+             * Format: int64
+             * @description Reads that found their key.
+             */
+            hits: number;
+            /**
+             * Format: int64
+             * @description The items that the node is the primary of.
+             */
+            items: number;
+            /**
+             * Format: int64
+             * @description Reads that did not.
+             */
+            misses: number;
+            /**
+             * Format: int64
+             * @description The memory below which it is not evicted.
+             */
+            reserveBytes: number;
+        };
         Day: {
             /** @description Oldest first. The last minute is still in progress. */
             minutes: components["schemas"]["Minute"][];
@@ -1516,6 +1617,27 @@ export interface components {
         Done: {
             message: components["schemas"]["Value"];
             status: string;
+        };
+        /** @description All but `kind` are in Base64. */
+        Edit: {
+            /** @example dXNlcjox */
+            key: string;
+            kind: components["schemas"]["EditKind"];
+            /**
+             * @description The field, index, member or JSON path.
+             * @example bmFtZQ==
+             */
+            name: string;
+            /** @example Qm9i */
+            new: string;
+            /** @example QW5u */
+            old: string;
+        };
+        /** @enum {string} */
+        EditKind: "field" | "element" | "removeElement" | "member" | "score" | "document";
+        Edited: {
+            /** @description False if the value was no longer `old`. */
+            changed: boolean;
         };
         Entries: {
             /**
@@ -1965,6 +2087,8 @@ export interface components {
             role: components["schemas"]["Role"];
             /** Format: int64 */
             uptimeMs: number;
+            /** @description The caller's user name. */
+            user: string;
             version: string;
         };
         NodeAdded: {
@@ -1984,6 +2108,10 @@ export interface components {
         };
         NodeNow: {
             isDown: boolean;
+            /** @description Whether it is about to stop. */
+            isDraining: boolean;
+            /** @description Whether it only forwards requests. */
+            isStandby: boolean;
             latest?: components["schemas"]["Sample"] | null;
             name: string;
             persistence?: components["schemas"]["Persistence"] | null;
@@ -2006,6 +2134,8 @@ export interface components {
             id: string;
             /** @description Whether the node is the Raft leader, which plans migrations. */
             isLeader: boolean;
+            /** @description Whether it only forwards requests, until it replaces a lost replica. */
+            isStandby: boolean;
             isVoter: boolean;
             /** @description The number of groups that it is still synchronising as a new replica. */
             learning: number;
@@ -2035,8 +2165,14 @@ export interface components {
             /** @description The latest failovers that this node has seen, newest first. */
             failovers: components["schemas"]["Failover"][];
             nodes: components["schemas"]["NodeNow"][];
+            /** @description The name of the primary of all keys, while primaries are together. */
+            primary?: string | null;
             /** @description The slots that lack a live primary or a live majority of their replicas. */
             unservedSlots: number;
+            /** @description The microseconds that each user's commands have taken on all nodes in the last second. */
+            userUsPerS: {
+                [key: string]: number;
+            };
         };
         Past: {
             /** @description One per second, oldest first. */
@@ -2104,8 +2240,29 @@ export interface components {
              * @description Their fraction of the memory of all keys, from 0 to 1.
              */
             memoryShare: number;
-            /** @description The key name up to the first colon; empty for all other keys. */
+            /** @description The key name up to the colon after which keys differ; empty for all other keys. */
             prefix: string;
+        };
+        Preview: {
+            /**
+             * Format: int64
+             * @description The most by which a node would exceed its new memory limit, and so evict.
+             */
+            evictedBytes: number;
+            /**
+             * Format: int64
+             * @description The same for `max-items`.
+             */
+            evictedItems: number;
+            /**
+             * Format: int64
+             * @description This node's new memory limit; `null` if it stays.
+             */
+            memoryMaxBytes?: number | null;
+            /** @description The values as they are understood, except secrets. */
+            values: {
+                [key: string]: string;
+            };
         };
         /** @description Why a request failed, and how to fix it. */
         Problem: {
@@ -2179,6 +2336,8 @@ export interface components {
              *     ]
              */
             args: string[];
+            /** @description Whether all words of `args` and `queued` are in Base64. */
+            base64?: boolean;
             /**
              * Format: int32
              * @description The database; defaults to 0.
@@ -2186,6 +2345,8 @@ export interface components {
             db?: number | null;
             /** @description With `EXEC`: the commands of the transaction. */
             queued?: string[][];
+            /** @description Whether the reply has the types of RESP2, instead of RESP3. */
+            resp2?: boolean;
         };
         Ring: {
             /** @description The URLs of the nodes that are up. */
@@ -2402,7 +2563,7 @@ export interface components {
             size: number;
         };
         /** @description The predicted hit ratio of this node at other cache sizes. */
-        Sizes: {
+        Sizes: components["schemas"]["Contents"] & {
             /** @description A human-readable recommendation. */
             advice: string;
             /** @description The curve by memory limit, ascending. Empty until there are enough reads. */
@@ -2440,6 +2601,8 @@ export interface components {
             /** Format: int64 */
             atMs: number;
             client: string;
+            /** @description From CLIENT SETNAME. */
+            clientName: string;
             /** Format: int64 */
             id: number;
             /** @description The node that ran it. Ids are unique only within a node. */
@@ -2518,6 +2681,8 @@ export interface components {
                 number
             ][];
             slotsPerGroup: number;
+            /** @description Why some nodes are standbys. */
+            standbyReason?: string | null;
             /** Format: int64 */
             term: number;
             thisNode: string;
@@ -3503,6 +3668,51 @@ export interface operations {
             };
         };
     };
+    get_cluster_nodes_name_operation: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                /**
+                 * @description leave or forget
+                 * @example leave
+                 */
+                operation: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Operated"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_cluster_nodes_name_operation: {
         parameters: {
             query?: never;
@@ -4199,6 +4409,66 @@ export interface operations {
             };
             /** @description Bad Request */
             400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_keys_edit: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Edit"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Edited"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description Forbidden */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description Conflict */
+            409: {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5417,7 +5687,10 @@ export interface operations {
     };
     patch_settings: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -5447,6 +5720,67 @@ export interface operations {
             };
             /** @description Bad Request */
             400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_settings_preview: {
+        parameters: {
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "max-memory": "512mb"
+                 *     }
+                 */
+                "application/json": {
+                    [key: string]: string;
+                };
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Preview"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description Forbidden */
+            403: {
                 headers: {
                     [name: string]: unknown;
                 };

@@ -14,14 +14,13 @@ export type Alerts = Schemas["AllAlerts"];
 export type Role = Schemas["Role"];
 export type NodeInfo = Schemas["Node"];
 
+/** A reply with the types of RESP2. */
 export type Reply =
   | { type: "text" | "status" | "error"; value: string }
   | { type: "bytes"; base64: string }
-  | { type: "integer" | "double"; value: number | string }
+  | { type: "integer"; value: number | string }
   | { type: "null" }
-  | { type: "boolean"; value: boolean }
-  | { type: "list" | "set"; items: Reply[] }
-  | { type: "map"; entries: [Reply, Reply][] };
+  | { type: "list"; items: Reply[] };
 export type ShardTiming = Schemas["Run"];
 export type CommandResult = Omit<Schemas["Answer"], "reply"> & { reply: Reply };
 export type CommandHelp = Schemas["Description"];
@@ -31,6 +30,7 @@ export type Folder = Schemas["Folder"];
 export type KeyTree = Schemas["Tree"];
 export type KeysDeleted = Schemas["Deleted"];
 export type KeyInfo = Schemas["About"];
+export type EditKind = Schemas["EditKind"];
 export type HotKeys = Schemas["HotKeys"];
 export type BigKeys = Schemas["BigKeys"];
 
@@ -39,6 +39,8 @@ export type MemoryMap = Schemas["MemoryMap"];
 
 export type SizingReport = Schemas["Sizes"];
 export type SizePoint = Schemas["SizePoint"];
+export type DatabaseUsage = Schemas["DatabaseUsage"];
+export type DatabaseContents = Schemas["Contents"];
 export type PrefixStats = Schemas["PrefixWorth"];
 
 export type Client = Schemas["Client"];
@@ -46,6 +48,7 @@ export type SlowEntry = Schemas["SlowCommand"];
 export type Queue = Schemas["Queue"];
 export type ConsumerGroup = Schemas["ConsumerGroup"];
 export type Setting = Schemas["Setting"];
+export type SettingPreview = Schemas["Preview"];
 export type ClusterSettings = Schemas["ClusterSettings"];
 export type SettingDifference = Schemas["SettingDifference"];
 

@@ -1,4 +1,5 @@
 import type { ProblemBody } from "./api";
+import { watchSession } from "./session";
 
 /** An HTTP error response, or a network failure (`status` 0). */
 export class HttpError extends Error {
@@ -19,6 +20,7 @@ export async function request(method: string, path: string, init: RequestInit = 
     if (init.signal?.aborted) throw error;
     throw new HttpError(0, "The node is not responding.");
   }
+  watchSession(path, response);
   if (response.ok) return response;
   const body: ProblemBody = await response.json().catch(() => ({}));
   let text = body.detail ?? body.error ?? body.title ?? `The node returned HTTP ${response.status}.`;

@@ -12,6 +12,8 @@ const CACHED_MAX = 200;
 const DUTY_CYCLE_MAX = 0.05;
 /** These are slow only while a node is failing, when they matter most. */
 const URGENT_PATHS = ["/node", "/cluster/overview"];
+/** Data that is this much older than its polling interval is stale. */
+const LATE_MS = 3000;
 
 const cache = create<Record<string, Resource<unknown>>>(() => ({}));
 
@@ -45,7 +47,13 @@ export async function refreshAll(prefix: string): Promise<void> {
   );
 }
 
-type Subscription = { subscribers: number; timer: number };
+/** Whether each polled path has stale data. */
+const staleness = create<Record<string, boolean>>(() => ({}));
+
+/** Whether anything on the page is older than it should be. */
+export const useIsStale = () => staleness((paths) => Object.values(paths).includes(true));
+
+type Subscription = { subscribers: number; timer: number; staleTimer: number };
 const subscriptions = new Map<string, Subscription>();
 
 /**
@@ -53,18 +61,33 @@ const subscriptions = new Map<string, Subscription>();
  * of a path share one poll.
  */
 function subscribe(path: string, everyMs: number): () => void {
-  const entry = subscriptions.get(path) ?? { subscribers: 0, timer: 0 };
+  const entry = subscriptions.get(path) ?? { subscribers: 0, timer: 0, staleTimer: 0 };
   subscriptions.set(path, entry);
   entry.subscribers += 1;
 
+  const markFresh = () => {
+    clearTimeout(entry.staleTimer);
+    if (staleness.getState()[path]) staleness.setState({ [path]: false });
+    if (entry.subscribers > 0 && everyMs > 0)
+      entry.staleTimer = window.setTimeout(() => staleness.setState({ [path]: true }), everyMs + LATE_MS);
+  };
+  let previousTookMs = 0;
   const poll = async () => {
     const startMs = performance.now();
     if (!document.hidden) await refresh(path);
+    if (entry.subscribers === 0 || everyMs === 0) return;
+    markFresh();
     const tookMs = URGENT_PATHS.includes(path) ? 0 : performance.now() - startMs;
-    if (entry.subscribers > 0 && everyMs > 0)
-      entry.timer = window.setTimeout(poll, Math.max(everyMs, tookMs / DUTY_CYCLE_MAX));
+    // One slow response says nothing about the route's cost.
+    entry.timer = window.setTimeout(
+      poll,
+      Math.max(everyMs, Math.min(tookMs, previousTookMs) / DUTY_CYCLE_MAX),
+    );
+    previousTookMs = tookMs;
   };
   if (entry.subscribers === 1) {
+    markFresh();
+
     const { data, error, fetchedMs } = cache.getState()[path] ?? NOT_LOADED;
     const remainingMs = everyMs - (Date.now() - fetchedMs);
     if (data === undefined || error || (everyMs > 0 && remainingMs <= 0)) poll();
@@ -74,6 +97,7 @@ function subscribe(path: string, everyMs: number): () => void {
     entry.subscribers -= 1;
     if (entry.subscribers > 0) return;
     clearTimeout(entry.timer);
+    markFresh();
     subscriptions.delete(path);
   };
 }

@@ -16,7 +16,7 @@ let failed = 0;
 
 /** Runs one test in its own browser context. Page and console errors fail it unless they match `expected`. */
 export async function check(name, body, { expected, ...options } = {}) {
-  const context = await browser.newContext(options);
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, ...options });
   context.setDefaultTimeout(30_000);
   const errors = [];
   try {

@@ -91,6 +91,9 @@ if (dead) {
     await capture(page, "outage");
     await open(page, "queues");
     await see(page, /of the keys are not served/);
+    await open(page, "cluster");
+    await click(page, `Forget ${dead}`);
+    await see(page, "Going on without a majority can lose acknowledged writes");
   };
   if (lastPid)
     await check("an outage is named on the first page, with its cure", loseMajority, { expected: /50\d/ });
@@ -124,9 +127,9 @@ if (dead) {
     await command(page, "XREADGROUP", "GROUP", "billing", "ann", "COUNT", "1", "STREAMS", "orders", ">");
     await open(page, "queues");
     for (const name of [
-      /^orders stream \S+ 3 0 billing 2 1 ann \(1 pending/,
-      /^thumbnails list \S+ 2 0/,
-      /^mails list \S+ 0 1/,
+      /^orders 0 stream \S+ 3 steady 0 billing 2 1 ann \(1 pending/,
+      /^thumbnails 0 list \S+ 2 steady 0/,
+      /^mails 0 list \S+ 0 steady 1/,
     ])
       await page.getByRole("row", { name }).waitFor();
     await capture(page, "queues");
@@ -184,6 +187,7 @@ if (dead) {
     await see(page, "handing over");
     // Cancel: the removal would complete at once, because the other nodes replicate all slots.
     await click(page, `Remove ${other}`);
+    await see(page, "Warning: automatic failover needs three nodes");
     await click(page, "Cancel");
   });
 }

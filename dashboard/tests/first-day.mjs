@@ -3,7 +3,7 @@
 //     VELODROME_API_KEY=PASSWORD node tests/first-day.mjs http://127.0.0.1:8080
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
-import { api, check, click, command, finish, open, see } from "./browser.mjs";
+import { api, check, finish, open, see } from "./browser.mjs";
 import { DISPLAYS, watchLayout } from "./layout.mjs";
 
 const onEachDisplay = (name, body) =>
@@ -78,17 +78,5 @@ await onEachDisplay("an overnight peak is visible in the 24 h view", async (page
   await page.getByRole("cell", { name: /^7.00.ms$/ }).waitFor();
   assert.deepEqual(await findLayoutIssues("day-shards"), []);
 });
-
-const logInByName = async (page) => {
-  await command(page, "ACL", "SETUSER", "ann", "on", ">a:secret", "~*", "+@all");
-  await page.context().clearCookies();
-  await open(page, "");
-  await page.getByLabel("User name").fill("ann");
-  await page.getByLabel("Password or API key").fill("a:secret");
-  await click(page, "Log in");
-  await page.getByRole("dialog").waitFor({ state: "detached" });
-  assert.equal((await (await api(page, "GET", "/addresses")).json()).user, "ann");
-};
-await check("an ACL user logs in with a name and a password", logInByName, { expected: /401/ });
 
 await finish();

@@ -662,3 +662,6 @@ pub(crate) const EXPORT_CHUNK_BYTES_MAX: usize = 1 << 20;
 pub(crate) const EXPORT_SAVED_KEYS_MAX: usize = 100_000;
 /// A before-image of this size is remembered apart, so that a flood of small keys does not make a shard repeat it.
 pub(crate) const EXPORT_LARGE_IMAGE_BYTES: usize = 4 << 10;
+
+/// The lowest `value-len-max` of a cluster. Arguments of this length always parse, or no client could raise the limit.
+pub(crate) const VALUE_LEN_MIN: usize = 256;

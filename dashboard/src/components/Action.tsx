@@ -9,12 +9,22 @@ type Props = {
   children: ReactNode;
   /** Disables the button regardless of the user's role. */
   disabledReason?: string | null;
-  kind?: "main" | "danger";
+  kind?: "main" | "danger" | "plain";
+  /** Whether Enter in its form presses it. A main button does so by default. */
+  submits?: boolean;
   label?: string;
 };
 
 /** A button that acts on the node. If not permitted, it is disabled and its tooltip gives the reason. */
-export function Action({ needs, run, children, disabledReason, kind, label }: Props) {
+export function Action({
+  needs,
+  run,
+  children,
+  disabledReason,
+  kind,
+  submits = kind === "main",
+  label,
+}: Props) {
   const permissionError = usePermissionError(needs);
   const [state, setState] = useState<"idle" | "busy" | { failed: string }>("idle");
   const reason = permissionError ?? disabledReason;
@@ -38,7 +48,7 @@ export function Action({ needs, run, children, disabledReason, kind, label }: Pr
         </span>
       )}
       <button
-        type="button"
+        type={submits ? "submit" : "button"}
         className={kind}
         aria-disabled={!!reason || state === "busy"}
         aria-label={label}

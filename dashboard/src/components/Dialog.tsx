@@ -1,7 +1,7 @@
 import { type ReactNode, useEffect, useId, useRef } from "react";
 import css from "./Dialog.module.css";
 
-/** A modal dialog, open as long as it is rendered. Without `close` it cannot be dismissed. */
+/** A modal dialog, open as long as it is rendered. Without `close` it cannot be dismissed. It is a form. */
 export function Dialog({
   title,
   close,
@@ -26,11 +26,13 @@ export function Dialog({
         event.preventDefault();
         close?.();
       }}
+      // A second Esc closes it regardless.
+      onClose={({ currentTarget }) => !close && currentTarget.isConnected && currentTarget.showModal()}
     >
-      <div className={css.body}>
+      <form className={css.body} onSubmit={(event) => event.preventDefault()}>
         <h2 id={id}>{title}</h2>
         {children}
-      </div>
+      </form>
     </dialog>
   );
 }

@@ -10,8 +10,11 @@ import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
 import { Details, TopList } from "./clients/Details";
 
-/** Ids are unique only within a node. */
-const idOf = ({ node, id }: Client) => `${node} ${id}`;
+/** A restarted node reuses its ids, and HTTP clients have none. */
+const idOf = ({ node, id, address }: Client) => `${node} ${id} ${address}`;
+
+/** The node knows only the requests of an HTTP client, and cannot limit it. */
+const isHttp = ({ id }: Client) => id === 0;
 
 export default function Clients() {
   const [view] = useView();
@@ -21,6 +24,7 @@ export default function Clients() {
   const all = data?.clients;
   const rows = all?.filter((c) => matches(view.filter, searchableText(c)));
   const selected = all?.find((client) => idOf(client) === selectedId);
+  if (selectedId && all && !selected) select(undefined);
   return (
     <>
       <Filter shown={rows?.length ?? 0} all={all?.length} what="clients" />
@@ -51,13 +55,13 @@ export default function Clients() {
           {
             name: "in",
             value: (c) => c.inputBytesPerS,
-            show: (c) => byteRate(c.inputBytesPerS),
+            show: (c) => (isHttp(c) ? "–" : byteRate(c.inputBytesPerS)),
             minor: true,
           },
           {
             name: "out",
             value: (c) => c.outputBytesPerS,
-            show: (c) => byteRate(c.outputBytesPerS),
+            show: (c) => (isHttp(c) ? "–" : byteRate(c.outputBytesPerS)),
             minor: true,
           },
           {
@@ -76,14 +80,25 @@ export default function Clients() {
             wide: true,
           },
           { name: "idle", value: (c) => c.idleMs, show: (c) => duration(c.idleMs), minor: true },
-          { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes), minor: true },
+          {
+            name: "memory",
+            value: (c) => c.memoryBytes,
+            show: (c) => (isHttp(c) ? "–" : bytes(c.memoryBytes)),
+            minor: true,
+          },
         ]}
         // Rows are reordered every two seconds, so a misclick must be harmless: no destructive action here.
-        actions={(client) => (
-          <button type="button" aria-label={`Inspect ${client.address}`} onClick={() => select(idOf(client))}>
-            Inspect
-          </button>
-        )}
+        actions={(client) =>
+          !isHttp(client) && (
+            <button
+              type="button"
+              aria-label={`Inspect ${client.address}`}
+              onClick={() => select(idOf(client))}
+            >
+              Inspect
+            </button>
+          )
+        }
       />
       {selected && <Details client={selected} close={() => select(undefined)} />}
     </>

@@ -1,16 +1,14 @@
 import { useState } from "react";
-import type { ClusterNode, ClusterStats, KeyLocation, ReplicaLag, Topology } from "../api";
-import { Action } from "../components/Action";
+import type { ClusterNode, ClusterStats, KeyLocation, NodeSummary, ReplicaLag, Topology } from "../api";
 import { Notice } from "../components/Notice";
 import { ReplicationStatus } from "../components/ReplicationStatus";
 import { type Column, Table } from "../components/Table";
 import { bytes, count, exact, micros, percent, rate } from "../format";
-import { send } from "../http";
-import { refreshAll, useResource, useResources } from "../resource";
-import { confirm } from "../shell/Confirmation";
-import { downText } from "../shell/node";
+import { useResource, useResources } from "../resource";
+import { downText, useOverview } from "../shell/node";
 import { useView } from "../view";
 import css from "./cluster/Cluster.module.css";
+import { NodeActions } from "./cluster/NodeActions";
 import { hueOf, type KeyRoute, Ring } from "./cluster/Ring";
 
 export default function Cluster() {
@@ -33,6 +31,7 @@ export default function Cluster() {
       </div>
       {!topology.primary && <Ring topology={topology} route={route} onHover={setHovered} />}
       <Nodes topology={topology} />
+      {topology.standbyReason && <p className={css.scaleOut}>{topology.standbyReason}</p>}
       <ScaleOutHint topology={topology} />
     </>
   );
@@ -183,6 +182,11 @@ const ROLE_COLUMNS: Column<Row>[] = [
   },
 ];
 
+function stateOf({ name, state, isStandby }: ClusterNode, summaries: NodeSummary[]): string {
+  if (state !== "down" && summaries.some((node) => node.name === name && node.isDraining)) return "draining";
+  return state === "up" && isStandby ? "standby" : state;
+}
+
 function stateText({ state, syncProblem }: Row): string {
   return syncProblem && state !== "down" ? `${state}, ${syncProblem}` : state;
 }
@@ -203,12 +207,14 @@ function roleOf(node: ClusterNode, topology: Topology): Row["role"] {
 
 function Nodes({ topology }: { topology: Topology }) {
   const { data: stats, error } = useResource<ClusterStats>("/cluster/stats", 2000);
+  const summaries = useOverview().data?.nodes ?? [];
   const lags = stats?.perNode.find(({ nodeId }) => nodeId === topology.primary)?.replicaLags;
   const rows: Row[] = topology.nodes.map((node, index) => {
     const found = stats?.perNode.find(({ nodeId, answers }) => answers && nodeId === node.name);
     const reads = found ? found.hits + found.misses : 0;
     return {
       ...node,
+      state: stateOf(node, summaries),
       index,
       ops: found?.opsPerSecond ?? -1,
       hitRatio: found && reads ? found.hits / reads : -1,
@@ -295,50 +301,6 @@ function badgesOf(node: ClusterNode, topology: Topology): string {
   return [node.name === topology.thisNode && "this node", node.isLeader && "Raft leader"]
     .filter(Boolean)
     .join(", ");
-}
-
-const OPERATIONS = {
-  failover: {
-    name: "Fail over",
-    text: "Replicas on other nodes are promoted for its slots. It stays a replica. If primaries are spread, the slots fail back after a minute.",
-  },
-  leave: {
-    name: "Remove",
-    text: "Its primaries and replicas migrate to the other nodes, then it leaves the cluster. Stop it once it is no longer listed.",
-  },
-  stay: {
-    name: "Keep",
-    text: "Cancels the removal. The node stays in the cluster, and its primaries and replicas migrate back.",
-  },
-  forget: {
-    name: "Forget",
-    text: "The cluster drops the node and rebuilds its replicas on other nodes. If it comes back, it must rejoin.",
-  },
-};
-
-function operationsFor({ state, primaries }: ClusterNode): (keyof typeof OPERATIONS)[] {
-  if (state === "down") return ["forget"];
-  if (state === "leaving") return ["stay"];
-  return primaries > 0 ? ["failover", "leave"] : ["leave"];
-}
-
-function NodeActions({ node }: { node: ClusterNode }) {
-  const confirmAndRun = async (operation: keyof typeof OPERATIONS) => {
-    const { name, text } = OPERATIONS[operation];
-    if (!(await confirm({ title: `${name}: node ${node.name}`, text, action: name }))) return;
-    await send("POST", `/cluster/nodes/${encodeURIComponent(node.name)}/${operation}`);
-    await refreshAll("/cluster/");
-  };
-  return operationsFor(node).map((operation) => (
-    <Action
-      key={operation}
-      needs="admin"
-      run={() => confirmAndRun(operation)}
-      label={`${OPERATIONS[operation].name} ${node.name}`}
-    >
-      {OPERATIONS[operation].name}…
-    </Action>
-  ));
 }
 
 function ScaleOutHint({ topology }: { topology: Topology }) {

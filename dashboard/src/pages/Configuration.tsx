@@ -1,10 +1,12 @@
 import { useState } from "react";
-import type { Setting } from "../api";
+import type { Setting, SettingPreview } from "../api";
 import { Action } from "../components/Action";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
+import { bytes, exact } from "../format";
 import { send } from "../http";
 import { refresh, refreshAll, useResource } from "../resource";
+import { confirm } from "../shell/Confirmation";
 import { useNode } from "../shell/node";
 import { useView } from "../view";
 import css from "./configuration/Configuration.module.css";
@@ -49,8 +51,13 @@ export default function Configuration() {
 function SettingRow({ setting, clustered }: { setting: Setting; clustered: boolean }) {
   const { name, value, help, changeable, clusterWide } = setting;
   const [draft, setDraft] = useState<string>();
+  const [onAllNodes, setOnAllNodes] = useState(false);
   const save = async () => {
-    await send("PATCH", PATH, { [name]: draft });
+    const [query, change] = [`?cluster=${onAllNodes}`, { [name]: draft }];
+    const preview = await send<SettingPreview>("POST", `${PATH}/preview${query}`, change);
+    const text = consequences(name, draft ?? "", preview);
+    if (text && !(await confirm({ title: `Change ${name}?`, text, action: "Apply" }))) return;
+    await send("PATCH", PATH + query, change);
     await Promise.all([refresh(PATH), refreshAll(DIFFERENCES_PATH)]);
     setDraft(undefined);
   };
@@ -87,12 +94,33 @@ function SettingRow({ setting, clustered }: { setting: Setting; clustered: boole
             </button>
           </form>
         )}
-        {clustered && draft !== undefined && (
-          <p className="dim">{clusterWide ? "Applies to all nodes." : "Applies to this node only."}</p>
+        {clustered && draft !== undefined && clusterWide && <p className="dim">Applies to all nodes.</p>}
+        {clustered && draft !== undefined && !clusterWide && (
+          <label>
+            <input
+              type="checkbox"
+              checked={onAllNodes}
+              onChange={(event) => setOnAllNodes(event.target.checked)}
+            />{" "}
+            On all nodes, not only this one
+          </label>
         )}
         {value !== setting.default && <p className={css.changed}>default: {setting.default || "(empty)"}</p>}
       </div>
       <p className="dim">{help}</p>
     </div>
   );
+}
+
+/** What to confirm first. Empty if the value is understood as it was typed, and evicts nothing. */
+function consequences(name: string, typed: string, preview: SettingPreview): string {
+  const { values, memoryMaxBytes, evictedBytes, evictedItems } = preview;
+  const understood = memoryMaxBytes == null ? (values[name] ?? typed.trim()) : bytes(memoryMaxBytes);
+  return [
+    understood !== typed.trim() && `“${typed}” means ${understood || "none"}.`,
+    evictedBytes > 0 && `This evicts up to ${bytes(evictedBytes)} on a node.`,
+    evictedItems > 0 && `This evicts up to ${exact(evictedItems)} keys on a node.`,
+  ]
+    .filter(Boolean)
+    .join(" ");
 }

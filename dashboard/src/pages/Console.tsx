@@ -1,27 +1,22 @@
 import { useLayoutEffect, useRef, useState } from "react";
 import type { CommandHelp } from "../api";
 import { useResource } from "../resource";
-import { useView } from "../view";
 import { splitArgs } from "./console/args";
 import css from "./console/Console.module.css";
 import { clear, type Entry, helpFor, print, run, useConsole } from "./console/console";
 import { Forms } from "./console/Forms";
-import { replyText } from "./console/reply";
 import { Timing } from "./console/Timing";
 
-const DATABASES = 16;
 const CANDIDATES_MAX = 8;
 /** Longer replies are truncated, to keep the page responsive. */
 const REPLY_CHARS_MAX = 100_000;
 
 /** A redis-cli style console, with a form for the most common commands. */
 export default function Console() {
-  const [view, setView] = useView();
   const { data } = useResource<{ commands: CommandHelp[] }>("/commands", 0);
-  const { entries, queued } = useConsole();
+  const { entries } = useConsole();
   const [line, setLine] = useState("");
   const commands = data?.commands ?? [];
-  const db = Number(view.db ?? 0);
   const help = helpFor(line.trim().split(/\s+/), commands);
 
   const end = useRef<HTMLDivElement>(null);
@@ -34,12 +29,13 @@ export default function Console() {
     const args = splitArgs(line);
     if (args?.length === 0) return;
     setLine("");
-    if (!args) print({ line, failure: "Unbalanced quotes, or no space after a closing quote." });
-    else if (!queued && args[0].toUpperCase() === "SELECT" && Number(args[1]) < DATABASES) {
-      setView({ db: String(Number(args[1])) });
-      print({ line, note: `Selected database ${Number(args[1])}.` });
-    } else if (args[0].toUpperCase() === "CLEAR") clear();
-    else await run(args, db, commands);
+    if (!args)
+      print({
+        line,
+        failure: "Invalid argument(s): a quote is open, or no space follows one. Put JSON in '…'.",
+      });
+    else if (args[0].toUpperCase() === "CLEAR") clear();
+    else await run(args, commands, line.trim());
   };
   return (
     <div className={css.page}>
@@ -56,7 +52,7 @@ export default function Console() {
           ))}
           <div ref={end} />
         </div>
-        <Prompt line={line} setLine={setLine} submit={submit} commands={commands} db={db} />
+        <Prompt line={line} setLine={setLine} submit={submit} commands={commands} />
       </section>
       <aside className={css.side}>
         <section className={css.help} aria-live="polite">
@@ -72,14 +68,14 @@ export default function Console() {
             </p>
           )}
         </section>
-        <Forms db={db} commands={commands} />
+        <Forms commands={commands} />
       </aside>
     </div>
   );
 }
 
 function OutputEntry({ entry }: { entry: Entry }) {
-  const text = entry.result && replyText(entry.result.reply);
+  const text = entry.output;
   return (
     <div className={css.entry}>
       <div className={css.line}>
@@ -87,7 +83,7 @@ function OutputEntry({ entry }: { entry: Entry }) {
         {entry.result && <Timing result={entry.result} />}
       </div>
       {text !== undefined && (
-        <pre className={entry.result?.reply.type === "error" ? "bad" : undefined}>
+        <pre className={text.startsWith("(error)") ? "bad" : undefined}>
           {text.slice(0, REPLY_CHARS_MAX)}
           {text.length > REPLY_CHARS_MAX && "\n… (truncated)"}
         </pre>
@@ -103,11 +99,10 @@ type PromptProps = {
   setLine: (line: string) => void;
   submit: () => void;
   commands: CommandHelp[];
-  db: number;
 };
 
-function Prompt({ line, setLine, submit, commands, db }: PromptProps) {
-  const { history, queued } = useConsole();
+function Prompt({ line, setLine, submit, commands }: PromptProps) {
+  const { history, queued, db } = useConsole();
   /** Offset from the end of the history; 0 for a new line. */
   const [historyOffset, setHistoryOffset] = useState(0);
   const typed = line.trimStart().toUpperCase();

@@ -15,6 +15,7 @@ import { Connect } from "./overview/Connect";
 import { Nodes } from "./overview/Nodes";
 import css from "./overview/Overview.module.css";
 import { Persistence } from "./overview/Persistence";
+import { Users } from "./overview/Users";
 
 /** Monitoring tools poll even an unused node. Keyless traffic, such as pub/sub, counts as use only if sustained. */
 const UNUSED_BUSY_SECONDS_MAX = 30;
@@ -48,7 +49,7 @@ export function Overview() {
   );
 }
 
-function Health({ nodes, copies, unservedSlots }: ClusterOverview) {
+function Health({ nodes, copies, unservedSlots, primary }: ClusterOverview) {
   const unreachable = useLive((live) => live.unreachable);
   if (unreachable) return <p className="bad">Cluster state is unknown.</p>;
   return (
@@ -58,6 +59,7 @@ function Health({ nodes, copies, unservedSlots }: ClusterOverview) {
         {nodes.filter(({ isDown }) => !isDown).length} of {nodes.length} nodes up.
       </strong>{" "}
       <ReplicationStatus copies={copies} />
+      {primary && unservedSlots === 0 && ` The primary is ${primary}.`}
     </p>
   );
 }
@@ -88,6 +90,7 @@ function Metrics({ node, overview }: { node: NodeInfo; overview: ClusterOverview
       {node.clustered && overview && <Nodes nodes={overview.nodes} thisNode={node.name} />}
       {overview && <Persistence nodes={overview.nodes} />}
       <Commands node={node} />
+      {overview && <Users usPerS={overview.userUsPerS} />}
     </>
   );
 }

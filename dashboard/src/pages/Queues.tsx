@@ -1,22 +1,58 @@
 import { Link } from "@tanstack/react-router";
+import { useState } from "react";
 import type { ConsumerGroup, Queue } from "../api";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
 import { MissingSlots } from "../components/PartialNote";
 import { type Column, Table } from "../components/Table";
-import { duration, exact } from "../format";
+import { duration, exact, rate } from "../format";
 import { useResource } from "../resource";
 import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
 
 /** The node lists no more than this. */
 const QUEUES_MAX = 200;
+/** A consumer that has held entries for this long without a sign is shown as stuck. */
+const STUCK_MS = 30_000;
+/** The period over which growth is measured. */
+const GROWTH_MS = 30_000;
 
 /** A list, a stream without groups, or one consumer group of a stream. */
 type Row = Queue & { group?: ConsumerGroup };
 
 const rowsOf = (queue: Queue): Row[] =>
   queue.groups.length === 0 ? [queue] : queue.groups.map((group) => ({ ...queue, group }));
+
+const idOf = ({ db, key, group }: Row) => JSON.stringify([db, key, group?.name]);
+const backlogOf = ({ length, group }: Row) => (group ? group.lag + group.pending : length);
+
+/** A function for the entries per second by which a row's backlog has grown lately. */
+function useGrowth(rows: Row[], atMs: number): (row: Row) => number {
+  const [past, setPast] = useState<{ atMs: number; backlogs: Map<string, number> }[]>([]);
+  if (rows.length > 0 && past.at(-1)?.atMs !== atMs) {
+    const backlogs = new Map(rows.map((row) => [idOf(row), backlogOf(row)]));
+    setPast([...past.filter((it) => atMs - it.atMs <= GROWTH_MS), { atMs, backlogs }]);
+  }
+  return (row) => {
+    const first = past.find(({ backlogs }) => backlogs.has(idOf(row)));
+    if (!first || first.atMs === atMs) return 0;
+    return ((backlogOf(row) - (first.backlogs.get(idOf(row)) ?? 0)) * 1000) / (atMs - first.atMs);
+  };
+}
+
+function growthText(perS: number): string {
+  if (perS === 0) return "steady";
+  return `${perS > 0 ? "growing" : "shrinking"}${Math.abs(perS) < 1 ? "" : ` ${rate(Math.abs(perS))}`}`;
+}
+
+function StuckConsumers({ group }: Row) {
+  const stuck = group?.consumers.filter(({ pending, idleMs }) => pending > 0 && idleMs >= STUCK_MS);
+  return stuck?.map(({ name, pending, idleMs }) => (
+    <div key={name} className="warn">
+      {name} is stuck: {exact(pending)} pending, idle {duration(idleMs)}
+    </div>
+  ));
+}
 
 function groupColumn(name: string, hint: string, select: (group: ConsumerGroup) => number): Column<Row> {
   return {
@@ -29,9 +65,10 @@ function groupColumn(name: string, hint: string, select: (group: ConsumerGroup) 
 
 export default function Queues() {
   const [view] = useView();
-  const { data, error } = useResource<{ queues: Queue[] }>("/queues", 2000);
+  const { data, error, fetchedMs } = useResource<{ queues: Queue[] }>("/queues", 2000);
   const nodeColumn = useNodeColumn<Row>();
   const all = data?.queues.flatMap(rowsOf);
+  const growthOf = useGrowth(all ?? [], fetchedMs);
   const rows = all?.filter((row) => matches(view.filter, [row.key, row.node, row.group?.name ?? ""]));
   return (
     <>
@@ -45,7 +82,7 @@ export default function Queues() {
       <Table<Row>
         label="Queues"
         rows={rows}
-        id={({ db, key, group }) => JSON.stringify([db, key, group?.name])}
+        id={idOf}
         sort="-length"
         empty={all?.length ? "No queues match the filter." : "No list or stream is in use."}
         columns={[
@@ -53,15 +90,26 @@ export default function Queues() {
             name: "key",
             title: true,
             value: ({ key }) => key,
-            show: ({ key, db }) => (
-              <Link to="/keys" search={{ key, db: db ? String(db) : undefined }}>
-                <code>{key}</code>
-              </Link>
+            show: (row) => (
+              <>
+                <Link to="/keys" search={{ key: row.key, db: row.db ? String(row.db) : undefined }}>
+                  <code>{row.key}</code>
+                </Link>
+                <StuckConsumers {...row} />
+              </>
             ),
           },
+          { name: "db", value: ({ db }) => db, minor: true },
           { name: "type", value: ({ type }) => type, minor: true },
           ...nodeColumn.map((column) => ({ ...column, minor: true })),
           { name: "length", value: ({ length }) => length, show: ({ length }) => exact(length) },
+          {
+            name: "backlog",
+            hint: "How the length, or the group's lag and pending entries, have changed in the last 30 s",
+            value: growthOf,
+            show: (row) => growthText(growthOf(row)),
+            minor: true,
+          },
           { name: "blocked", hint: "Clients that wait for an entry", value: (row) => row.blockedClients },
           { name: "group", value: ({ group }) => group?.name ?? "" },
           groupColumn("lag", "Entries not yet delivered to the group", ({ lag }) => lag),

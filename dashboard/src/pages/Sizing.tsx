@@ -4,6 +4,7 @@ import { Notice } from "../components/Notice";
 import { Table } from "../components/Table";
 import { bytes, count, percent, trimZeros } from "../format";
 import { useResource } from "../resource";
+import { useNode, useOverview } from "../shell/node";
 import { useView } from "../view";
 import { Curve } from "./sizing/Curve";
 import { Databases } from "./sizing/Databases";
@@ -20,7 +21,7 @@ export default function Sizing() {
           {data.byBytes.length > 0 && <HitRatioEstimate report={data} />}
           <h2 className={css.heading}>Memory and hits by key prefix</h2>
           <Prefixes prefixes={data.prefixes} />
-          <Databases />
+          <Databases contents={data} />
         </>
       )}
     </>
@@ -29,6 +30,8 @@ export default function Sizing() {
 
 function HitRatioEstimate({ report }: { report: SizingReport }) {
   const [view, setView] = useView();
+  const isClustered = useNode().data?.clustered;
+  const primary = useOverview().data?.primary;
   const unit = view.metric === "items" ? "items" : "bytes";
   const [points, current, format] =
     unit === "items" ? [report.byItems, report.items, count] : [report.byBytes, report.limitBytes, bytes];
@@ -37,8 +40,9 @@ function HitRatioEstimate({ report }: { report: SizingReport }) {
   return (
     <>
       <p className="dim">
-        Estimated for this node under LRU, from a sample of its last {count(report.reads)} reads. Reads of
-        new, deleted or expired keys miss at any size.
+        Estimated for {isClustered && primary ? `the primary, ${primary},` : "this node"} under LRU, from a
+        sample of its last {count(report.reads)} reads. Reads of new, deleted or expired keys miss at any
+        size.
       </p>
       <div className={css.head}>
         <dl className={css.targets}>

@@ -21,7 +21,9 @@ export default function SlowLog() {
   const { data, error } = useResource<{ entries: SlowEntry[] }>(PATH, 3000);
   const nodeColumn = useNodeColumn<SlowEntry>();
   const all = data?.entries;
-  const rows = all?.filter((entry) => matches(view.filter, [joinArgs(entry.args), entry.client, entry.node]));
+  const rows = all?.filter((entry) =>
+    matches(view.filter, [joinArgs(entry.args), entry.client, entry.clientName, entry.node]),
+  );
   const clear = async () => {
     await send("DELETE", PATH);
     await refresh(PATH);
@@ -59,6 +61,7 @@ export default function SlowLog() {
             show: (e) => <code title={joinArgs(e.args)}>{joinArgs(e.args)}</code>,
           },
           ...nodeColumn,
+          { name: "name", value: (e) => e.clientName, minor: true },
           { name: "client", value: (e) => e.client, show: (e) => <code>{e.client}</code>, minor: true },
         ]}
       />

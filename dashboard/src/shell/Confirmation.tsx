@@ -7,7 +7,7 @@ type Prompt = { title: string; text: ReactNode; action: string };
 
 const usePrompt = create<{ prompt?: Prompt; resolve?: (confirmed: boolean) => void }>(() => ({}));
 
-/** Asks the user to confirm an irreversible action. `text` describes the effect; `action` labels the button. */
+/** Asks the user to confirm an irreversible action. `text` describes the effect, in one or more paragraphs; `action` labels the button. */
 export function confirm(prompt: Prompt): Promise<boolean> {
   return new Promise((resolve) => usePrompt.setState({ prompt, resolve }));
 }
@@ -21,7 +21,7 @@ export function Confirmation() {
   };
   return (
     <Dialog title={prompt.title} close={() => close(false)}>
-      <div>{prompt.text}</div>
+      <div className={Array.isArray(prompt.text) ? css.body : undefined}>{prompt.text}</div>
       <div className={css.actions}>
         <button type="button" onClick={() => close(false)}>
           Cancel

@@ -1,5 +1,6 @@
 import { Link, Outlet, useNavigate, useRouterState } from "@tanstack/react-router";
 import { useEffect, useRef, useState } from "react";
+import { Action } from "../components/Action";
 import { switchTheme, useTheme } from "../theme";
 import { timeOf, type View } from "../view";
 import { Confirmation } from "./Confirmation";
@@ -19,7 +20,7 @@ const searchFor = (path: string) => (view: View) => (["/", "/cores"].includes(pa
 /** The layout around every page. */
 export function Shell() {
   const [helpOpen, setHelpOpen] = useState(false);
-  const { data: node } = useNode();
+  const { data: node, error } = useNode();
   const theme = useTheme((state) => state.theme);
   const path = useRouterState({ select: (state) => state.location.pathname });
   const name = PAGES.find((page) => page.path === path)?.name;
@@ -27,6 +28,7 @@ export function Shell() {
     document.title = name ? `${name} – Velodrome` : "Velodrome";
   }, [name]);
   useShortcuts(() => setHelpOpen(true));
+  if (error?.status === 401) return <Login />;
 
   return (
     <div className={css.shell}>
@@ -50,9 +52,9 @@ export function Shell() {
           ))}
         </nav>
         {node?.needsKey && (
-          <button type="button" className="plain" onClick={logOut}>
-            Log out
-          </button>
+          <Action needs="read" kind="plain" run={logOut}>
+            Log out <span className={css.user}>{node.user}</span>
+          </Action>
         )}
         <button
           type="button"
@@ -78,7 +80,6 @@ export function Shell() {
       <StatusBar />
       {helpOpen && <Help close={() => setHelpOpen(false)} />}
       <Confirmation />
-      <Login />
     </div>
   );
 }

@@ -1,15 +1,17 @@
 import { Link } from "@tanstack/react-router";
 import { bytes, duration, micros, percent, rate } from "../format";
 import { useLatest, useLive } from "../live";
+import { useIsStale } from "../resource";
 import { downText, useNode } from "./node";
 import css from "./StatusBar.module.css";
 
-const STATES = { connecting: "connecting", live: "live", lost: "disconnected" };
+const STATES = { connecting: "connecting", live: "live", stale: "stale", lost: "disconnected" };
 
 /** The node's status, shown on every page. */
 export function StatusBar() {
   const { data: node } = useNode();
-  const state = useLive((live) => live.state);
+  const isStale = useIsStale();
+  const state = useLive((live) => (live.state === "live" && isStale ? "stale" : live.state));
   const alerts = useLive((live) => live.alerts);
   const sample = useLatest();
   const down = downText(node?.nodesDown ?? []);

@@ -21,7 +21,7 @@ export function downText(names: string[]): string {
 export function usePermissionError(role: Role): string | null {
   const { data } = useNode();
   if (!data || RANK[data.role] >= RANK[role]) return null;
-  return `This requires the “${role}” role; your API key has “${data.role}”.`;
+  return `This requires the “${role}” role; ${data.user} has “${data.role}”.`;
 }
 
 /** The table column that names a row's node; none on a standalone node. */

@@ -377,7 +377,9 @@ impl<E: Effects> Engine<E> {
         self.index.count_ttl(hash, record.scheduled_expiry().is_some(), false);
         self.index.remove(hash, at);
         let db = self.hasher.database(hash.store);
-        match cause {
+        // The engine that has decided on a removal counts it, and not those that replay it.
+        let counted_as = if source_version.is_some() { Cause::Deleted } else { cause };
+        match counted_as {
             Cause::Deleted => {}
             Cause::Expired => self.counters.expired += 1,
             Cause::Evicted => self.evictions[usize::from(db) % DATABASES_MAX] += 1,
@@ -389,7 +391,7 @@ impl<E: Effects> Engine<E> {
             self.reduce_reserve_excess(hash.store, at);
         }
         if !is_bare {
-            self.release_removed(hash, at, cause);
+            self.release_removed(hash, at, counted_as);
         }
         version
     }

@@ -9,11 +9,9 @@ use velodrome_ring::settings::Settings;
 use velodrome_tls::Certificates;
 
 use crate::admin::settings::{apply, changed_config, failure};
+use crate::limits::VALUE_LEN_MIN;
 use crate::mail::batch::Scope;
 use crate::shard::Shard;
-
-/// The limit applies to all arguments and outlives restarts, so a tiny one could never be raised.
-const VALUE_LEN_MIN: usize = 256;
 
 /// The operation for the cluster-wide part of a CONFIG SET, or its error reply. The node's own part
 /// runs after it, and so is checked here too.

@@ -79,6 +79,11 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
                 let named = |event: &[u8]| event.eq_ignore_ascii_case(name.as_bytes());
                 events.is_empty() || events.iter().any(named)
             };
+            if !events.is_empty() && is_selected("commandstats") {
+                shard.env.metrics.calls.reset_commands();
+                shard.env.metrics.command_times.reset();
+                shard.publish();
+            }
             out.integer(shard.env.metrics.latency_events.reset(is_selected) as i64);
         }
         LatencyCommand::Histogram { .. } => {

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use velodrome_metrics::gauges::Snapshot;
-use velodrome_monitoring::sizes::ShardCurves;
+use velodrome_monitoring::sizes::{Contents, ShardCurves};
 use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemoryCommand;
 use velodrome_protocol::resp::Encoder;
@@ -31,7 +31,9 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
             let curves = shard.store.engine_mut().hit_ratio_curves();
-            out.bulk_str(&json(&ShardCurves { limit_bytes: limits(shard).0, curves }));
+            let (sum, limit_bytes) = (shard.env.node_state.totals(), limits(shard).0);
+            let contents = Contents::of(&sum, &shard.env.config, limit_bytes);
+            out.bulk_str(&json(&ShardCurves { limit_bytes, curves, contents }));
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);

@@ -18,7 +18,7 @@ mod memcached;
 mod memory;
 mod sections;
 mod sentinel;
-mod settings;
+pub(crate) mod settings;
 
 use std::sync::atomic::Ordering;
 
@@ -29,8 +29,8 @@ use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
-    LatencyCommand, MemcachedCommand, ScriptCommand, SentinelCommand, Shutdown, find, help,
-    metadata,
+    LatencyCommand, MemcachedCommand, MemoryCommand, ScriptCommand, SentinelCommand, Shutdown,
+    find, help, metadata,
 };
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -296,14 +296,16 @@ fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
 }
 
 /// This shard's part of CLUSTER CALL: a list with the node's name and the shard's reply, or an empty list if
-/// another node is meant.
+/// another node is meant. The first shard adds the HTTP clients to CLIENT LIST.
 fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out: &mut Encoder<'_>) {
     let command = match Command::decode(request) {
         Ok(
             command @ (Command::Client(
                 ClientCommand::List(_) | ClientCommand::Kill(_) | ClientCommand::Throttle { .. },
             )
-            | Command::Slowlog(..)),
+            | Command::Slowlog(..)
+            | Command::Memory(MemoryCommand::Forecast)
+            | Command::Config(ConfigCommand::Set { .. })),
         ) => command,
         Ok(_) => return out.error("ERR CLUSTER CALL cannot run this command"),
         Err(error) => return out.error(&error.to_string()),
@@ -311,7 +313,16 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
     if node != b"*" && node != shard.env.node_state.name.as_bytes() {
         return out.array(0);
     }
-    out.array(1);
+    let lists_http =
+        matches!(command, Command::Client(ClientCommand::List(_))) && shard.env.id == 0;
+    out.array(1 + usize::from(lists_http));
+    if lists_http {
+        let node_state = &shard.env.node_state;
+        out.bulks(
+            [node_state.name.clone(), node_state.http_clients.list(shard.env.ctx.now_ms)]
+                .into_iter(),
+        );
+    }
     out.array(2);
     out.bulk_str(&shard.env.node_state.name);
     run_on_every_shard(shard, caller, &command, out);

@@ -18,6 +18,7 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::mail::batch::Scope;
+use crate::shard::node_state::NodeState;
 use crate::shard::{Shard, kept};
 
 /// CONFIG GET, for a client that has selected `db`.
@@ -110,7 +111,7 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
     if shares(config) != shares(before) {
         let bytes = match config.max_memory == before.max_memory {
             true => node_state.memory_bytes_max.load(Ordering::Relaxed),
-            false => memory_bytes_max(shard, config),
+            false => memory_bytes_max(&shard.env.node_state, config),
         };
         config
             .excessive_reserves(bytes)
@@ -144,7 +145,7 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
 /// Refuses a limit that would evict all keys, such as a size without its unit. Test suites provoke OOM
 /// errors and evictions that way, so it is allowed where it costs no key, or none that Redis would keep.
 fn check_memory_limit(shard: &Shard, config: &Config) -> Result<(), String> {
-    let bytes = memory_bytes_max(shard, config);
+    let bytes = memory_bytes_max(&shard.env.node_state, config);
     let bytes_min = shard.env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN;
     let is_like_redis = !config.is_clustered() && !config.spares_queues();
     if bytes >= bytes_min || policy_of(config) == Policy::NoEviction || is_like_redis {
@@ -171,7 +172,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     let max_items_changed = config.max_items != before.max_items;
     let max_memory_changed = config.max_memory != before.max_memory;
     let memory_bytes = match max_memory_changed {
-        true => memory_bytes_max(shard, &config),
+        true => memory_bytes_max(&shard.env.node_state, &config),
         false => node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
     let mut limits = *shard.store.engine().limits();
@@ -223,13 +224,12 @@ pub(super) fn failure(setting: &str, reason: impl Display) -> String {
 }
 
 /// The node's memory limit in bytes. `auto` gives the same limit as at startup.
-fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
-    let machine_bytes =
-        shard.env.node_state.machine_memory_bytes.min(shard.env.node_state.usable_memory_bytes);
+pub(crate) fn memory_bytes_max(node_state: &NodeState, config: &Config) -> u64 {
+    let machine_bytes = node_state.machine_memory_bytes.min(node_state.usable_memory_bytes);
     match config.max_memory {
         MemoryLimit::Auto | MemoryLimit::Bytes(0) => {
             let host = velodrome_tuning::Host::read_current();
-            let shards = shard.env.node_state.shard_count() as u64;
+            let shards = node_state.shard_count() as u64;
             config.memory_bytes_max(machine_bytes, capacity::memory_default(&host, config, shards))
         }
         _ => config.memory_bytes_max(machine_bytes, machine_bytes),

@@ -12,12 +12,14 @@ use velodrome_config::Config;
 use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::health::Health;
+use velodrome_monitoring::http_clients::HttpClients;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_tls::Certificates;
 
+use crate::admin::settings::memory_bytes_max;
 use crate::mail::event::ShardEvent;
 use crate::node::context::NodeContext;
 use crate::shard::node_state::NodeState;
@@ -91,6 +93,14 @@ impl Backend for NodeContext {
 
     fn memory_bytes_max(&self) -> u64 {
         self.node_state.memory_bytes_max.load(Ordering::Relaxed)
+    }
+
+    fn memory_bytes_max_of(&self, config: &Config) -> u64 {
+        memory_bytes_max(&self.node_state, config)
+    }
+
+    fn http_clients(&self) -> &HttpClients {
+        &self.node_state.http_clients
     }
 
     fn gauges(&self) -> &[CachePadded<Gauges>] {

@@ -16,6 +16,7 @@ use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES, REQUESTS_PER_SHARD_MAX,
+    VALUE_LEN_MIN,
 };
 use crate::mail::waiting::Reason;
 use crate::mail::waiting::Waited;
@@ -257,7 +258,8 @@ impl Shard {
         let allowance = self.allowance(wire);
         let bytes_per_reply =
             if allowance.is_tight { self.env.budget.mean_reply_bytes() } else { 0 };
-        let authenticated = RequestLimits::authenticated(self.env.config.value_len_max);
+        let authenticated =
+            RequestLimits::authenticated(self.env.config.value_len_max.max(VALUE_LEN_MIN));
         let unauthenticated = RequestLimits::unauthenticated();
         for (index, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.ended) {
             let Some(session) = self.worker.session(input.conn) else {

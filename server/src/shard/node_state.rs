@@ -16,6 +16,7 @@ use velodrome_control::status;
 use velodrome_engine::DATABASES_MAX;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_monitoring::health::Health;
+use velodrome_monitoring::http_clients::HttpClients;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
 use velodrome_protocol::command::CommandLog;
@@ -134,6 +135,7 @@ pub(crate) struct NodeState {
     /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
     pub(crate) drain: Drain,
+    pub(crate) http_clients: HttpClients,
     /// The time of each user's commands, as the shards have added it at their ticks.
     pub(crate) user_ns: Mutex<BTreeMap<Arc<str>, u64>>,
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
@@ -186,6 +188,7 @@ impl NodeState {
             pulses: PerShard::new(shards),
             connections: PerShard::new(shards),
             drain: Drain::new(shards),
+            http_clients: HttpClients::default(),
             cross_shard_bytes: PerShard::new(shards),
             lock_waiters: PerShard::new(shards),
             monitors: PerShard::new(shards),
@@ -451,7 +454,7 @@ impl NodeState {
         );
         let user_us =
             self.user_ns.lock().iter().map(|(user, ns)| (user.to_string(), ns / 1000)).collect();
-        MetricsReading { user_us, ..reading }
+        MetricsReading { user_us, is_draining: self.drain.time_left().is_some(), ..reading }
     }
 
     pub(crate) fn shard_count(&self) -> usize {

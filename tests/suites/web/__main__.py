@@ -12,11 +12,13 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+from cluster import growth
 from harness import Skipped, Tally, eventually
-from node import Cluster, Node, NodeConfig
+from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient
 from web import api_docs, sample_data
 
@@ -29,7 +31,7 @@ def http_node(velodrome, password=None):
     return Node(NodeConfig(velodrome=velodrome, shards=2, password=password), http=True)
 
 
-# Snapshot requests, in the format of requests.txt. Their responses differ between standalone and cluster mode.
+# Further requests, in the format of requests.txt. Their responses differ between standalone and cluster mode.
 STANDALONE_REQUESTS = """
 200 | OK | -X POST URL/save
 200 | OK | URL/save?file=cache.snapshot
@@ -37,6 +39,8 @@ STANDALONE_REQUESTS = """
 200 | keys loaded | -X POST URL/load?file=cache.snapshot
 200 | keys loaded | -X POST URL/load
 200 | Snapshot started | -X POST URL/snapshot
+200 | "value":"4" | -X PATCH --json '{"value-len-max": "4"}' URL/settings
+200 | "settings" | -X PATCH --json '{"value-len-max": "64mb"}' URL/settings
 """
 CLUSTER_REQUESTS = """
 501 | Persistence is disabled | -X POST URL/snapshot
@@ -103,11 +107,37 @@ def the_dashboard_works_in_a_browser(velodrome):
 
 def the_dashboard_shows_a_cluster(velodrome):
     require_browser()
-    with Cluster(velodrome, http=True) as cluster:
-        run_browser_test("one-primary", cluster[1].http_url)
     with Cluster(velodrome, http=True, primaries="spread") as cluster:
         run_browser_test("cluster", cluster[0].http_url)
         run_browser_test("cluster", cluster[0].http_url, "node-3", *(str(cluster[it].process.pid) for it in (2, 1)))
+
+
+def the_dashboard_is_right_through_a_follower(velodrome):
+    require_browser()
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=64mb"], http=True) as cluster:
+        run_browser_test("follower", cluster[1].http_url, str(cluster[0].process.pid))
+
+
+def the_dashboard_shows_a_standby(velodrome):
+    require_browser()
+    with Cluster(velodrome, http=True) as cluster, growth.busy_queue(cluster[0]):
+        growth.join(cluster, "node-4")
+        cluster.wait_until_healthy()
+        run_browser_test("standby", cluster[1].http_url)
+        if "VELODROME_SCREENSHOTS" in os.environ:
+            folder = os.environ["VELODROME_SCREENSHOTS"] + "/four-nodes"
+            run_browser_test("tour", cluster[1].http_url, VELODROME_SCREENSHOTS=folder)
+
+
+def the_dashboard_keeps_sessions_apart_over_https(velodrome):
+    require_browser()
+    with tempfile.TemporaryDirectory() as folder:
+        request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem"
+        subprocess.run(request.split(), cwd=folder, check=True, capture_output=True)
+        port = free_port()
+        flags = [f"--http-tls-port={port}", f"--tls-cert-file={folder}/cert.pem", f"--tls-key-file={folder}/key.pem"]
+        with Node(NodeConfig(velodrome=velodrome, password=TOKEN), flags):
+            run_browser_test("session", f"https://127.0.0.1:{port}", VELODROME_API_KEY=TOKEN)
 
 
 def the_dashboard_onboards_a_new_user(velodrome):
@@ -164,8 +194,11 @@ def run_browser_test(program, *words, **variables):
 CHECKS = [
     the_dashboard_works_in_a_browser,
     responses_match_the_openapi_schema,
+    the_dashboard_is_right_through_a_follower,
     the_dashboard_shows_a_cluster,
+    the_dashboard_keeps_sessions_apart_over_https,
     the_dashboard_onboards_a_new_user,
+    the_dashboard_shows_a_standby,
     curl_requests_in_a_cluster,
     curl_requests_standalone,
     upstash_client,

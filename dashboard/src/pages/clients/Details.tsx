@@ -52,6 +52,7 @@ export function Details({ client, close }: { client: Client; close: () => void }
           <Action
             needs="admin"
             disabledReason={/^\s*[1-9]\d*\s*$/.test(limit) ? null : "Enter a positive integer."}
+            submits
             run={() => throttle(Number(limit))}
           >
             Throttle

@@ -4,14 +4,16 @@ import type { CommandHelp, CommandResult, KeyLocation } from "../../api";
 import { Action } from "../../components/Action";
 import { duration, parseDuration } from "../../format";
 import { get, send } from "../../http";
+import { bytesOf } from "../keys/bytes";
 import css from "./Console.module.css";
-import { print, run } from "./console";
+import { print, run, useConsole } from "./console";
 
 const TEST_KEYS = 100;
 const TEST_TTL_S = 3600;
 
 /** A form for common commands. Each button prints the equivalent command line. */
-export function Forms({ db, commands }: { db: number; commands: CommandHelp[] }) {
+export function Forms({ commands }: { commands: CommandHelp[] }) {
+  const db = useConsole((state) => state.db);
   const [key, setKey] = useState("greeting");
   const [value, setValue] = useState("hello");
   const [ttl, setTtl] = useState("");
@@ -19,7 +21,7 @@ export function Forms({ db, commands }: { db: number; commands: CommandHelp[] })
   const keyError = key ? null : "Enter a key first.";
   const ttlError =
     ttl && !ttlMs ? "Invalid TTL. Enter a duration such as 90 s or 2 h, or leave it empty." : null;
-  const start = (...args: string[]) => run(args, db, commands);
+  const start = (...args: string[]) => run(args.map(bytesOf), commands);
 
   const locate = async () => {
     const { slot, primary, copies } = await get<KeyLocation>(`/cluster/locate/${encodeURIComponent(key)}`);
@@ -57,7 +59,7 @@ export function Forms({ db, commands }: { db: number; commands: CommandHelp[] })
         <>
           test:1 to test:{TEST_KEYS}, written in {duration(performance.now() - startMs)}. They expire in an
           hour.{" "}
-          <Link to="/keys" search={{ folder: "test:" }}>
+          <Link to="/keys" search={{ folder: "test:", db: db ? String(db) : undefined }}>
             Show them
           </Link>
         </>
@@ -76,6 +78,7 @@ export function Forms({ db, commands }: { db: number; commands: CommandHelp[] })
       <div className={css.buttons}>
         <Action
           needs="write"
+          submits
           disabledReason={keyError ?? ttlError}
           run={() => start("SET", key, value, ...(ttlMs ? ["PX", String(ttlMs)] : []))}
         >

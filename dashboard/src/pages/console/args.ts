@@ -1,32 +1,38 @@
-const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+import { type Bytes, bytesOf } from "../keys/bytes";
 
-/** Splits a line into arguments as redis-cli does, with "…" and '…'. Null if a quote is not closed. */
-export function splitArgs(line: string): string[] | null {
-  const args: string[] = [];
-  let rest = line.trimStart();
+const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+/** An argument is plain characters, and then perhaps one quoted string. */
+const ARGUMENT = /^([^ \t\r\n"']*)(?:"((?:[^"\\]|\\.)*)"|'((?:\\'|[^'\\]|\\(?!'))*)')?(?:[ \t\r\n]+|$)/s;
+
+/** Splits a line into arguments as redis-cli does. Null if a quote is open, or no space follows a closing one. */
+export function splitArgs(line: string): Bytes[] | null {
+  const args: Bytes[] = [];
+  let rest = bytesOf(line.trimStart());
   while (rest) {
-    const quoted = /^"((?:[^"\\]|\\.)*)"(?=\s|$)/s.exec(rest) ?? /^'((?:[^'\\]|\\.)*)'(?=\s|$)/s.exec(rest);
-    const arg = quoted ?? /^([^\s"']\S*)/.exec(rest);
-    if (!arg) return null;
-    if (!quoted) args.push(arg[1]);
-    else if (rest[0] === "'") args.push(arg[1].replaceAll("\\'", "'"));
-    else args.push(unescaped(arg[1]));
-    rest = rest.slice(arg[0].length).trimStart();
+    const found = ARGUMENT.exec(rest);
+    if (!found) return null;
+    const [all, plain, doubleQuoted = "", singleQuoted = ""] = found;
+    args.push(plain + unescaped(doubleQuoted) + singleQuoted.replaceAll("\\'", "'"));
+    rest = rest.slice(all.length);
   }
   return args;
 }
 
-function unescaped(text: string): string {
+function unescaped(text: Bytes): Bytes {
   return text.replace(/\\(?:x([0-9a-fA-F]{2})|(.))/gs, (_, hex, char) =>
     hex ? String.fromCharCode(Number.parseInt(hex, 16)) : (ESCAPES[char] ?? char),
   );
 }
 
-/** Quotes and joins arguments; the inverse of `splitArgs`. */
-export function joinArgs(args: string[]): string {
-  return args
-    .map((arg) =>
-      /^[^\s"'\\]+$/.test(arg) ? arg : `"${arg.replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n")}"`,
-    )
-    .join(" ");
+/** A string as redis-cli prints it. */
+export function quoted(bytes: Bytes): string {
+  const escaped = bytes.replace(/["\\]|[^ -~]/g, (byte) => {
+    const letter = '"\\'.includes(byte) ? byte : Object.keys(ESCAPES).find((it) => ESCAPES[it] === byte);
+    return `\\${letter ?? `x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`}`;
+  });
+  return `"${escaped}"`;
 }
+
+/** The inverse of `splitArgs`. */
+export const joinArgs = (args: Bytes[]) =>
+  args.map((arg) => (/^[!#-&(-~]+$/.test(arg) ? arg : quoted(arg))).join(" ");

@@ -13,32 +13,29 @@ test("a line is split like in redis-cli", () => {
     "plain",
   ]);
   expect(splitArgs('SET key ""')).toEqual(["SET", "key", ""]);
-  expect(splitArgs('SET {"a":1}')).toEqual(["SET", '{"a":1}']);
+  expect(splitArgs('SET {"a":1}')).toBeNull();
+  expect(splitArgs('a"b c" ä "\\x80"')).toEqual(["ab c", "\xc3\xa4", "\x80"]);
   expect(splitArgs("")).toEqual([]);
   expect(splitArgs('GET "open')).toBeNull();
   expect(splitArgs('GET "a"b')).toBeNull();
 });
 
 test("joinArgs and splitArgs round-trip", () => {
-  const args = ["SET", "a key", "", 'quo"te\\', "two\nlines"];
+  const args = ["SET", "a key", "", 'quo"te\\', "two\nlines", "\x80\0"];
   expect(splitArgs(joinArgs(args))).toEqual(args);
 });
 
 test("replies are formatted like in redis-cli", () => {
   const bytes = (text: string) => ({ type: "bytes", base64: btoa(text) }) as const;
-  expect(replyText(bytes("hello"))).toBe('"hello"');
-  expect(replyText(bytes("\xff\x00a"))).toBe('"\\xff\\x00a"');
-  expect(
-    replyText({
-      type: "list",
-      items: [
-        { type: "integer", value: 3 },
-        { type: "list", items: [bytes("a"), bytes("b")] },
-      ],
-    }),
-  ).toBe('1) (integer) 3\n2) 1) "a"\n   2) "b"');
-  expect(replyText({ type: "text", value: "# Memory\r\nused:1\r\n" })).toBe("# Memory\nused:1");
-  expect(replyText({ type: "map", entries: [] })).toBe("(empty map)");
+  expect(replyText(bytes("\xff\x00a"), [])).toBe('"\\xff\\x00a"');
+  const items = [
+    { type: "integer", value: 3 } as const,
+    { type: "list" as const, items: [bytes("a"), bytes("b")] },
+  ];
+  expect(replyText({ type: "list", items }, [])).toBe('1) (integer) 3\n2) 1) "a"\n   2) "b"');
+  const lines = { type: "text", value: "# Memory\r\nused:1\r\n" } as const;
+  expect(replyText(lines, ["INFO", "memory"])).toBe("# Memory\nused:1");
+  expect(replyText(lines, ["GET", "info"])).toBe('"# Memory\\r\\nused:1\\r\\n"');
 });
 
 test("only dangerous commands require confirmation", () => {

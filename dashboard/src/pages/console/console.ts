@@ -1,33 +1,53 @@
 import type { ReactNode } from "react";
 import { create } from "zustand";
-import type { CommandHelp, CommandResult } from "../../api";
+import type { CommandHelp, CommandResult, Reply } from "../../api";
 import { errorMessage, send } from "../../http";
 import { useLive } from "../../live";
 import { confirm } from "../../shell/Confirmation";
+import { inDatabase } from "../../view";
+import type { Bytes } from "../keys/bytes";
 import { joinArgs } from "./args";
+import { replyText } from "./reply";
 import { warningFor } from "./warnings";
 
-/** One console command and its result. */
-export type Entry = { id: number; line: string; result?: CommandResult; failure?: string; note?: ReactNode };
+/** One console command, with its `output` as redis-cli prints it, or else a `failure` or `note` of the page's. */
+export type Entry = {
+  id: number;
+  line: string;
+  output?: string;
+  result?: CommandResult;
+  failure?: string;
+  note?: ReactNode;
+};
 
 const ENTRIES_MAX = 200;
 const HISTORY_MAX = 100;
-/** The history is in sessionStorage, not localStorage, because commands may contain secrets. */
-const STORAGE_KEY = "velodrome-console";
+const STORAGE_KEY = "velodrome-console-state";
+/** These commands may contain a password, and stay out of the history. */
+const SECRET = /^(auth|hello|migrate|acl setuser|config set.* (requirepass|masterauth))( |$)/i;
 
 type ConsoleState = {
   entries: Entry[];
   history: string[];
+  db: number;
   /** The commands since MULTI. Each HTTP request has its own connection, so they are sent together with EXEC. */
-  queued: string[][] | null;
+  queued: Bytes[][] | null;
 };
 
-/** Global state, so that the output survives navigation to another page. */
+/** Global state, so that it survives navigation to another page. The history and the database survive a reload. */
 export const useConsole = create<ConsoleState>(() => ({
   queued: null,
   entries: [],
-  history: JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "[]"),
+  history: [],
+  db: 0,
+  ...JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "{}"),
 }));
+
+function remember(change: Partial<ConsoleState>): void {
+  useConsole.setState(change);
+  const { history, db } = useConsole.getState();
+  sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ history, db }));
+}
 
 export function print(entry: Omit<Entry, "id">): void {
   useConsole.setState(({ entries }) => ({
@@ -39,43 +59,72 @@ export function clear(): void {
   useConsole.setState({ entries: [] });
 }
 
-function addToHistory(line: string): void {
-  const history = [...useConsole.getState().history.filter((old) => old !== line), line].slice(-HISTORY_MAX);
-  sessionStorage.setItem(STORAGE_KEY, JSON.stringify(history));
-  useConsole.setState({ history });
+let running = Promise.resolve();
+
+/** Runs a command after the earlier ones, and prints its reply. Dangerous commands require confirmation. */
+export function run(args: Bytes[], commands: CommandHelp[], line = joinArgs(args)): Promise<void> {
+  const others = useConsole.getState().history.filter((old) => old !== line);
+  if (!SECRET.test(args.join(" "))) remember({ history: [...others, line].slice(-HISTORY_MAX) });
+  running = running
+    .then(() => execute(args, commands, line))
+    .then(
+      (outcome) => print({ line, ...outcome }),
+      (error) => print({ line, failure: errorMessage(error) }),
+    );
+  return running;
 }
 
-/** Runs a command and prints its reply. Dangerous commands require confirmation. */
-export async function run(args: string[], db: number, commands: CommandHelp[]): Promise<void> {
-  const line = joinArgs(args);
-  addToHistory(line);
-  const { queued } = useConsole.getState();
+async function execute(args: Bytes[], commands: CommandHelp[], line: string): Promise<Partial<Entry>> {
+  const { queued, db } = useConsole.getState();
   const command = args[0].toUpperCase();
-  const acknowledge = (note: string, next: string[][] | null) => {
+  const acknowledge = (output: string, next: Bytes[][] | null) => {
     useConsole.setState({ queued: next });
-    print({ line, note });
+    return { output };
   };
-  if (command === "MULTI" && queued) return print({ line, failure: "MULTI calls can not be nested." });
-  if (command === "MULTI") return acknowledge("OK", []);
+  if (command === "MULTI" && !queued) {
+    const [error] = await errorsInMulti([args], db);
+    return error ? { output: error } : acknowledge("OK", []);
+  }
   if (command === "DISCARD" && queued) return acknowledge("OK", null);
-  if (command === "EXEC" && queued?.length === 0) return acknowledge("(empty list)", null);
-  if (command === "WATCH")
-    return print({ line, failure: "WATCH needs a connection of its own: use redis-cli." });
+  if (command === "EXEC" && queued?.length === 0) return acknowledge("(empty array)", null);
+  if (command === "WATCH") return { failure: "WATCH needs a connection of its own: use redis-cli." };
   const warning = warningFor(args, db, useLive.getState().node.at(-1), helpFor(args, commands));
-  if (warning && !(await confirm({ title: `Run ${line}?`, text: warning, action: "Run it" }))) {
-    print({ line, note: "Cancelled." });
-    return;
+  if (warning && !(await confirm({ title: `Run ${line}?`, text: warning, action: "Run it" })))
+    return { note: "Cancelled." };
+  if (queued && command !== "EXEC") {
+    const [, error] = await errorsInMulti([["MULTI"], args], db);
+    return acknowledge(error ?? "QUEUED", [...queued, args]);
   }
-  if (queued && command !== "EXEC") return acknowledge("QUEUED", [...queued, args]);
+
   useConsole.setState({ queued: null });
-  try {
-    print({
-      line,
-      result: await send<CommandResult>("POST", "/command", { args, db, queued: queued ?? [] }),
-    });
-  } catch (error) {
-    print({ line, failure: errorMessage(error) });
-  }
+  const body = {
+    args: args.map((arg) => btoa(arg)),
+    queued: queued?.map((it) => it.map((arg) => btoa(arg))),
+    db,
+    base64: true,
+    resp2: true,
+  };
+  const result = await send<CommandResult>("POST", "/command", body);
+  if (!queued) followSelect([args], [result.reply]);
+  else if (result.reply.type === "list") followSelect(queued.filter(isQueued), result.reply.items);
+  return { output: replyText(result.reply, args), result };
+}
+
+const isQueued = ([name]: Bytes[]) => name.toUpperCase() !== "MULTI";
+
+/** The errors that MULTI and the commands after it get. The transaction is discarded. */
+async function errorsInMulti(transaction: Bytes[][], db: number): Promise<(string | undefined)[]> {
+  const commands = [...transaction, ["DISCARD"]].map((it) => it.map((arg) => btoa(arg)));
+  const path = inDatabase("/commands/base64", String(db));
+  const { replies } = await send<{ replies: { error?: string }[] }>("POST", path, { commands });
+  return replies.map(({ error }) => error && `(error) ${error}`);
+}
+
+function followSelect(commands: Bytes[][], replies: Reply[]): void {
+  const select = commands.findLast(
+    ([name], i) => name.toUpperCase() === "SELECT" && replies[i]?.type === "status",
+  );
+  if (select) remember({ db: Number(select[1]) });
 }
 
 /** The help for a command, or for its subcommand if there is one. */

@@ -1,11 +1,15 @@
 import type { Reply } from "../../api";
+import { type Bytes, bytesOf } from "../keys/bytes";
+import { quoted } from "./args";
 
-/** A reply as redis-cli prints it. */
-export function replyText(reply: Reply): string {
-  // Multi-line text, such as INFO output, is printed unquoted.
-  if (reply.type === "text" && reply.value.includes("\n"))
-    return reply.value.replaceAll("\r\n", "\n").trimEnd();
-  return valueText(reply);
+/** The commands whose reply redis-cli prints without quotes. */
+const REPORTS =
+  /^(info|lolwut|client (list|info)|cluster (nodes|info)|memory (doctor|malloc-stats)|latency (graph|doctor))( |$)/i;
+
+/** A command's reply as redis-cli prints it. */
+export function replyText(reply: Reply, args: Bytes[]): string {
+  const isReport = reply.type === "text" && REPORTS.test(args.slice(0, 2).join(" "));
+  return isReport ? reply.value.replaceAll("\r\n", "\n").trimEnd() : valueText(reply);
 }
 
 function valueText(reply: Reply): string {
@@ -13,48 +17,22 @@ function valueText(reply: Reply): string {
     case "status":
       return reply.value;
     case "error":
-      return `(error) ${reply.value}`;
-    case "text":
-      return JSON.stringify(reply.value);
-    case "bytes":
-      return bytesText(reply.base64);
     case "integer":
-    case "double":
       return `(${reply.type}) ${reply.value}`;
-    case "boolean":
-      return reply.value ? "(true)" : "(false)";
+    case "text":
+      return quoted(bytesOf(reply.value));
+    case "bytes":
+      return quoted(atob(reply.base64));
     case "null":
       return "(nil)";
     case "list":
-    case "set":
-      return numbered(reply.items.map(valueText), reply.type);
-    case "map":
-      return numbered(
-        reply.entries.map(([key, value]) => `${valueText(key)} => ${indented(valueText(value), 3)}`),
-        "map",
-      );
+      return numbered(reply.items.map(valueText));
   }
 }
 
-function numbered(items: string[], kind: string): string {
-  if (items.length === 0) return `(empty ${kind})`;
+function numbered(items: string[]): string {
   const width = String(items.length).length;
-  return items.map((item, i) => `${String(i + 1).padStart(width)}) ${indented(item, width + 2)}`).join("\n");
-}
-
-const indented = (text: string, spaces: number) => text.replaceAll("\n", `\n${" ".repeat(spaces)}`);
-
-/** A quoted string. Invalid UTF-8 is escaped as \xHH. */
-function bytesText(base64: string): string {
-  const bytes = Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
-  try {
-    return JSON.stringify(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes));
-  } catch {
-    const chars = [...bytes].map((byte) =>
-      byte >= 32 && byte < 127 && byte !== 34 && byte !== 92
-        ? String.fromCharCode(byte)
-        : `\\x${byte.toString(16).padStart(2, "0")}`,
-    );
-    return `"${chars.join("")}"`;
-  }
+  const indent = `\n${" ".repeat(width + 2)}`;
+  const lines = items.map((item, i) => `${String(i + 1).padStart(width)}) ${item.replaceAll("\n", indent)}`);
+  return lines.join("\n") || "(empty array)";
 }

@@ -4,10 +4,9 @@ import { Dialog } from "../../components/Dialog";
 import dialogCss from "../../components/Dialog.module.css";
 import { bytes, exact } from "../../format";
 import { errorMessage, send } from "../../http";
-import { refreshAll } from "../../resource";
 import { useView } from "../../view";
 import type { Bytes } from "./bytes";
-import { route } from "./database";
+import { keysChanged, route } from "./database";
 
 type Step = "counting" | "ready" | "deleting" | "done" | "failed";
 type Totals = { keys: number; bytes: number };
@@ -45,33 +44,41 @@ export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: str
         if (!controller.signal.aborted) setStep(next);
       } catch (error) {
         if (controller.signal.aborted) return;
-        setFailure(errorMessage(error));
-        setStep("failed");
+        const outcome = dryRun ? "" : " It is unknown how many keys the last request has deleted.";
+        setFailure((earlier) => `${earlier} ${errorMessage(error)}${outcome}`);
+        setStep(dryRun ? "failed" : "counting");
       }
     },
     [pattern, db],
   );
   useEffect(() => {
-    run(true, setFound, "ready");
-    return () => activeRequest.current?.abort();
-  }, [run]);
+    if (step === "counting") run(true, setFound, "ready");
+  }, [step, run]);
+  useEffect(() => () => activeRequest.current?.abort(), []);
 
   const abortAndClose = () => {
     activeRequest.current?.abort();
-    if (deleted.keys > 0) refreshAll("/keys/tree");
+    keysChanged();
     close();
   };
   const formatTotals = ({ keys, bytes: size }: Totals) => `${exact(keys)} keys, ${bytes(size)}`;
   return (
     <Dialog title={`Delete ${what}`} close={abortAndClose}>
+      {failure && (
+        <p role="alert" className="bad">
+          {failure}
+        </p>
+      )}
       <p aria-live="polite">
-        {step === "counting" && `Counting: ${formatTotals(found)} so far. Nothing has been deleted yet.`}
+        {step === "counting" && `Counting: ${formatTotals(found)} so far.`}
         {step === "ready" &&
-          (found.keys ? `This deletes ${formatTotals(found)}. It cannot be undone.` : "No keys match.")}
+          (found.keys
+            ? `This deletes ${formatTotals(found)}. It cannot be undone.`
+            : failure
+              ? "No keys are left."
+              : "No keys match.")}
         {step === "deleting" && `Deleted ${formatTotals(deleted)} of ${exact(found.keys)} keys.`}
         {step === "done" && `Deleted ${formatTotals(deleted)}.`}
-        {step === "failed" &&
-          `${failure} ${deleted.keys ? `${formatTotals(deleted)} were deleted.` : "Nothing was deleted."}`}
       </p>
       <progress
         aria-label="Progress"
@@ -90,6 +97,7 @@ export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: str
             disabled={step !== "ready" || found.keys === 0}
             onClick={() => {
               setStep("deleting");
+              setFailure("");
               run(false, setDeleted, "done");
             }}
           >

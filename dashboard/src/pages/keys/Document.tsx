@@ -1,12 +1,14 @@
 import { useEffect, useMemo, useState } from "react";
 import type { KeyInfo } from "../../api";
+import { Action } from "../../components/Action";
 import { Choice } from "../../components/Choice";
 import { bytes as size } from "../../format";
 import { errorMessage } from "../../http";
-import { type Bytes, textOf } from "./bytes";
+import { refresh } from "../../resource";
+import { type Bytes, bytesOf, textOf } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import tree from "./Document.module.css";
-import { type Key, runOnKey } from "./database";
+import { editUnlessChanged, type Key, keyInfoRoute, runOnKey } from "./database";
 import css from "./KeyDetails.module.css";
 import { READ_BYTES_MAX } from "./Value";
 import { formatJson, type JsonNode, parseJson } from "./value";
@@ -20,10 +22,12 @@ const SCALAR_LEN_MAX = 2000;
 /** Rendering more text than this makes browsers slow. */
 const TEXT_LEN_MAX = 128 << 10;
 
-/** Shows a JSON document as a tree or as text. Refreshes when the key changes. */
+/** Shows a JSON document as a tree or as text, and edits it. Refreshes when the key changes. */
 export function Document({ item, info }: { item: Key; info: KeyInfo }) {
   const [bytes, setBytes] = useState<Bytes>();
   const [failure, setFailure] = useState("");
+  /** The document as it was when editing began. */
+  const [edited, setEdited] = useState<Bytes>();
   const [format, setFormat] = useState<"tree" | "text">("tree");
   const [shouldLoad, setShouldLoad] = useState(info.valueBytes <= READ_BYTES_MAX);
 
@@ -50,6 +54,8 @@ export function Document({ item, info }: { item: Key; info: KeyInfo }) {
     );
   if (!bytes) return <p className={failure ? "bad" : "dim"}>{failure || "Loading document…"}</p>;
 
+  if (edited) return <Editor item={item} old={edited} close={() => setEdited(undefined)} />;
+
   const isTruncated = text.length > TEXT_LEN_MAX;
   return (
     <div className={css.value}>
@@ -63,7 +69,12 @@ export function Document({ item, info }: { item: Key; info: KeyInfo }) {
           ]}
           choose={setFormat}
         />
-        <CopyBytes what="document" bytes={bytes} />
+        <span>
+          <CopyBytes what="document" bytes={bytes} />{" "}
+          <Action needs="write" run={() => setEdited(bytes)}>
+            Edit
+          </Action>
+        </span>
       </div>
       {failure && <p className="bad">{failure} Showing stale data.</p>}
       {format === "tree" ? (
@@ -76,6 +87,39 @@ export function Document({ item, info }: { item: Key; info: KeyInfo }) {
       {format === "text" && isTruncated && (
         <p className="dim">Truncated; the full document is {size(bytes.length)}.</p>
       )}
+    </div>
+  );
+}
+
+function Editor({ item, old, close }: { item: Key; old: Bytes; close: () => void }) {
+  const [draft, setDraft] = useState(() => formatJson(textOf(old) ?? "", 2) ?? textOf(old) ?? "");
+  const save = async () => {
+    if (formatJson(draft, 0) === null) throw new Error("This is not valid JSON.");
+    if (!(await editUnlessChanged(item, "document", ".", old, bytesOf(draft))))
+      throw new Error("Another client changed or removed this document. Cancel to see it.");
+    await refresh(keyInfoRoute(item));
+    close();
+  };
+  return (
+    <div className={css.value}>
+      <div className={css.bar}>
+        <span>Editing as JSON</span>
+        <span>
+          <button type="button" onClick={close}>
+            Cancel
+          </button>{" "}
+          <Action needs="write" kind="main" run={save}>
+            Save
+          </Action>
+        </span>
+      </div>
+      <textarea
+        aria-label="Document"
+        rows={18}
+        spellCheck={false}
+        value={draft}
+        onChange={(event) => setDraft(event.target.value)}
+      />
     </div>
   );
 }

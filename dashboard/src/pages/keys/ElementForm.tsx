@@ -9,6 +9,7 @@ import { CopyBytes } from "./CopyBytes";
 import type { Collection, Element } from "./collections";
 import type { Key } from "./database";
 import css from "./KeyDetails.module.css";
+import { ValueField } from "./ValueField";
 
 type Props = { item: Key; collection: Collection; old?: Element; close: () => void };
 
@@ -56,16 +57,13 @@ export function ElementForm({ item, collection, old, close }: Props) {
         </div>
       )}
       <div className={css.field}>
-        <label>
-          {collection.value}
-          <textarea
-            rows={collection.isScored ? 1 : 8}
-            spellCheck={false}
-            readOnly={isImmutable}
-            value={value}
-            onChange={(event) => setValue(event.target.value)}
-          />
-        </label>
+        <ValueField
+          label={collection.value}
+          rows={collection.isScored ? 1 : 8}
+          readOnly={isImmutable}
+          value={value}
+          change={setValue}
+        />
         {old && <CopyBytes what={collection.value} bytes={unescaped(value)} />}
       </div>
       <p className="dim">

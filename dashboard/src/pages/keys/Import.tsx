@@ -2,8 +2,8 @@ import { useState } from "react";
 import { Action } from "../../components/Action";
 import { Dialog } from "../../components/Dialog";
 import css from "../../components/Dialog.module.css";
-import { refreshAll } from "../../resource";
 import { usePermissionError } from "../../shell/node";
+import { keysChanged } from "./database";
 import { TransferProgress, useTransferProgress } from "./TransferProgress";
 import { importKeys } from "./transfer";
 import { useKeysView } from "./view";
@@ -30,7 +30,7 @@ function ImportDialog({ close }: { close: () => void }) {
 
   const start = async () => {
     if (file) await track(importKeys(db, file, overwrite));
-    refreshAll("/keys/tree");
+    keysChanged();
   };
   return (
     <Dialog title={`Import keys into database ${db ?? 0}`} close={close}>

@@ -1,19 +1,21 @@
-import { type ReactNode, useMemo, useState } from "react";
+import { useMemo, useState } from "react";
 import type { KeyInfo } from "../../api";
 import { Action } from "../../components/Action";
 import { Notice } from "../../components/Notice";
 import { bytes, duration, parseDuration } from "../../format";
-import { refresh, refreshAll, useResource } from "../../resource";
+import { refresh, useResource } from "../../resource";
 import { confirm } from "../../shell/Confirmation";
 import { useView } from "../../view";
+import { BLOOM_TYPE, BloomFilter } from "./BloomFilter";
 import { type Bytes, labelOf } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import { COLLECTIONS } from "./collections";
 import { DOCUMENT_TYPE, Document } from "./Document";
-import { type Key, keyInfoRoute, runOnKey } from "./database";
+import { type Key, keyInfoRoute, keysChanged, runOnKey } from "./database";
 import { Elements } from "./Elements";
 import { Export } from "./Export";
 import css from "./KeyDetails.module.css";
+import { Property } from "./Property";
 import { Value } from "./Value";
 
 /** The selected key's metadata, value and actions. */
@@ -39,7 +41,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
     if (!confirmed) return;
     await runOnKey(item, "UNLINK");
     close();
-    await refreshAll("/keys/tree");
+    await keysChanged();
   };
   return (
     <section className={css.details} aria-label="Selected key">
@@ -75,6 +77,8 @@ export function KeyDetails({ name }: { name: Bytes }) {
             <Elements key={info.type} item={item} info={info} collection={collection} />
           ) : info.type === DOCUMENT_TYPE ? (
             <Document item={item} info={info} />
+          ) : info.type === BLOOM_TYPE ? (
+            <BloomFilter item={item} info={info} />
           ) : (
             <Value item={item} info={info} />
           )}
@@ -87,15 +91,6 @@ export function KeyDetails({ name }: { name: Bytes }) {
         </>
       )}
     </section>
-  );
-}
-
-function Property({ name, children }: { name: string; children: ReactNode }) {
-  return (
-    <div>
-      <dt>{name}</dt>
-      <dd>{children}</dd>
-    </div>
   );
 }
 
@@ -118,6 +113,7 @@ function Expiry({ item, ttlMs }: { item: Key; ttlMs: number }) {
       />
       <Action
         needs="write"
+        submits
         run={() => change(enteredMs ?? 0)}
         disabledReason={enteredMs ? null : "Enter a duration first, such as 2 h."}
       >

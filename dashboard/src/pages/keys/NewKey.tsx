@@ -8,6 +8,7 @@ import { COLLECTIONS } from "./collections";
 import { DOCUMENT_TYPE } from "./Document";
 import { runOnKey } from "./database";
 import css from "./KeyDetails.module.css";
+import { ValueField } from "./ValueField";
 import { useKeysView } from "./view";
 
 /** A button that creates a key of any type. */
@@ -79,15 +80,12 @@ function NewKeyDialog({ close }: { close: () => void }) {
         </div>
       )}
       <div className={css.field}>
-        <label>
-          {collection?.value ?? "Value"}
-          <textarea
-            rows={collection?.isScored ? 1 : 4}
-            spellCheck={false}
-            value={value}
-            onChange={(event) => setValue(event.target.value)}
-          />
-        </label>
+        <ValueField
+          label={collection?.value ?? "Value"}
+          rows={collection?.isScored ? 1 : 4}
+          value={value}
+          change={setValue}
+        />
       </div>
       {type !== DOCUMENT_TYPE && <p className="dim">{collection?.hint} Escape bytes as \x00 to \xff.</p>}
       <div className={dialogCss.actions}>

@@ -8,7 +8,7 @@ import { get, HttpError } from "../../http";
 import { useView } from "../../view";
 import { type Bytes, labelOf } from "./bytes";
 import { DeleteKeys } from "./DeleteKeys";
-import { route } from "./database";
+import { route, useKeyChanges } from "./database";
 import { Export } from "./Export";
 import css from "./Keys.module.css";
 
@@ -25,6 +25,7 @@ export function Results({ pattern }: { pattern: Bytes }) {
   const [found, setFound] = useState<SearchResult>();
   const [error, setError] = useState<HttpError>();
   const [deleting, setDeleting] = useState(false);
+  const changes = useKeyChanges();
   /** The query in flight. Responses to any other query are stale. */
   const inFlight = useRef("");
 
@@ -55,7 +56,7 @@ export function Results({ pattern }: { pattern: Bytes }) {
   useEffect(() => {
     const timer = setTimeout(() => read(""), DEBOUNCE_MS);
     return () => clearTimeout(timer);
-  }, [read]);
+  }, [read, changes]);
 
   const keys = found?.keys ?? [];
   const frame = useRef<HTMLDivElement>(null);
@@ -107,14 +108,7 @@ export function Results({ pattern }: { pattern: Bytes }) {
         </ul>
       </div>
       {deleting && found && (
-        <DeleteKeys
-          pattern={found.pattern}
-          what={what}
-          close={() => {
-            setDeleting(false);
-            read("");
-          }}
-        />
+        <DeleteKeys pattern={found.pattern} what={what} close={() => setDeleting(false)} />
       )}
     </>
   );

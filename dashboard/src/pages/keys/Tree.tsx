@@ -76,7 +76,7 @@ export function Tree({ separator }: { separator: Bytes }) {
   if (root.data && rows.length === 0)
     return (
       <p className={css.empty}>
-        There are no keys yet. Write one:{" "}
+        {"There are no keys yet. Write one: "}
         <RedisCli command={`${view.db ? `-n ${Number(view.db)} ` : ""}SET user:1:name Ada EX 3600`} />
       </p>
     );

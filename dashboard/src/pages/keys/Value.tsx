@@ -74,20 +74,22 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
   ) as Format[];
   const format = formats.find((candidate) => candidate === chosen) ?? formats[0];
   // A text area would drop carriage returns.
-  const hasEscapes = format === "hex" || (format === "text" && value.bytes.includes("\r"));
+  const hasEscapes = format === "hex" || value.bytes.includes("\r");
+  // Only minified JSON can be edited with indentation and still be saved byte for byte.
+  const isIndented = format === "json" && text !== null && formatJson(text, 0) === text;
 
   /** Writes the draft with compare-and-set against `expected`; null expects the key to be absent. */
   const save = async (expected: VersionedValue | null) => {
-    let written = draft ?? "";
-    if (format === "json") {
-      const compact = formatJson(written, 0);
-      if (compact === null) throw new Error("This is not valid JSON. Correct it, or edit it as text.");
-      // Minified JSON stays minified.
-      if (text !== null && formatJson(text, 0) === text) written = compact;
-    }
-    const bytes = hasEscapes ? unescaped(written) : bytesOf(written);
+    const typed = hasEscapes ? unescaped(draft ?? "") : bytesOf(draft ?? "");
+    const minified = formatJson(textOf(typed) ?? "", 0);
+    if (format === "json" && minified === null)
+      throw new Error("This is not valid JSON. Correct it, or edit it as text.");
+    const bytes = isIndented ? bytesOf(minified ?? "") : typed;
     const expiry = info.ttlMs < 0 ? ["NOTTL"] : ["PX", Math.max(1, info.ttlMs)];
-    const condition = expected ? ["IFVERSION", expected.version, "KEEPTTL"] : ["NX", ...expiry];
+    // A new TTL changes the version too, so only other bytes or flags are a conflict.
+    const current = await read(item);
+    if (current?.bytes !== expected?.bytes || current?.flags !== expected?.flags) return setTheirs(current);
+    const condition = current ? ["IFVERSION", current.version, "KEEPTTL"] : ["NX", ...expiry];
     if (!(await runOnKey(item, "SET", bytes, "FLAGS", value.flags, ...condition)))
       return setTheirs(await read(item));
     setDraft(undefined);
@@ -137,9 +139,7 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
             <CopyBytes what="value" bytes={value.bytes} />{" "}
             <Action
               needs="write"
-              run={() =>
-                setDraft(hasEscapes ? escaped(value.bytes) : (format === "json" && json) || (text ?? ""))
-              }
+              run={() => setDraft(hasEscapes ? escaped(value.bytes) : (isIndented && json) || (text ?? ""))}
             >
               Edit
             </Action>

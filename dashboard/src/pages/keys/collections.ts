@@ -1,6 +1,7 @@
 // Paginated reads and edits for each collection type.
+import type { EditKind } from "../../api";
 import { type Bytes, escaped, escapedLine, unescaped } from "./bytes";
-import { type Command, type Key, run, runOnKey } from "./database";
+import { type Command, editUnlessChanged, type Key, runOnKey } from "./database";
 import { patternOf } from "./pattern";
 
 /** `name` identifies the element. `value` is escaped text, as displayed and edited. */
@@ -51,8 +52,7 @@ const hash: Collection = {
   length: "HLEN",
   read: (key, request) => scan(key, "HSCAN", request, pairs),
   add: (key, { name, value }) => runOnKey(key, "HSETNX", name, unescaped(value)),
-  change: (key, old, value) =>
-    ifUnchanged(key, "HGET", old, "call('HSETEX', key, 'KEEPTTL', 'FIELDS', 1, name, new)", value),
+  change: (key, old, value) => edit(key, "field", old, value),
   remove: (key, { name }) => runOnKey(key, "HDEL", name),
 };
 
@@ -72,12 +72,8 @@ const list: Collection = {
     return { elements, next: cursorIfBefore(start + count, length) };
   },
   add: (key, { value }) => runOnKey(key, "RPUSH", unescaped(value)),
-  change: (key, old, value) => ifUnchanged(key, "LINDEX", old, "call('LSET', key, name, new)", value),
-  remove(key, old) {
-    // No command removes by index, so set the element to a unique marker and LREM that.
-    const marker = crypto.getRandomValues(new Uint32Array(4)).join();
-    return ifUnchanged(key, "LINDEX", old, "call('LSET', key, name, new) call('LREM', key, 1, new)", marker);
-  },
+  change: (key, old, value) => edit(key, "element", old, value),
+  remove: (key, old) => edit(key, "removeElement", old, crypto.getRandomValues(new Uint32Array(4)).join()),
 };
 
 const set: Collection = {
@@ -87,11 +83,7 @@ const set: Collection = {
   length: "SCARD",
   read: (key, request) => scan(key, "SSCAN", request, (members) => members.map((it) => element(it, it))),
   add: (key, { value }) => runOnKey(key, "SADD", unescaped(value)),
-  change(key, { name }, value) {
-    // Add before removing: a set that becomes empty is deleted and loses its TTL.
-    const replace = "call('SADD', key, new) if new ~= name then call('SREM', key, name) end";
-    return ifUnchanged(key, "SISMEMBER", { name, value: "1" }, replace, value);
-  },
+  change: (key, { name }, value) => edit(key, "member", { name, value: "1" }, value),
   remove: (key, { name }) => runOnKey(key, "SREM", name),
 };
 
@@ -117,8 +109,7 @@ const zset: Collection = {
     return { elements: pairs(values), next: cursorIfBefore(end, request.length) };
   },
   add: (key, { name, value }) => runOnKey(key, "ZADD", "NX", scoreOf(value), name),
-  change: (key, old, value) =>
-    ifUnchanged(key, "ZSCORE", old, "call('ZADD', key, new, name)", scoreOf(value)),
+  change: (key, old, value) => edit(key, "score", old, scoreOf(value)),
   remove: (key, { name }) => runOnKey(key, "ZREM", name),
 };
 
@@ -181,14 +172,8 @@ async function scan(
   return { elements, next: cursor === "0" ? undefined : cursor };
 }
 
-/** Compare-and-set: atomically runs the Lua in `change` if `readCommand` still returns the old value. */
-function ifUnchanged(key: Key, readCommand: string, old: Element, change: string, value: string) {
-  const script = `local call, key, name, old, new = redis.call, KEYS[1], unpack(ARGV)
-    local found = call('${readCommand}', key, name)
-    if not found or tostring(found) ~= old then return 0 end
-    ${change}
-    return 1`;
-  return run(key.db, "EVAL", script, 1, key.name, old.name, unescaped(old.value), unescaped(value));
+function edit(key: Key, kind: EditKind, old: Element, value: string) {
+  return editUnlessChanged(key, kind, old.name, unescaped(old.value), unescaped(value));
 }
 
 /** The number of members before the range. */

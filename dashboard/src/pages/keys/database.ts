@@ -1,5 +1,8 @@
 // Runs commands against one database, with binary-safe keys and values.
+import { create } from "zustand";
+import type { EditKind } from "../../api";
 import { send } from "../../http";
+import { refreshAll } from "../../resource";
 import { inDatabase } from "../../view";
 import type { Bytes } from "./bytes";
 
@@ -44,4 +47,20 @@ function decoded(reply: Encoded): Reply {
   if (typeof reply === "string") return atob(reply);
   if (typeof reply === "number" || reply === null) return reply;
   return Array.isArray(reply) ? reply.map(decoded) : new Error(reply.error.replace(/^ERR /, ""));
+}
+
+/** Changes an element or a document, unless it is no longer `old`. Returns how many it has changed. */
+export async function editUnlessChanged(key: Key, kind: EditKind, name: Bytes, old: Bytes, value: Bytes) {
+  const body = { kind, key: btoa(key.name), name: btoa(name), old: btoa(old), new: btoa(value) };
+  const { changed } = await send<{ changed: boolean }>("POST", inDatabase("/keys/edit", key.db), body);
+  return Number(changed);
+}
+
+/** Counts the times that this page has added or deleted keys. */
+export const useKeyChanges = create(() => 0);
+
+/** Brings the tree and the search results up to date. */
+export function keysChanged(): Promise<void> {
+  useKeyChanges.setState((count) => count + 1, true);
+  return refreshAll("/keys/tree");
 }

@@ -26,7 +26,7 @@ export function Commands({ node }: { node: NodeInfo }) {
   const sumMs = commands?.reduce((sum, { totalMs }) => sum + totalMs, 0);
 
   const reset = async () => {
-    await send<CommandResult>("POST", "/command", { args: ["CONFIG", "RESETSTAT"] });
+    await send<CommandResult>("POST", "/command", { args: ["LATENCY", "RESET", "commandstats"] });
     await refresh("/latency");
   };
   return (

@@ -47,6 +47,8 @@ export function Nodes({ nodes, thisNode }: { nodes: NodeSummary[]; thisNode: str
             show: (node) => (
               <>
                 {link(node)} {node.isDown && <span className="bad">down</span>}
+                {!node.isDown && node.isDraining && <span className="warn">draining </span>}
+                {!node.isDown && node.isStandby && <span className="dim">standby </span>}
                 {!node.isDown && !node.latest && (
                   <span
                     className="warn"

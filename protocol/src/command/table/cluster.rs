@@ -143,7 +143,10 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|call", -5, ADMIN.and(STALE).and(NO_MULTI).and(NOSCRIPT), |args| {
         Ok(Command::Cluster(ClusterCommand::Call { node: args.get(2), request: args.slice(3) }))
     })
-    .doc("7.4.0", "Internal: the HTTP API manages the clients and slow logs of other nodes with it")
+    .doc(
+        "7.4.0",
+        "Internal: the HTTP API reaches the clients, slow logs and settings of other nodes with it",
+    )
     .complexity("O(N) with N the number of shards")
     .args(&[Arg::string("node"), Arg::string("command"), Arg::string("arg").multiple()]),
     Spec::new("cluster|locate", 3, STALE, |args| {

@@ -8,6 +8,8 @@ use super::user::User;
 
 /// The prefix of API keys, which makes leaked keys recognisable.
 const KEY_PREFIX: &str = "vk_";
+/// A write of each type. Whoever may run one has the role `write`.
+const WRITES: [&str; 7] = ["set", "hset", "rpush", "sadd", "zadd", "xadd", "json.set"];
 /// Hexadecimal digits for 256 random bits.
 pub const SECRET_DIGITS: usize = 64;
 
@@ -43,7 +45,7 @@ impl Role {
     pub fn of(user: &User) -> Role {
         match user {
             user if user.is_unrestricted() => Role::Admin,
-            user if user.may_run("set") => Role::Write,
+            user if WRITES.iter().any(|command| user.may_run(command)) => Role::Write,
             _ => Role::Read,
         }
     }

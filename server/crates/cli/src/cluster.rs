@@ -162,15 +162,12 @@ fn lost_majority(connection: &mut Connection, name: &str) -> Result<Option<&'sta
         let status: Status = serde_json::from_str(&connection.call(&["CLUSTER", "STATUS"])?)?;
         match status.nodes.iter().find(|node| node.name == name || name.starts_with(&node.id)) {
             Some(node) if node.name == status.this_node => break,
-            Some(_) if status.leader.is_none() => {
-                return Ok(Some("The cluster has no Raft leader."));
-            }
             // If it has just failed, the cluster has yet to find out whether a majority is left.
-            Some(node) if node.state != "down" => std::thread::sleep(FAILURE_POLL_INTERVAL),
-            Some(_) if status.groups_unserved > 0 => {
-                return Ok(Some("Some keys lack a majority of their replicas."));
+            Some(node) if node.state != "down" && status.leader.is_some() => {
+                std::thread::sleep(FAILURE_POLL_INTERVAL);
             }
-            _ => break,
+            Some(_) => return Ok(status.lost_majority()),
+            None => break,
         }
     }
     Ok(None)

@@ -56,6 +56,19 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
 }
 
+impl Status {
+    /// Which majority the cluster lacks, if any. It goes on without that once a failed node is forgotten.
+    #[must_use]
+    pub fn lost_majority(&self) -> Option<&'static str> {
+        match self.leader {
+            None => Some("The cluster has no Raft leader."),
+            Some(_) => {
+                (self.groups_unserved > 0).then_some("Some keys lack a majority of their replicas.")
+            }
+        }
+    }
+}
+
 /// A member.
 #[derive(Serialize, Deserialize)]
 pub struct NodeStatus {

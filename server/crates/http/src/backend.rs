@@ -10,6 +10,7 @@ use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::health::Health;
+use velodrome_monitoring::http_clients::HttpClients;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
@@ -65,6 +66,12 @@ pub trait Backend: Send + Sync {
 
     /// The memory limit for data, in bytes.
     fn memory_bytes_max(&self) -> u64;
+
+    /// The memory limit that other settings would give.
+    fn memory_bytes_max_of(&self, config: &Config) -> u64;
+
+    /// The open connections of the HTTP ports.
+    fn http_clients(&self) -> &HttpClients;
 
     /// The metrics that each shard publishes.
     fn gauges(&self) -> &[CachePadded<Gauges>];

@@ -29,8 +29,9 @@ struct Clients {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Client {
-    /// The node that it is connected to. Ids are unique only within a node.
+    /// The node that it is connected to.
     node: String,
+    /// 0 for an HTTP client, which cannot be throttled or disconnected.
     id: u64,
     address: String,
     name: String,
@@ -63,7 +64,7 @@ struct UsageShare {
     share: f64,
 }
 
-/// Lists this node's or the cluster's Redis and memcached client connections.
+/// Lists this node's or the cluster's client connections.
 #[utoipa::path(get, path = "/clients", tag = "Node", params(Nodes),
     responses((status = 200, body = Clients), (status = 400, body = Problem)))]
 async fn clients(

@@ -1,5 +1,6 @@
 //! Cluster routes: status, statistics, key location and membership changes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_acl::user::User;
 use velodrome_config::{ClientCertificates, parse_peers};
-use velodrome_control::status::{Location, NodeStatus, ReplicaLocation, Status};
+use velodrome_control::status::{Location, MAJORITY_LOSS, NodeStatus, ReplicaLocation, Status};
 use velodrome_monitoring::cluster_stats::{ClusterStats, StatsCounters};
 use velodrome_monitoring::failovers::Failover;
 use velodrome_monitoring::observation::{ClusterHealth, Persistence};
@@ -36,7 +37,7 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
         .routes(routes!(status))
         .routes(routes!(topology))
         .routes(routes!(check_health))
-        .routes(routes!(operate))
+        .routes(routes!(consequences, operate))
 }
 
 pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
@@ -114,6 +115,10 @@ struct Overview {
     replica_counts: ReplicaCounts,
     /// The slots that lack a live primary or a live majority of their replicas.
     unserved_slots: usize,
+    /// The name of the primary of all keys, while primaries are together.
+    primary: Option<String>,
+    /// The microseconds that each user's commands have taken on all nodes in the last second.
+    user_us_per_s: BTreeMap<String, u64>,
     nodes: Vec<NodeOverview>,
     /// The latest failovers that this node has seen, newest first.
     failovers: Vec<Failover>,
@@ -152,6 +157,10 @@ struct NodeOverview {
     /// `null` if the node's HTTP port is disabled.
     url: Option<String>,
     is_down: bool,
+    /// Whether it only forwards requests.
+    is_standby: bool,
+    /// Whether it is about to stop.
+    is_draining: bool,
     /// The node's latest sample; `null` if it is not reporting.
     latest: Option<Sample>,
     /// Its release and commit; `null` if it is down.
@@ -169,6 +178,8 @@ async fn overview(app: AppState) -> Json<Overview> {
         name: node.info.name.clone(),
         url: (node.info.http_port != 0).then(|| url_of(&app, &node.info)),
         is_down: node.is_down,
+        is_standby: cluster.is_standby(*id),
+        is_draining: app.observer.is_draining(*id),
         latest: app.observer.latest_of(*id),
         version: health.observation.versions.get(&node.info.name).cloned(),
         persistence: match *id == app.backend.id() {
@@ -180,6 +191,8 @@ async fn overview(app: AppState) -> Json<Overview> {
     Json(Overview {
         replica_counts: ReplicaCounts::of(&cluster_health),
         unserved_slots: cluster_health.unserved_slots,
+        primary: cluster.sole_primary().map(|it| it.name.clone()),
+        user_us_per_s: app.observer.user_us_per_s(),
         nodes: nodes.collect(),
         failovers: health.failovers.recent().cloned().collect(),
     })
@@ -423,6 +436,8 @@ struct NodeState {
     /// Whether the node is the Raft leader, which plans migrations.
     is_leader: bool,
     is_voter: bool,
+    /// Whether it only forwards requests, until it replaces a lost replica.
+    is_standby: bool,
     /// The number of groups for which it is the primary.
     primaries: usize,
     /// The number of groups of which it has a replica, including as primary.
@@ -446,6 +461,7 @@ impl NodeState {
             cores: node.cores,
             is_leader: node.is_leader,
             is_voter: node.is_voter,
+            is_standby: node.is_standby,
             primaries: node.primaries,
             replicas: node.replicas,
             learning: node.learning,
@@ -484,6 +500,8 @@ struct Topology {
     clustered: bool,
     /// The name of the primary of all groups, while primaries are together.
     primary: Option<String>,
+    /// Why some nodes are standbys.
+    standby_reason: Option<String>,
     leader: Option<String>,
     term: u64,
     this_node: String,
@@ -534,6 +552,7 @@ async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
     Ok(Json(Topology {
         clustered: app.config.is_clustered(),
         primary: status.primary,
+        standby_reason: status.standby_reason,
         leader: status.leader,
         term: status.term,
         this_node: status.this_node,
@@ -711,6 +730,27 @@ async fn check_health(app: AppState) -> Result<Json<HealthCheckResponse>, Proble
 #[schema(as = Operated)]
 struct OperationResponse {
     message: String,
+}
+
+/// Says what a leave would move, or what forgetting a node would risk. The message is empty if there is nothing to add.
+#[utoipa::path(get, path = "/cluster/nodes/{name}/{operation}", tag = "Cluster",
+    params(("name" = String, Path), ("operation" = String, Path, description = "leave or forget", example = "leave")),
+    responses((status = 200, body = OperationResponse), (status = 400, body = Problem)))]
+async fn consequences(
+    app: AppState,
+    PathParams((name, operation)): PathParams<(String, String)>,
+) -> Result<Json<OperationResponse>, Problem> {
+    let message = match &*operation {
+        "leave" => {
+            app.gateway.call_text(&[b"CLUSTER", b"LEAVE", name.as_bytes(), b"DRYRUN"]).await?
+        }
+        "forget" => {
+            let reason = status_of(&app).await?.lost_majority();
+            reason.map(|reason| format!("{reason} {MAJORITY_LOSS}")).unwrap_or_default()
+        }
+        _ => String::new(),
+    };
+    Ok(Json(OperationResponse { message }))
 }
 
 /// Fails over a node, makes it leave the cluster, cancels a leave, or forgets a failed node.

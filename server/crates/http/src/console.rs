@@ -108,6 +108,12 @@ struct Request {
     queued: Vec<Vec<String>>,
     /// The database; defaults to 0.
     db: Option<u8>,
+    /// Whether all words of `args` and `queued` are in Base64.
+    #[serde(default)]
+    base64: bool,
+    /// Whether the reply has the types of RESP2, instead of RESP3.
+    #[serde(default)]
+    resp2: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -139,7 +145,7 @@ struct Execution {
         (status = 403, body = Problem)))]
 async fn command(
     app: AppState,
-    JsonBody(Request { args, queued, db }): JsonBody<Request>,
+    JsonBody(Request { args, queued, db, base64, resp2 }): JsonBody<Request>,
 ) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), app.config.databases);
     if db >= databases {
@@ -147,23 +153,27 @@ async fn command(
         return Err(Problem::bad_request(text));
     }
     let mut batch = Batch::default();
-    batch.add_setup(&[b"HELLO", b"3"]);
+    batch.add_setup(&[b"HELLO", if resp2 { b"2" } else { b"3" }]);
     batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     batch.add_setup(&[b"CLIENT", b"COST", b"ON"]);
     // Discard the cost of the preceding setup commands.
     batch.add_setup(&[b"CLIENT", b"COST", b"GET"]);
+    let bytes = |args: Vec<String>| match base64 {
+        true => decoded(&args),
+        false => Ok(args.into_iter().map(String::into_bytes).collect()),
+    };
+    let (args, queued) =
+        (bytes(args)?, queued.into_iter().map(bytes).collect::<Result<Vec<_>, _>>()?);
     if queued.len() > COMMANDS_MAX || !queued.is_empty() && !is_command(&args, "exec") {
         let text = format!("queued: expected at most {COMMANDS_MAX} commands, and EXEC in args");
         return Err(Problem::bad_request(text));
     }
-    let multi = (!queued.is_empty()).then(|| vec!["MULTI".to_owned()]);
+    let multi = (!queued.is_empty()).then(|| vec![b"MULTI".to_vec()]);
     add_all(&mut batch, &multi.into_iter().chain(queued).chain([args]).collect::<Vec<_>>())?;
     batch.add(&[b"CLIENT", b"COST", b"GET"]);
     batch.add(&[b"CLIENT", b"INFO"]);
     let replies = app.gateway.run(batch).await?;
-    let [queued @ .., reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
-    // The first error is more informative than EXECABORT.
-    let reply = queued.iter().find(|it| it.checked().is_err()).unwrap_or(reply);
+    let [.., reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
     let cost = cost.value();
     let runs = cost.items().iter().map(Value::items).map(|run| Execution {
         node: text(run.first()),
@@ -179,10 +189,18 @@ async fn command(
 
 /// Rounds microseconds to one decimal, the precision of the measurement.
 fn microseconds(value: Option<&Value<'_>>) -> f64 {
-    match value {
-        Some(Value::Double(us)) => (us * 10.0).round() / 10.0,
-        _ => 0.0,
-    }
+    let us = match value {
+        Some(Value::Double(us)) => *us,
+        other => text(other).parse().unwrap_or(0.0),
+    };
+    (us * 10.0).round() / 10.0
+}
+
+fn decoded(args: &[String]) -> Result<Vec<Vec<u8>>, Problem> {
+    let args: Result<_, _> = args.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
+    args.map_err(|_| {
+        Problem::bad_request("Invalid Base64: encode every argument and the command name")
+    })
 }
 
 /// Extracts the connection's shard from the output of CLIENT INFO.
@@ -246,11 +264,8 @@ async fn binary(
     app: AppState,
     JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
 ) -> Result<Json<BinaryReplies>, Problem> {
-    let not_base64 =
-        |_| Problem::bad_request("Invalid Base64: encode every argument and the command name");
-    let decoded =
-        commands.iter().map(|args| args.iter().map(|it| BASE64_STANDARD.decode(it)).collect());
-    let batch = batch_of(&decoded.collect::<Result<Vec<Vec<_>>, _>>().map_err(not_base64)?)?;
+    let batch =
+        batch_of(&commands.iter().map(|args| decoded(args)).collect::<Result<Vec<_>, _>>()?)?;
     let replies = app.gateway.run(batch).await?;
     let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
     Ok(Json(BinaryReplies { replies }))

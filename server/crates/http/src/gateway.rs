@@ -20,7 +20,6 @@ use crate::problem::Problem;
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pool: Arc<Pool>,
-    is_clustered: bool,
     /// Without one, no command runs.
     caller: Option<Caller>,
 }
@@ -164,12 +163,12 @@ pub(crate) fn text(value: Option<&Value<'_>>) -> String {
 }
 
 impl Gateway {
-    pub(crate) fn new(pool: Pool, is_clustered: bool) -> Self {
-        Self { pool: Arc::new(pool), is_clustered, caller: None }
+    pub(crate) fn new(pool: Pool) -> Self {
+        Self { pool: Arc::new(pool), caller: None }
     }
 
     pub(crate) fn acting_for(&self, caller: Option<Caller>) -> Self {
-        Self { pool: self.pool.clone(), is_clustered: self.is_clustered, caller }
+        Self { pool: self.pool.clone(), caller }
     }
 
     pub(crate) fn pool(&self) -> &Pool {
@@ -206,21 +205,25 @@ impl Gateway {
         if audit::is_audited(spec) {
             audit::report(spec, &user.name, address);
         }
+        self.call_unchecked(args).await
+    }
+
+    /// Runs a command whatever the caller's permissions, which must have been checked.
+    pub(crate) async fn call_unchecked(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
         self.call_one(Batch { is_permitted: true, ..Batch::of(args) }).await
     }
 
-    /// Runs a request about clients or the slow log on a node, or on all for `*`. `read` gets the replies, each with
-    /// the name of its node.
+    /// Runs a request that CLUSTER CALL accepts on a node, or on all for `*`. `read` gets each shard's reply
+    /// with the name of its node.
     pub(crate) async fn call_on<T>(
         &self,
         node: &str,
         request: &[&[u8]],
         read: impl Fn(&str, &Value<'_>) -> T,
     ) -> Result<Vec<T>, Problem> {
-        let own = self.pool.backend().identity().name;
-        // In a cluster, `CLIENT` alone would cover all nodes.
-        if node == own && !(request[0] == b"CLIENT" && self.is_clustered) {
-            return Ok(vec![read(own, &self.call(request).await?.value())]);
+        // `CLIENT` alone would cover all nodes, and miss the HTTP clients.
+        if node == self.pool.backend().identity().name && request[0] != b"CLIENT" {
+            return Ok(vec![read(node, &self.call(request).await?.value())]);
         }
         let permission = spec_of(request).ok_or_else(Problem::bad_reply)?.full_name;
         let call = [&[&b"CLUSTER"[..], b"CALL", node.as_bytes()], request].concat();

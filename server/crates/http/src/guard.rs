@@ -23,10 +23,11 @@ use velodrome_acl as access;
 use velodrome_acl::user::User;
 use velodrome_config::{ANY_ORIGIN, Consistency};
 use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
+use velodrome_monitoring::http_clients::HttpClient;
 
 use crate::AppState;
 use crate::gateway::Caller;
-use crate::listener::{CertificateNames, Peer};
+use crate::listener::Peer;
 use crate::problem::Problem;
 
 const COOKIE: &str = "velodrome-session";
@@ -139,7 +140,7 @@ pub(crate) async fn wrap_request(
 pub(crate) async fn require_user(
     app: AppState,
     Extension(Peer { address, .. }): Extension<Peer>,
-    Extension(CertificateNames(names)): Extension<CertificateNames>,
+    Extension(client): Extension<Arc<HttpClient>>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
@@ -149,9 +150,12 @@ pub(crate) async fn require_user(
         wait_for_cluster(&app).await?;
     }
     // A node that waits for its cluster goes by the users that it knew last, and may miss some.
-    let user = authenticate(&app, request.headers(), address, &names).map_err(|problem| {
-        if awaits_cluster(&app) { Problem::unavailable(WAITING) } else { problem }
-    })?;
+    let user = authenticate(&app, request.headers(), address, &client.certificate_names).map_err(
+        |problem| {
+            if awaits_cluster(&app) { Problem::unavailable(WAITING) } else { problem }
+        },
+    )?;
+    client.count(&user.name, app.clock.now_ms());
     let db = database(request.uri().query().unwrap_or_default(), app.config.databases)?;
     let level = request.headers().get("x-consistency-level");
     let level = level.map(|level| Consistency::parse(&String::from_utf8_lossy(level.as_bytes())));

@@ -36,6 +36,7 @@ mod cluster;
 mod console;
 mod differences;
 mod docs;
+mod edit;
 mod envelope;
 mod field_names;
 mod gateway;
@@ -52,6 +53,7 @@ mod parse_error;
 mod pool;
 mod problem;
 mod queues;
+mod settings;
 mod snapshots;
 mod text;
 mod ttl;
@@ -191,7 +193,7 @@ pub fn start(
     for init_thread in init_threads {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(failed)?;
-        let gateway = Gateway::new(pool.sibling(), config.is_clustered());
+        let gateway = Gateway::new(pool.sibling());
         let app = AppState { shared: shared.clone(), gateway };
         let thread = threads.push_mut(Arc::new(Thread::new(app, runtime.handle().clone()))).clone();
         let body = move || {
@@ -281,8 +283,10 @@ fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
     let authenticated = metrics_routes
         .merge(cache::routes())
         .merge(keyspace::routes())
+        .merge(edit::routes())
         .merge(cluster::routes())
         .merge(node::routes())
+        .merge(settings::routes())
         .merge(differences::routes())
         .merge(clients::routes())
         .merge(queues::routes())

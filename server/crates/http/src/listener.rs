@@ -52,10 +52,6 @@ pub(crate) struct Peer {
     pub(crate) is_encrypted: bool,
 }
 
-/// The user names in the certificate of a request's client, if there are any.
-#[derive(Clone, Debug)]
-pub(crate) struct CertificateNames(pub(crate) Arc<[String]>);
-
 /// An HTTP thread, as the listener sees it.
 pub(crate) struct Thread {
     pub(crate) app: AppState,
@@ -156,6 +152,7 @@ type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 impl Server {
     async fn serve(self, stream: TcpStream, address: SocketAddr) {
+        let ends = [address, stream.local_addr().unwrap_or(address)];
         let stream = match self.encrypt(stream).await {
             Ok(stream) => stream,
             Err(error) => {
@@ -167,14 +164,14 @@ impl Server {
             Either::Left(_) => None,
             Either::Right(stream) => stream.get_ref().1.peer_certificates().and_then(<[_]>::first),
         };
-        let names = match app.backend.certificates().user_names(certificate.map(|it| &**it)) {
-            Ok(names) => CertificateNames(names.into()),
+        let client = match app.backend.certificates().user_names(certificate.map(|it| &**it)) {
+            Ok(names) => app.backend.http_clients().add(ends, names, app.clock.now_ms()),
             Err(error) => return tracing::warn!(%address, "{error}"),
         };
         let peer = Peer { address: address.ip().to_canonical(), is_encrypted: *is_encrypted };
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
-            request.extensions_mut().insert(names.clone());
+            request.extensions_mut().insert(client.clone());
             let permit = (!request.body().is_end_stream()).then(|| app.bodies.acquire());
             async move {
                 let _permit = OptionFuture::from(permit).await;
@@ -194,6 +191,7 @@ impl Server {
                 connection.await
             }
         };
+        app.backend.http_clients().remove(ends);
         if let Err(error) = result {
             tracing::debug!(%error, %address, "an HTTP connection failed");
         }

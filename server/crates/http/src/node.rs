@@ -1,27 +1,24 @@
-//! Node routes: health, sessions, statistics, memory, the slow log and settings.
+//! Node routes: health, sessions, statistics, memory and the slow log.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_acl::user::User;
 use velodrome_acl::{Role, SECRET_DIGITS, new_secret};
-use velodrome_config::{cluster_wide, redis_names, settings};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::alerts::Severity;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::cluster_stats::StatsCounters;
 use velodrome_monitoring::names::printable;
 use velodrome_monitoring::prometheus::Identity;
-use velodrome_monitoring::sizes::SizingReport;
+use velodrome_monitoring::sizes::{ShardCurves, SizingReport};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 use velodrome_ring::GROUP_COUNT;
@@ -49,7 +46,6 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
         .routes(routes!(slow_log, reset_slow_log))
         .routes(routes!(memory_map))
         .routes(routes!(memory_sizes))
-        .routes(routes!(show_settings, change_settings))
 }
 
 pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
@@ -208,6 +204,8 @@ struct Node {
     role: Role,
     /// Whether authentication is required.
     needs_key: bool,
+    /// The caller's user name.
+    user: String,
     /// This node's item count in each database, indexed by database number.
     database_items: Vec<u64>,
     /// The nodes of the cluster that are down.
@@ -233,6 +231,7 @@ async fn node(app: AppState, Extension(user): Extension<Arc<User>>) -> Json<Node
         eviction_policy: app.backend.config().eviction.name(),
         role: Role::of(&user),
         needs_key: app.needs_password(),
+        user: user.name.to_string(),
         database_items: sum.keys.iter().take(databases).copied().collect(),
         nodes_down: cluster::down_nodes(&app),
     })
@@ -335,6 +334,8 @@ struct SlowCommand {
     /// Long arguments are truncated. Control characters and bytes that are not UTF-8 appear as `\xNN`.
     args: Vec<String>,
     client: String,
+    /// From CLIENT SETNAME.
+    client_name: String,
 }
 
 /// Returns the slow log of the node or the cluster.
@@ -353,6 +354,7 @@ async fn slow_log(
             took_us: integer(fields.get(2)),
             args: fields.get(3).into_iter().flat_map(Value::items).map(argument).collect(),
             client: text(fields.get(4)),
+            client_name: text(fields.get(5)),
         });
         entries.collect::<Vec<_>>()
     };
@@ -421,96 +423,22 @@ async fn memory_map(app: AppState) -> Result<Json<MemoryMap>, Problem> {
     Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
 }
 
-/// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix.
+/// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix. If one node is the
+/// primary of all keys, the figures are its.
 #[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
 async fn memory_sizes(app: AppState) -> Result<Json<SizingReport>, Problem> {
-    sizes(&app).await.map(Json)
+    let cluster = app.cluster();
+    let Some(primary) = cluster.sole_primary().filter(|it| it.name != app.name()) else {
+        return sizes(&app).await.map(Json);
+    };
+    let read = |_: &str, reply: &Value<'_>| ShardCurves::from_reply(reply);
+    let shards = app.gateway.call_on(&primary.name, &[b"MEMORY", b"FORECAST"], read).await?;
+    let report = shards.into_iter().collect::<Option<_>>().and_then(SizingReport::merged);
+    report.map(Json).ok_or_else(|| Problem::unavailable("The primary is not responding"))
 }
 
 /// Runs MEMORY FORECAST, which predicts the hit ratio at other memory limits.
 pub(crate) async fn sizes(app: &AppState) -> Result<SizingReport, Problem> {
     let reply = app.gateway.call(&[b"MEMORY", b"FORECAST"]).await?;
     SizingReport::from_reply(&reply.value()).ok_or_else(Problem::bad_reply)
-}
-
-#[derive(Serialize, ToSchema)]
-struct Settings {
-    settings: Vec<Setting>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct Setting {
-    /// The flag's name without the leading dashes.
-    name: &'static str,
-    value: String,
-    default: String,
-    help: &'static str,
-    group: &'static str,
-    /// Whether the setting can be changed at runtime.
-    changeable: bool,
-    /// Whether a change applies to all nodes of a cluster.
-    cluster_wide: bool,
-}
-
-/// Lists all settings.
-#[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
-async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
-    let reply = app.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
-    let value = reply.value();
-    let live: HashMap<String, String> = (value.items().chunks_exact(2))
-        .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
-        .collect();
-    let at_start: HashMap<_, _> =
-        redis_names::get(&app.config, &mut |_| true).into_iter().collect();
-    let (unset, current) = (velodrome_config::Config::default(), app.backend.config());
-    let settings = settings::all().map(|(group, setting)| {
-        let redis_name = redis_names::mutable_name(setting.name);
-        let hidden = setting.kind.is_secret();
-        // CONFIG GET formats some values as Redis does, so use it only for settings changed since
-        // startup.
-        let changed = redis_name.and_then(|name| {
-            live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
-        });
-        let value = changed.unwrap_or_else(|| (setting.show)(&current));
-        Setting {
-            name: setting.name,
-            value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
-            default: (setting.show)(&unset),
-            help: setting.help,
-            group,
-            changeable: redis_name.is_some(),
-            cluster_wide: cluster_wide::sharing(setting.name).is_some(),
-        }
-    });
-    Ok(Json(Settings { settings: settings.collect() }))
-}
-
-/// Changes settings atomically. Cluster-wide ones change on all nodes; the others last until this
-/// node restarts.
-#[utoipa::path(patch, path = "/settings", tag = "Node",
-    request_body(content = BTreeMap<String, String>, description = "New values, keyed by setting name",
-        example = json!({"alert-p99-ms": "10"})),
-    responses((status = 200, body = Settings), (status = 400, body = Problem)))]
-async fn change_settings(
-    app: AppState,
-    JsonBody(changes): JsonBody<BTreeMap<String, serde_json::Value>>,
-) -> Result<Json<Settings>, Problem> {
-    let mut args: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
-    for (name, value) in changes {
-        let Some(name) = redis_names::mutable_name(&name) else {
-            let text = format!("{name} cannot be changed at runtime");
-            return Err(Problem::bad_request(text));
-        };
-        args.push(name.into());
-        args.push(match value {
-            serde_json::Value::String(text) => text.into(),
-            other => other.to_string().into(),
-        });
-    }
-    if args.len() > 2 {
-        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        app.gateway.call(&args).await?;
-    }
-    show_settings(app).await
 }

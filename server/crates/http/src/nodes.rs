@@ -19,7 +19,7 @@ impl Nodes {
         self.cluster == Some(true) && app.config.is_clustered()
     }
 
-    /// Runs a request about clients or the slow log on these nodes.
+    /// Runs a request that CLUSTER CALL accepts on these nodes.
     pub(crate) async fn call<T>(
         &self,
         app: &AppState,

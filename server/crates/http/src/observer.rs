@@ -1,11 +1,12 @@
 //! Samples node and cluster metrics once a second, keeps 24 hours of history, and streams events to
 //! subscribers.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -145,6 +146,16 @@ impl Observer {
         self.lock().totals.node_sample(node)
     }
 
+    /// Whether a node has reported that it is about to stop.
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
+        self.lock().totals.is_draining(node)
+    }
+
+    /// The microseconds that each user's commands have taken on all nodes in the last second.
+    pub(crate) fn user_us_per_s(&self) -> BTreeMap<String, u64> {
+        self.lock().totals.user_us_per_s()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Observations> {
         self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -170,6 +181,7 @@ impl Observer {
 async fn live(
     app: AppState,
     Extension(user): Extension<Arc<User>>,
+    headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     let observer = &app.observer;
     if observer.events.receiver_count() >= SUBSCRIBERS_MAX {
@@ -186,9 +198,15 @@ async fn live(
         first.filter_map(|(name, it)| Event::default().event(name).json_data(it).ok()),
     );
     let stop = Box::pin(stopped(app.stop.clone()));
-    // End the stream if the user's permission is revoked.
+    // End the stream with its session, or if the user's permission is revoked.
+    let has_session = move |app: &AppState| {
+        let (token, users) = (guard::session_token(&headers), app.backend.users().get());
+        token.and_then(|token| app.sessions.authenticate(token, &users, Instant::now())).is_some()
+    };
+    let needs_session = has_session(&app);
     let is_authorised = move |_: &_| {
         app.backend.users().get().revalidate(&user).is_some_and(guard::may_read_metrics)
+            && (!needs_session || has_session(&app))
     };
     let events = first.chain(events).take_while(is_authorised).map(Ok);
     Ok(Sse::new(futures_util::StreamExt::take_until(events, stop)).keep_alive(KeepAlive::default()))

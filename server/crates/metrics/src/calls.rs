@@ -59,6 +59,12 @@ impl Default for Calls {
 }
 
 impl Calls {
+    /// Sets the counts of all commands to zero, but not those of errors.
+    pub fn reset_commands(&mut self) {
+        let (known_errors, errors) = (self.known_errors, std::mem::take(&mut self.errors));
+        *self = Self { known_errors, errors, ..Self::default() };
+    }
+
     /// Counts a command that runs.
     #[inline]
     pub fn count(&mut self, spec: &Spec) {

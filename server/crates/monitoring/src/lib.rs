@@ -7,6 +7,7 @@ pub mod cluster_stats;
 pub mod failovers;
 pub mod health;
 pub mod history;
+pub mod http_clients;
 pub mod minute;
 pub mod names;
 pub mod observation;

@@ -12,7 +12,7 @@ use velodrome_metrics::gauges::{Gauges, Snapshot};
 pub const IDLE_PUBLISH_MS: u64 = 200;
 
 /// The published metrics of all shards at one point in time.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MetricsReading {
     /// Unix time in milliseconds.
     pub at_ms: u64,
@@ -23,6 +23,9 @@ pub struct MetricsReading {
     /// The estimated time of each user's commands, in microseconds.
     #[serde(default)]
     pub user_us: std::collections::BTreeMap<String, u64>,
+    /// Whether the node is about to stop.
+    #[serde(default)]
+    pub is_draining: bool,
 }
 
 impl MetricsReading {
@@ -32,7 +35,7 @@ impl MetricsReading {
             at_ms,
             memory_max_bytes,
             shards: gauges.iter().map(|shard| shard.snapshot()).collect(),
-            user_us: Default::default(),
+            ..Self::default()
         }
     }
 
@@ -45,7 +48,7 @@ impl MetricsReading {
         let earliest_ms = self.at_ms.saturating_sub(IDLE_PUBLISH_MS);
         let times_ms = self.shards.iter().map(|shard| shard.published_ms.max(earliest_ms));
         sum.published_ms = times_ms.sum::<u64>() / self.shards.len().max(1) as u64;
-        Self { shards: vec![sum], user_us: Default::default(), ..*self }
+        Self { shards: vec![sum], user_us: self.user_us.clone(), ..*self }
     }
 }
 
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     fn reading(at_ms: u64, shards: Vec<Snapshot>) -> MetricsReading {
-        MetricsReading { at_ms, memory_max_bytes: 1 << 30, shards, user_us: Default::default() }
+        MetricsReading { at_ms, memory_max_bytes: 1 << 30, shards, ..Default::default() }
     }
 
     fn shard(published_ms: u64, commands: u64) -> Snapshot {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use velodrome_config::Config;
 use velodrome_engine::{Curve, HitRatioCurves, Prefix};
+use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::resp::Value;
 
 /// The target hit ratios for which the required size is reported.
@@ -26,6 +28,77 @@ pub struct ShardCurves {
     /// The shard's hit-ratio curves.
     #[serde(rename = "forecast")]
     pub curves: HitRatioCurves,
+    /// What the node's databases hold.
+    #[serde(default)]
+    pub contents: Contents,
+}
+
+impl ShardCurves {
+    /// Parses one shard's reply.
+    pub fn from_reply(reply: &Value<'_>) -> Option<Self> {
+        serde_json::from_slice(reply.as_bytes()?).ok()
+    }
+}
+
+/// What a node's databases hold.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Contents {
+    /// Those that are in use or have a reserve.
+    pub databases: Vec<DatabaseUsage>,
+    /// The memory of the kept databases.
+    pub kept_bytes: u64,
+    /// Their limit.
+    pub kept_limit_bytes: u64,
+    /// The size of the compressed values before compression.
+    pub compressed_raw_bytes: u64,
+    /// Their size as stored.
+    pub compressed_stored_bytes: u64,
+}
+
+/// One database on one node.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DatabaseUsage {
+    /// Its number.
+    pub db: usize,
+    /// The items that the node is the primary of.
+    pub items: u64,
+    /// The memory of its items, including replicas.
+    pub bytes: u64,
+    /// The memory below which it is not evicted.
+    pub reserve_bytes: u64,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Items evicted.
+    pub evicted: u64,
+}
+
+impl Contents {
+    /// Of a node with these metrics, settings and memory limit.
+    pub fn of(sum: &Snapshot, config: &Config, limit_bytes: u64) -> Self {
+        let reserves = config.reserve_bytes(limit_bytes).into_iter().enumerate();
+        let databases = reserves.map(|(db, reserve_bytes)| DatabaseUsage {
+            db,
+            items: sum.keys[db],
+            bytes: sum.database_bytes[db],
+            reserve_bytes,
+            hits: sum.database_hits[db],
+            misses: sum.database_misses[db],
+            evicted: sum.database_evicted[db],
+        });
+        Self {
+            databases: databases
+                .filter(|it| it.bytes + it.reserve_bytes + it.evicted > 0)
+                .collect(),
+            kept_bytes: sum.kept_bytes,
+            kept_limit_bytes: config.kept_bytes_max(limit_bytes),
+            compressed_raw_bytes: sum.packed_raw_bytes,
+            compressed_stored_bytes: sum.packed_stored_bytes,
+        }
+    }
 }
 
 /// What keeps unread keys from pushing out others.
@@ -55,6 +128,9 @@ pub struct SizingReport {
     pub prefixes: Vec<PrefixUsage>,
     /// A human-readable recommendation.
     pub advice: String,
+    /// What the databases hold.
+    #[serde(flatten)]
+    pub contents: Contents,
 }
 
 /// A point on a hit-ratio curve.
@@ -101,11 +177,15 @@ pub struct PrefixUsage {
 impl SizingReport {
     /// Parses the reply to MEMORY FORECAST and merges its shards.
     pub fn from_reply(reply: &Value<'_>) -> Option<Self> {
-        let replies = reply.items().iter().map(|it| serde_json::from_slice(it.as_bytes()?).ok());
-        let replies: Vec<ShardCurves> = replies.collect::<Option<_>>()?;
-        let limit_bytes = replies.first()?.limit_bytes;
+        Self::merged(reply.items().iter().map(ShardCurves::from_reply).collect::<Option<_>>()?)
+    }
+
+    /// Merges the shards of one node.
+    pub fn merged(mut replies: Vec<ShardCurves>) -> Option<Self> {
+        let last = replies.last_mut()?;
+        let (limit_bytes, contents) = (last.limit_bytes, std::mem::take(&mut last.contents));
         let shards: Vec<HitRatioCurves> = replies.into_iter().map(|reply| reply.curves).collect();
-        Some(Self::of(&shards, limit_bytes))
+        Some(Self { contents, ..Self::of(&shards, limit_bytes) })
     }
 
     /// A sentence on the prefix that takes much of the memory and gets almost none of the hits, if other keys
@@ -149,6 +229,7 @@ impl SizingReport {
             by_items,
             goals: goals.into(),
             prefixes: prefix_usage(shards),
+            contents: Contents::default(),
         };
         if let Some(problem) = report.unread_prefix() {
             report.advice = format!("{problem} {UNREAD_PREFIX_CURE}");

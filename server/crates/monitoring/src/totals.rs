@@ -65,6 +65,24 @@ impl Totals {
         sum(now_ms, self.0.values())
     }
 
+    /// Whether a node has reported that it is about to stop.
+    pub fn is_draining(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|reports| reports.latest.is_draining)
+    }
+
+    /// The microseconds per second that each user's commands take on all nodes.
+    pub fn user_us_per_s(&self) -> BTreeMap<String, u64> {
+        let mut sums = BTreeMap::new();
+        for Reports { before, latest, .. } in self.0.values() {
+            for (user, us) in &latest.user_us {
+                let added_us = us.saturating_sub(before.user_us.get(user).copied().unwrap_or(0));
+                *sums.entry(user.clone()).or_default() +=
+                    added_us * 1000 / (latest.at_ms - before.at_ms).max(1);
+            }
+        }
+        sums
+    }
+
     /// One node's contribution to the cluster sample; `None` if it has no recent report.
     pub fn node_sample(&self, node: NodeId) -> Option<Sample> {
         self.0.get(&node).map(|reports| sum(reports.arrived_ms, [reports]))
@@ -96,7 +114,7 @@ mod tests {
                 at_ms,
                 memory_max_bytes: 100,
                 shards: vec![shard; 2],
-                user_us: Default::default(),
+                ..Default::default()
             }
             .summed(),
         )

@@ -1,0 +1,184 @@
+//! Routes that list, preview and change settings.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use hashbrown::HashMap;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_config::{Config, cluster_wide, redis_names, settings};
+use velodrome_engine::Policy;
+use velodrome_protocol::resp::Value;
+
+use crate::AppState;
+use crate::body::{JsonBody, QueryParams};
+use crate::gateway::text;
+use crate::nodes::Nodes;
+use crate::problem::Problem;
+
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
+    OpenApiRouter::new().routes(routes!(show_settings, change_settings)).routes(routes!(preview))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Settings {
+    settings: Vec<Setting>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Setting {
+    /// The flag's name without the leading dashes.
+    name: &'static str,
+    value: String,
+    default: String,
+    help: &'static str,
+    group: &'static str,
+    /// Whether the setting can be changed at runtime.
+    changeable: bool,
+    /// Whether a change applies to all nodes of a cluster.
+    cluster_wide: bool,
+}
+
+/// Lists all settings.
+#[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
+async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
+    let reply = app.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
+    let value = reply.value();
+    let live: HashMap<String, String> = (value.items().chunks_exact(2))
+        .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
+        .collect();
+    let at_start: HashMap<_, _> =
+        redis_names::get(&app.config, &mut |_| true).into_iter().collect();
+    let (unset, current) = (Config::default(), app.backend.config());
+    let settings = settings::all().map(|(group, setting)| {
+        let redis_name = redis_names::mutable_name(setting.name);
+        let hidden = setting.kind.is_secret();
+        // CONFIG GET formats some values as Redis does, so use it only for settings changed since
+        // startup.
+        let changed = redis_name.and_then(|name| {
+            live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
+        });
+        let value = changed.unwrap_or_else(|| (setting.show)(&current));
+        Setting {
+            name: setting.name,
+            value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
+            default: (setting.show)(&unset),
+            help: setting.help,
+            group,
+            changeable: redis_name.is_some(),
+            cluster_wide: cluster_wide::sharing(setting.name).is_some(),
+        }
+    });
+    Ok(Json(Settings { settings: settings.collect() }))
+}
+
+/// New values, keyed by setting name.
+type Changes = BTreeMap<String, serde_json::Value>;
+
+/// The parameters and values for CONFIG SET.
+fn pairs_of(changes: &Changes) -> Result<Vec<(&'static str, String)>, Problem> {
+    let pair = |(name, value): (&String, &serde_json::Value)| {
+        let immutable = || Problem::bad_request(format!("{name} cannot be changed at runtime"));
+        let parameter = redis_names::mutable_name(name).ok_or_else(immutable)?;
+        Ok((parameter, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+    };
+    changes.iter().map(pair).collect()
+}
+
+/// Changes settings atomically. Cluster-wide ones change on all nodes; the others last until this
+/// node restarts. With `cluster=true`, the other nodes follow once this one has accepted the change.
+#[utoipa::path(patch, path = "/settings", tag = "Node", params(Nodes),
+    request_body(content = BTreeMap<String, String>, description = "New values, keyed by setting name",
+        example = json!({"alert-p99-ms": "10"})),
+    responses((status = 200, body = Settings), (status = 400, body = Problem)))]
+async fn change_settings(
+    app: AppState,
+    QueryParams(nodes): QueryParams<Nodes>,
+    JsonBody(mut changes): JsonBody<Changes>,
+) -> Result<Json<Settings>, Problem> {
+    if !changes.is_empty() {
+        app.gateway.call(&config_set(&pairs_of(&changes)?)).await?;
+    }
+    changes.retain(|name, _| cluster_wide::sharing(name).is_none());
+    if !changes.is_empty() && nodes.is_cluster(&app) {
+        let refusal = |node: &str, reply: &Value<'_>| match reply {
+            Value::Error(error) => {
+                Some(format!("{node} has refused: {}", String::from_utf8_lossy(error)))
+            }
+            _ => None,
+        };
+        let refusals = nodes.call(&app, &config_set(&pairs_of(&changes)?), refusal).await?;
+        if let Some(refusal) = refusals.into_iter().flatten().next() {
+            return Err(Problem::bad_request(format!(
+                "This node has the new value, but {refusal}"
+            )));
+        }
+    }
+    show_settings(app).await
+}
+
+fn config_set<'a>(pairs: &'a [(&str, String)]) -> Vec<&'a [u8]> {
+    let args = pairs.iter().flat_map(|(name, value)| [*name, value]);
+    ["CONFIG", "SET"].into_iter().chain(args).map(str::as_bytes).collect()
+}
+
+#[derive(Default, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Preview {
+    /// The values as they are understood, except secrets.
+    values: BTreeMap<&'static str, String>,
+    /// This node's new memory limit; `null` if it stays.
+    memory_max_bytes: Option<u64>,
+    /// The most by which a node would exceed its new memory limit, and so evict.
+    evicted_bytes: u64,
+    /// The same for `max-items`.
+    evicted_items: u64,
+}
+
+/// Says how a change of settings would be understood, and how much it would evict.
+#[utoipa::path(post, path = "/settings/preview", tag = "Node", params(Nodes),
+    request_body(content = BTreeMap<String, String>, example = json!({"max-memory": "512mb"})),
+    responses((status = 200, body = Preview), (status = 400, body = Problem), (status = 403, body = Problem)))]
+async fn preview(
+    app: AppState,
+    QueryParams(nodes): QueryParams<Nodes>,
+    JsonBody(changes): JsonBody<Changes>,
+) -> Result<Json<Preview>, Problem> {
+    if !app.gateway.caller()?.user.may_run("config|set") {
+        return Err(Problem::forbidden("This requires permission to run CONFIG SET"));
+    }
+    let (before, pairs) = (app.backend.config(), pairs_of(&changes)?);
+    let pairs: Vec<_> = pairs.iter().map(|(name, value)| (*name, &**value)).collect();
+    let mut config = Config::clone(&before);
+    redis_names::set(&mut config, &pairs).map_err(|it| Problem::from_resp_error(it.as_bytes()))?;
+    let changed = settings::all().map(|(_, it)| it).filter(|it| changes.contains_key(it.name));
+    let values = changed.filter(|it| !it.kind.is_secret()).map(|it| match (it.show)(&config) {
+        bare if it.value == "SIZE" && bare.parse::<u64>().is_ok() => {
+            (it.name, format!("{bare} bytes"))
+        }
+        shown => (it.name, shown),
+    });
+    let memory_max_bytes =
+        changes.contains_key("max-memory").then(|| app.backend.memory_bytes_max_of(&config));
+    let mut preview = Preview { values: values.collect(), memory_max_bytes, ..Preview::default() };
+    let may_evict =
+        ["max-memory", "max-items", "eviction"].iter().any(|it| changes.contains_key(*it));
+    if may_evict && config.eviction != Policy::NoEviction {
+        let is_for_all =
+            nodes.is_cluster(&app) || changes.keys().any(|it| cluster_wide::sharing(it).is_some());
+        let cluster = app.cluster();
+        let ids = cluster.nodes.keys().filter(|id| is_for_all || **id == app.backend.id());
+        for sample in ids.filter_map(|id| app.observer.latest_of(*id)) {
+            let bytes = sample
+                .memory_bytes
+                .saturating_sub(memory_max_bytes.unwrap_or(sample.memory_max_bytes));
+            let items = sample.items.saturating_sub(config.max_items.unwrap_or(u64::MAX));
+            preview.evicted_bytes = preview.evicted_bytes.max(bytes);
+            preview.evicted_items = preview.evicted_items.max(items);
+        }
+    }
+    Ok(Json(preview))
+}
