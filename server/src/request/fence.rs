@@ -45,6 +45,12 @@ impl Shard {
     /// node must run it.
     pub(super) fn forward_whole(&mut self, session: &mut Session, call: &Call<'_>) -> bool {
         let Call { spec, ref command, args, .. } = *call;
+        // Its keys are checked once they are found, and only this node has the user.
+        if matches!(command, Command::Remove(_))
+            && session.client(self.env.id).restricted_user().is_some()
+        {
+            return false;
+        }
         let slots = self.env.routes.slots(session.db());
         let Some((to, slot)) = (match only_source(command) {
             // Its result is no larger than the source, and often much smaller.

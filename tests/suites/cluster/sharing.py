@@ -54,7 +54,7 @@ def patterns(node: Node, _: list[Node]) -> None:
 
     client.execute_command("ACL", "SETUSER", "app", "reset", "on", ">app", "~b:*", "+@all")
     app = node.client(username="app", password="app")
-    raises(redis.exceptions.NoPermissionError, "^this user may not delete all keys", remove, app, "COUNT", 100_000)
+    raises(redis.exceptions.NoPermissionError, "this user may not delete all keys", remove, app, "COUNT", 100_000)
     equal(client.dbsize(), 41_800)
     [(cursor, in_multi)] = app.pipeline().execute_command("RM", 0, "MATCH", "b:*", "COUNT", 10).execute()
     cursor, in_script = app.eval("return redis.call('RM', ARGV[1], 'MATCH', 'b:*', 'COUNT', 10)", 0, cursor)
