@@ -52,7 +52,9 @@ impl Shard {
             return false;
         }
         let slots = self.env.routes.slots(session.db());
-        let Some((to, slot)) = (match only_source(command) {
+        let Some((to, slot)) = (match only_source(command)
+            .filter(|_| !uses_other_slots(command, slots))
+        {
             // Its result is no larger than the source, and often much smaller.
             Some(source) => self
                 .other_primary(session, spec, iter::once(slots.of(source)), true)
@@ -62,9 +64,7 @@ impl Shard {
             return false;
         };
         let is_sent = self.is_fence(session.db(), spec, command)
-            && (self.env.routes.are_together()
-                || only_source(command).is_some()
-                || !uses_other_slots(command, slots))
+            && (self.env.routes.are_together() || !uses_other_slots(command, slots))
             && (call.is_script() || args.total_len_max() <= FENCE_BYTES_MAX)
             && self.has_script_of(command);
         if is_sent && self.may_send_fence(session, to) {

@@ -45,9 +45,9 @@ pub(crate) async fn set_move(
 ) -> Result<(), Failure> {
     let (db, source, destination) = (keyspace.db(), keys.key(0), keys.key(1));
     let reads = [
-        Operation::new(db, source, Action::Len(Kind::Set)),
+        Operation::new(db, source, Action::SetLenToMove),
         Operation::new(db, source, Action::Contains(member.into())),
-        Operation::new(db, destination, Action::Len(Kind::Set)),
+        Operation::new(db, destination, Action::SetLenToMove),
     ];
     let [source_len, contains, destination_len] = keyspace.apply_all(reads).await?;
     // The type of the destination matters only if the source exists.

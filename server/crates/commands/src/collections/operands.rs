@@ -99,12 +99,15 @@ async fn ask(
     let (db, mut names, mut members) = (keyspace.db(), candidates.iter(), Vec::new());
     let action = if kind == Kind::Set { Action::Contains } else { Action::Score };
     let lookups = candidates.iter().map(|name| Operation::new(db, key, action((*name).into())));
+    // Lookups are not recorded, so one read counts the hit and keeps the key from eviction.
+    let lookups = lookups.chain([Operation::new(db, key, Action::GetField(b"".into()))]);
     let keep = |output: Output| {
+        let Some(name) = names.next() else { return Ok(()) };
         let score = match kind {
             Kind::Set => (output.into_number()? > 0).then_some(0.0),
             _ => output.into_element()?.and_then(|score| parse_f64(&score)),
         };
-        members.extend(names.next().copied().zip(score));
+        members.extend(score.map(|score| (*name, score)));
         Ok(())
     };
     keyspace.apply(lookups, keep).await?;

@@ -54,6 +54,8 @@ pub enum Action<'a> {
     StringLen,
     /// The length of a list, set or sorted set: `Number` or `WrongType`.
     Len(Kind),
+    /// Like `Len`, for a set from or to which a member moves, which counts as its use.
+    SetLenToMove,
     /// The value of a string: `Element` or `WrongType`.
     Get,
     /// The value of a hash field: `Element` or `WrongType`.
@@ -178,6 +180,7 @@ impl<'a> Operation<'a> {
             | Action::Exists
             | Action::StringLen
             | Action::Len(_)
+            | Action::SetLenToMove
             | Action::Get
             | Action::GetField(_)
             | Action::Peek(_)
@@ -221,7 +224,7 @@ impl<'a> Operation<'a> {
             Action::FetchToMove
             | Action::Put(_)
             | Action::Exists
-            | Action::Len(Kind::Set)
+            | Action::SetLenToMove
             | Action::Peek(_)
             | Action::Push(..)
             | Action::Rotate { .. }
@@ -309,6 +312,9 @@ impl<'a> Operation<'a> {
             Action::Len(kind) => {
                 Ok(inspect(engine, key, *kind, ctx, |it| Output::Number(it.len())))
             }
+            Action::SetLenToMove => {
+                Ok(inspect(engine, key, Kind::Set, ctx, |it| Output::Number(it.len())))
+            }
             Action::Get => Ok(get(engine, key, ctx)),
             Action::GetField(field) => Ok(inspect(engine, key, Kind::Hash, ctx, |hash| {
                 Output::Element(hash.get(field).map(|row| row.value.to_vec()))
@@ -359,6 +365,7 @@ impl Action<'_> {
             Self::Exists => Action::Exists,
             Self::StringLen => Action::StringLen,
             Self::Len(kind) => Action::Len(kind),
+            Self::SetLenToMove => Action::SetLenToMove,
             Self::Get => Action::Get,
             Self::GetField(field) => Action::GetField(owned(field)),
             Self::Peek(end) => Action::Peek(end),

@@ -61,7 +61,9 @@ impl Operation<'_> {
             Action::Exists => (command("TOUCH", &[]), Expected::Number),
             Action::StringLen => (command("STRLEN", &[]), Expected::Number),
             Action::Len(Kind::List) => (command("LLEN", &[]), Expected::Number),
-            Action::Len(Kind::Set) => (command("SCARD", &[]), Expected::Number),
+            Action::Len(Kind::Set) | Action::SetLenToMove => {
+                (command("SCARD", &[]), Expected::Number)
+            }
             Action::Len(Kind::Sorted) => (command("ZCARD", &[]), Expected::Number),
             Action::Len(kind) => unreachable!("no command asks for the length of a {kind:?}"),
             Action::Get => (command("GET", &[]), Expected::Element),
