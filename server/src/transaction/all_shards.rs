@@ -67,6 +67,11 @@ pub(super) async fn run(
         }
         attempt.rounds.forbid_rollback();
     }
+    // Taking these locks may restart the script, which must happen before the audit record.
+    if matches!(call.command, Command::Remove(_)) && call.source == Source::Script {
+        attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
+        attempt.run_round().await;
+    }
     // A client's own command is audited when it arrives.
     if call.source != Source::Client && is_audited(call.spec) {
         attempt.exchange.push(Action::Audit(attempt.client.clone(), call.spec, call.source));

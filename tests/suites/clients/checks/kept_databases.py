@@ -103,7 +103,7 @@ def the_rule_stays_with_the_number(node):
         flood = Flood(cache)
         flood.write(2 * MEMORY)
         equal(parsed(cache.call("EXISTS", "demoted")), 0)
-        assert info(cache, "keyspace")["memory_db1"].endswith(",evicted=0,kept=1")
+        assert ",evicted=0,kept=1,reserve=0," in info(cache, "keyspace")["memory_db1"]
         own.restart()
         with RawClient(own) as cache, RawClient(own) as kept:
             equal(kept.call("SELECT", 1), OK)
