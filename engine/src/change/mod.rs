@@ -357,12 +357,13 @@ impl<E: Effects> Engine<E> {
         cause: Cause,
         source_version: Option<Version>,
     ) -> Version {
+        self.count_against_reserve(hash.store, at);
         let version = self.unlink(hash, at, cause, source_version);
         self.segments.free_record(at);
         version
     }
 
-    /// Removes the item at `at` except for its record, which the caller marks as dead.
+    /// Removes the item at `at` except for its record, which the caller counts against a reserve and marks as dead.
     #[inline(always)]
     pub(crate) fn unlink(
         &mut self,
@@ -386,11 +387,7 @@ impl<E: Effects> Engine<E> {
         }
         let change = Change::Removed { key: record.key(), cause };
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
-        let is_bare = record.shape().is_bare();
-        if self.reserves.exceeded.contains(hash.store) {
-            self.reduce_reserve_excess(hash.store, at);
-        }
-        if !is_bare {
+        if !record.shape().is_bare() {
             self.release_removed(hash, at, counted_as);
         }
         version

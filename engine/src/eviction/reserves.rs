@@ -19,7 +19,7 @@ pub(crate) struct Reserves {
     by_store: [u64; DATABASES_MAX],
     /// The stores that have one, and those of them that are above it.
     pub(super) stores: DatabaseSet,
-    pub(crate) exceeded: DatabaseSet,
+    exceeded: DatabaseSet,
     /// What this engine may still evict of those.
     excess_bytes: [u64; DATABASES_MAX],
     /// Up to these serials, segments of `Queue::Spared` may have records of a store that has lost its reserve, or
@@ -102,9 +102,16 @@ impl<E: Effects> Engine<E> {
         reserves.exceeded = exceeded;
     }
 
-    /// Counts the removal of the item at `at` from a store that is above its reserve.
+    /// Counts the removal of the item at `at`, if its store is above its reserve.
+    #[inline]
+    pub(crate) fn count_against_reserve(&mut self, store: u8, at: Address) {
+        if self.reserves.exceeded.contains(store) {
+            self.reduce_reserve_excess(store, at);
+        }
+    }
+
     #[inline(never)]
-    pub(crate) fn reduce_reserve_excess(&mut self, store: u8, at: Address) {
+    fn reduce_reserve_excess(&mut self, store: u8, at: Address) {
         let bytes = self.bytes_at(at);
         let excess_bytes = &mut self.reserves.excess_bytes[usize::from(store)];
         *excess_bytes = excess_bytes.saturating_sub(bytes);

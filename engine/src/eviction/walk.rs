@@ -52,7 +52,7 @@ impl<E: Effects> Engine<E> {
     /// records, from the segment being evacuated or from the head of a FIFO queue. Returns whether
     /// there were any.
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
-        if self.policy.can_evict_all() && !self.has_dictionary() {
+        if self.policy.can_evict_all() && !self.has_dictionary() && !self.has_reserves() {
             return self.walk_records::<true>(scan_bytes, now_ms);
         }
         let has_records = self.victim.is_active()
@@ -61,7 +61,7 @@ impl<E: Effects> Engine<E> {
         has_records && self.walk_records::<false>(scan_bytes, now_ms)
     }
 
-    /// With `SIMPLE`, no item is protected and none is compressed.
+    /// With `SIMPLE`, no item is protected, reserved or compressed.
     #[inline(always)]
     fn walk_records<const SIMPLE: bool>(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         if self.large.is_retiring() {
@@ -180,7 +180,7 @@ impl<E: Effects> Engine<E> {
             self.segments.set_front(number, offset);
             return WalkOutcome::Blocked;
         }
-        if (shape.has_extra() || self.has_reserves() && !expired)
+        if (shape.has_extra() || !SIMPLE && self.has_reserves() && !expired)
             && let Some(outcome) = self.spare((hash, at), rule, work)
         {
             return outcome;
@@ -191,6 +191,9 @@ impl<E: Effects> Engine<E> {
         }
         if self.policy.kind.order() == Order::Queues && !expired && queue == Queue::New {
             self.add_to_ghost(hash, len as u64);
+        }
+        if !SIMPLE {
+            self.count_against_reserve(hash.store, at);
         }
         self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
         // Records in the front are never reused, so skip the free list.
