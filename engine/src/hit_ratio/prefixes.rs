@@ -4,7 +4,7 @@
 //! many prefixes differ only after the same words, those were identifiers too, and the words become a *stem*, which
 //! stands for all of them.
 
-use core::mem::{replace, take};
+use core::mem::take;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,7 @@ impl Default for Prefixes {
 
 /// The words of a key, each with its colon.
 fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
-    memchr::memchr_iter(b':', key).scan(0, |start, at| Some(&key[replace(start, at + 1)..=at]))
+    key.split_inclusive(|byte| *byte == b':').filter(|word| word.ends_with(b":"))
 }
 
 fn has_digit(word: &[u8]) -> bool {
