@@ -12,10 +12,6 @@ use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::pubsub::Confirmation;
 
-/// The reply to a write whose changes could not be logged.
-const MAY_NOT_LAST: &str =
-    "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
-
 /// What must have happened to all earlier entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
@@ -56,13 +52,13 @@ pub(crate) struct Waiter {
     pub(crate) submission: u64,
     /// How many replicas of the shared log a `WAIT` has got.
     pub(crate) replicas: Option<usize>,
-    /// Why the append-only log will not get so far.
-    pub(crate) error: Option<&'static str>,
+    /// The append-only log will not get so far, because its disk is full or has failed.
+    pub(crate) is_unlogged: bool,
 }
 
 impl Waiter {
     pub(super) fn new(shard: u16, condition: Condition) -> Self {
-        let (replies, stored, acks, fsyncs, position, submission, replicas, error) =
+        let (replies, stored, acks, fsyncs, position, submission, replicas, is_unlogged) =
             Default::default();
         Self {
             shard,
@@ -75,7 +71,7 @@ impl Waiter {
             position,
             submission,
             replicas,
-            error,
+            is_unlogged,
         }
     }
 
@@ -92,8 +88,8 @@ impl Waiter {
                 Some(ms) => is_reached && !aof.is_incomplete() || now_ms >= ms,
                 None => is_reached,
             };
-        self.error = (!is_over && aof.is_unwritable()).then_some(MAY_NOT_LAST);
-        if is_over || self.error.is_some() {
+        self.is_unlogged = !is_over && aof.is_unwritable();
+        if is_over || self.is_unlogged {
             self.condition.durability = None;
             return true;
         }

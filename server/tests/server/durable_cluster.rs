@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
 use velodrome_sample::sample;
 
-use crate::durability::kills;
+use crate::durability::{SmallTmpfs, kills};
 use crate::snapshots::History;
 
 const NODES: usize = 3;
@@ -453,4 +453,25 @@ fn standalone_data_is_not_discarded_on_joining_a_cluster() {
     let args = [&args[..], &peers, &secret].concat();
     let mut rejected = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
     rejected.wait_with_output().assert_failed(5, &["standalone node", "data import"]);
+}
+
+#[test]
+fn the_write_that_fills_the_disk_is_uncertain_and_later_ones_are_rejected() {
+    let Some(small) = SmallTmpfs::mount() else {
+        return println!("skipped: this process may not mount a file system");
+    };
+    let (peer_port, secret_file) = (free_port().to_string(), write_secret(&small.0));
+    let disk = ["--appendonly", "--data-dir", small.0.path().to_str().expect("valid UTF-8")];
+    let peers = ["--peers", "127.0.0.1", "--peer-port", &peer_port, "--cluster-port", "0"];
+    let more = ["--cluster-secret-file", &secret_file, "--on-uncertain", "error"];
+    let node = Node::start(Topology::DEFAULT, &[&disk[..], &peers, &more].concat());
+    let mut connection = node.connect();
+    eventually("writes are accepted", || send_command(&mut connection, "SET first 1") == "+OK");
+    let value = "v".repeat(100_000);
+    let mut replies =
+        (0..100).map(|at| send_command(&mut connection, &format!("SET fill:{at} {value}")));
+    let failure = replies.find(|it| it != "+OK").expect("the disk has only 4 MiB");
+    assert!(failure.starts_with("-UNCERTAIN"), "{failure}");
+    assert!(send_command(&mut connection, "SET more 1").starts_with("-MISCONF"));
+    assert_eq!(send_command(&mut connection, "EXISTS more"), ":0");
 }

@@ -21,6 +21,16 @@ use crate::transaction::job::slots_in;
 pub(crate) const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
 
+/// The reply to a write that has run, but could not be logged. In a cluster, the failover that follows
+/// may keep or drop it, as it may any write that is in flight.
+fn unlogged_write_error(env: &Env) -> &'static str {
+    if env.routes.is_clustered() {
+        "UNCERTAIN The append-only log's disk is full or has failed: the write may or may not persist"
+    } else {
+        "MISCONF The append-only log's disk is full or has failed: the write may not be durable"
+    }
+}
+
 /// What the replicas of a request's groups must confirm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirms {
@@ -153,13 +163,14 @@ impl Store {
 
     /// Sends what has waited in the node's log.
     pub(crate) fn end_wait(&mut self, env: &mut Env, waiter: Waiter) {
+        let error = waiter.is_unlogged.then(|| unlogged_write_error(env));
         for mut reply in waiter.replies {
-            waiter.error.inspect(|error| reply.fail(error));
+            error.inspect(|error| reply.fail(error));
             env.send_deferred(reply);
         }
         for id in waiter.stored {
             let reply = self.deferred_replies.get_mut(id).expect("it waits for this");
-            waiter.error.inspect(|error| reply.fail(error));
+            error.inspect(|error| reply.fail(error));
             if let Some(counted) = &mut reply.counted {
                 counted.replicas_max = waiter.replicas.unwrap_or(counted.replicas_max);
                 counted.submission = Some(waiter.submission);
@@ -173,7 +184,7 @@ impl Store {
             }
         }
         // After an error, the primary's next heartbeat gets another.
-        for (to, (group, ack)) in waiter.acks.into_iter().filter(|_| waiter.error.is_none()) {
+        for (to, (group, ack)) in waiter.acks.into_iter().filter(|_| error.is_none()) {
             self.replication.send(env, to, (group, ack));
         }
     }
