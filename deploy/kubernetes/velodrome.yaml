@@ -77,7 +77,7 @@ spec:
             matchLabels: {app: velodrome}
       containers:
         - name: velodrome
-          image: velodrome:0.3.0
+          image: velodrome:0.4.0
           env:
             - name: VELODROME_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
