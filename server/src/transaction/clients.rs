@@ -5,15 +5,17 @@
 use velodrome_commands::Failure;
 use velodrome_protocol::command::{ClientCommand, ClientProperty, Command};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
-use velodrome_transactions::{Call, Reply, Transaction};
+use velodrome_transactions::{Call, Reply, Source, Transaction};
 
 use crate::limits::CLIENTS_WAIT_MS_MAX;
 use crate::mail::batch::{Caller, Scope};
 use crate::mail::remote::remote_client_id;
 use crate::mail::routes::Routes;
+use crate::mail::step::Abort;
 use crate::tracking::NO_REDIRECT_TARGET;
 use crate::transaction::attempt::Attempt;
 use crate::transaction::combine::combine;
+use crate::transaction::exchange::Exchange;
 
 /// What the shards have answered.
 struct Answers {
@@ -46,6 +48,10 @@ pub(super) async fn run(
     call: &Call<'_>,
     reply: &mut Reply,
 ) -> Result<(), Failure> {
+    // An EXEC cannot start again, because its commands about connections are not undone.
+    if call.source == Source::Client && awaits_link(&attempt.exchange.get()) {
+        return attempt.exchange.abort(Abort::Unserved).await;
+    }
     let Answers { replies, silent } = ask(attempt, call.args.iter()).await;
     let parts: Vec<_> = replies.iter().map(|(_, bytes)| Encoded(bytes)).collect();
     if !silent.is_empty() && !parts.iter().any(|part| part.is_error()) {
@@ -60,6 +66,14 @@ pub(super) async fn run(
     }
     combine(&call.command, &parts, &mut reply.encoder(attempt.proto()));
     Ok(())
+}
+
+/// Whether a live node has no link yet, as just after a start, and still has time to open one.
+fn awaits_link(exchange: &Exchange) -> bool {
+    let Exchange { view, now_ms, delayed_since_ms, .. } = exchange;
+    let mut live = view.routes.members().iter().filter(|peer| view.routes.is_up(peer));
+    delayed_since_ms.is_none_or(|since_ms| now_ms - since_ms < CLIENTS_WAIT_MS_MAX)
+        && live.any(|peer| !view.links.contains(&peer.member))
 }
 
 /// Whether a silent node cannot change the reply to a command that has matched this many clients.

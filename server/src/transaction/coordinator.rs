@@ -231,7 +231,8 @@ impl Coordinator {
                     return Outcome::Reply(Reply { bytes, values: Vec::new() });
                 }
                 Abort::Unserved | Abort::NodeLost => {
-                    let exchange = self.exchange.get();
+                    let mut exchange = self.exchange.get();
+                    exchange.delayed_since_ms = exchange.delayed_since_ms.or(Some(exchange.now_ms));
                     let until_ms = exchange.now_ms + exchange.view.retry_timeout_ms;
                     // Requests wait for as long as their database is closed.
                     deadline_ms.take_if(|_| {

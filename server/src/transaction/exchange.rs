@@ -226,6 +226,8 @@ pub(crate) struct Exchange {
     pub(crate) written_groups: GroupSet,
     /// Its client's node was lost, so it makes no further attempt.
     pub(crate) is_abandoned: bool,
+    /// When an attempt was first delayed because a node could not be reached.
+    pub(super) delayed_since_ms: Option<u64>,
     /// It has used keys of another node for a tracking client that this shard does not have.
     pub(crate) has_untracked_keys: bool,
     /// The slots whose hits and misses a read without locks has counted before it failed.
@@ -275,6 +277,7 @@ impl Exchange {
             connection: None,
             written_groups: GroupSet::default(),
             is_abandoned: false,
+            delayed_since_ms: None,
             has_untracked_keys: false,
             counted_slots: BTreeSet::new(),
             round_until_ms: None,
