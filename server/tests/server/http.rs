@@ -630,6 +630,21 @@ fn rate_limit_returns_429() {
 }
 
 #[test]
+fn an_edit_counts_against_its_users_rate_limit() {
+    let http = HttpNode::start(&[]);
+    let mut connection = http.node.connect();
+    assert_eq!(send_command(&mut connection, "HSET k f a"), ":1");
+    assert_eq!(send_command(&mut connection, "ACL SETUSER u on >p ~* +@hash rate=2"), "+OK");
+    let edit = r#"{"kind": "field", "key": "aw==", "name": "Zg==", "old": "YQ==", "new": "Yg=="}"#;
+    let mut statuses = (0..50).map(|_| {
+        http.request_with("POST", "/keys/edit", &["Authorization: Bearer u:p"], edit).status
+    });
+    assert_eq!(statuses.next(), Some(200));
+    assert!(statuses.any(|status| status == 429));
+    assert_eq!(send_command(&mut connection, "HGET k f"), "\"b\"");
+}
+
+#[test]
 fn shutdown_closes_open_event_streams() {
     let mut http = HttpNode::start(&[]);
     let mut stream = http.connect();

@@ -89,9 +89,11 @@ async fn edit(app: AppState, JsonBody(edit): JsonBody<Edit>) -> Result<Json<Edit
     let [key, name, old, new] =
         [decode(edit.key)?, decode(edit.name)?, decode(edit.old)?, decode(edit.new)?];
     let (user, (read, writes, change)) = (&app.gateway.caller()?.user.name, edit.kind.steps());
-    for (command, arity) in writes.iter().map(|write| (*write, 4)).chain([(read, 3)]) {
-        let request = [command.as_bytes(), &key, &name, &new];
-        let dry_run = [&[b"ACL", &b"DRYRUN"[..], user.as_bytes()], &request[..arity]].concat();
+    // As the caller, so that the edit counts against its rate limit.
+    app.gateway.call(&[read.as_bytes(), &key, &name]).await?;
+    for write in writes {
+        let dry_run =
+            [b"ACL", &b"DRYRUN"[..], user.as_bytes(), write.as_bytes(), &key, &name, &new];
         if let denial @ Value::Bulk(_) = app.gateway.call_unchecked(&dry_run).await?.value() {
             return Err(Problem::forbidden(text(Some(&denial))));
         }
