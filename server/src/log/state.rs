@@ -488,6 +488,7 @@ impl Log {
     }
 
     /// Passes a primary's message to the replica, and assigns its changes to the stores.
+    /// It decodes them under the mutex, because their memory must be reserved in the log's order.
     fn receive_from_primary(
         &mut self,
         from: Member,

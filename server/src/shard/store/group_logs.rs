@@ -1,4 +1,6 @@
 //! Drives the replicas of groups that have logs of their own: their messages, heartbeats and turns.
+//!
+//! A turn visits only the logs that have changed: polling all 512 would cost more than its commands.
 
 use smallvec::SmallVec;
 use velodrome_engine::{Effect, Key};

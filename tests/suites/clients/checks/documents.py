@@ -40,7 +40,7 @@ def large_document(node):
 
 @check
 def intentional_differences(node):
-    """Each is listed in docs/guides/json.md."""
+    """Each is listed in docs/reference/json.md."""
     only_velodrome(node)
     start = '{"a":[1,2],"b":[418.25],"c":{"d":[0]}}'
     deep = "[" * 127 + "]" * 127

@@ -299,12 +299,12 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_alert_and_prometheus_every_fault_with_its_cure() {
-        let manual = include_str!("../../../../../docs/operating/monitoring.md");
+        let manual = include_str!("../../../../../docs/reference/alerts.md");
         let rules = include_str!("../../../../../deploy/prometheus/rules.yml");
         for Kind { name, severity, check, cure, .. } in KINDS {
             let severity = severity.name();
             let row = manual.lines().find(|line| line.starts_with(&format!("| [`{name}`]")));
-            assert!(row.is_some_and(|row| row.contains(severity)), "{name} in monitoring.md");
+            assert!(row.is_some_and(|row| row.contains(severity)), "{name} in alerts.md");
             if let Check::Fault(..) = check {
                 let mut rules = rules.split("- alert: ");
                 let rule = rules.find(|rule| rule.contains(&format!("{{alert=\"{name}\"}}")));
