@@ -520,6 +520,8 @@ pub(crate) const MESSAGES_QUEUED_BYTES_MAX: usize = 4 * PUBLISHED_BYTES_MAX;
 pub(crate) const MESSAGES_UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
 /// Messages are acknowledged at the next tick, or once there are this many bytes of them.
 pub(crate) const MESSAGES_ACKNOWLEDGED_BYTES: usize = MESSAGES_UNACKNOWLEDGED_BYTES_MAX / 16;
+/// How long a connection's messages wait for its earlier ones, which may first wait for a quorum.
+pub(crate) const RECEIPT_WAIT_MS_MAX: u64 = 2 * velodrome_ring::replication::WAIT_MS_MAX;
 /// A message with a text of at least this length is not copied for each subscriber.
 pub(crate) const SHARED_MESSAGE_BYTES_MIN: usize = 8 << 10;
 /// The most that such a message counts in a queue.

@@ -372,6 +372,10 @@ pub(crate) enum Message {
         from: u64,
         to: u64,
     },
+    /// A transaction of this connection has published, and a [`Message::Receipt`] will follow.
+    AwaitReceipt(ConnId),
+    /// The other nodes have this connection's messages; see `pubsub/receipts.rs`.
+    Receipt(ConnId),
     // Add new inter-node messages here (see `server/crates/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
@@ -573,6 +577,8 @@ impl Message {
                 | Self::Published { .. }
                 | Self::SubscriptionsChanged { .. }
                 | Self::MessagesLost { .. }
+                | Self::AwaitReceipt(_)
+                | Self::Receipt(_)
                 | Self::Invalidate(_)
                 | Self::Records(_)
                 | Self::Adopt { .. }

@@ -64,6 +64,8 @@ macro_rules! about_listeners {
             | Message::Messages(_)
             | Message::MessagesTaken { .. }
             | Message::RepeatMessages
+            | Message::AwaitReceipt(_)
+            | Message::Receipt(_)
             | Message::HasSubscribers { .. }
             | Message::NoSubscribers { .. }
             | Message::SubscriberCounts(_)

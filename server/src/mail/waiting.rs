@@ -28,8 +28,8 @@ pub(crate) enum Reason {
     LargeWrites,
     /// No reachable node serves its keys. New routes or links end it, or the node's retry timeout.
     Primary,
-    /// It is a `PUBLISH`, and another node is behind with this shard's messages. Its acknowledgement
-    /// ends the wait, or the loss of its link.
+    /// It may publish, and another node is behind with this shard's messages, or may lack its connection's
+    /// earlier ones. That node's acknowledgement ends the wait, or the loss of its link.
     Messages,
     /// It is slow, and other shards have enough such work from this one. Their replies end the wait, or a tick.
     Shards,

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use velodrome_net::ConnId;
 use velodrome_ring::replication::WAIT_MS_MAX;
 
 use crate::limits::DEFERRED_MESSAGES_BYTES_MAX;
@@ -17,6 +18,8 @@ pub(crate) enum Audience {
     Subscribers { from: u16, count: Option<u32> },
     /// The shard of another node at this address.
     Node(u16),
+    /// It is no message, but marks the end of those for which this connection gets a receipt.
+    Receipt { to: u16, conn: ConnId },
 }
 
 /// The messages that wait at one shard.

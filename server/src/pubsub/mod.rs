@@ -11,11 +11,13 @@
 //!
 //! **A subscriber gets every message in its publisher's order, or is disconnected**, which is the only
 //! sign of a loss that Redis clients know. Between nodes, messages are numbered and sent again after
-//! a short stall (`streams.rs`). Code that gives up a message must call `Env::lose_messages`.
+//! a short stall (`streams.rs`), and wait for those that their connection has sent by another way
+//! (`receipts.rs`). Code that gives up a message must call `Env::lose_messages`.
 
 pub(crate) mod counts;
 pub(crate) mod deferred;
 pub(crate) mod events;
+pub(crate) mod receipts;
 pub(crate) mod streams;
 mod subscriptions;
 

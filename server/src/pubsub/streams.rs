@@ -29,6 +29,8 @@ pub(crate) struct MessageRun {
     kept_from: u64,
     /// The sender is stopping, and has no further ones.
     is_last: bool,
+    /// A publisher waits for the acknowledgement.
+    is_urgent: bool,
     /// Each with whether it is in doubt.
     messages: VecDeque<(Publication, bool)>,
 }
@@ -70,6 +72,8 @@ pub(crate) struct Outgoing {
     /// A run is due even if it has no message.
     must_send: bool,
     awaits_acknowledgement: bool,
+    /// The messages below this number are to be acknowledged at once.
+    urgent_end: u64,
 }
 
 #[derive(Debug, Default)]
@@ -221,7 +225,22 @@ impl Outgoing {
         }
         (self.must_send, self.awaits_acknowledgement) = (false, true);
         let is_last = is_ending && self.sent == self.queue.len();
-        MessageRun { first, kept_from: self.first, is_last, messages }
+        let is_urgent = self.first < self.urgent_end;
+        MessageRun { first, kept_from: self.first, is_last, is_urgent, messages }
+    }
+
+    /// Asks for a prompt acknowledgement of all queued messages, if there are any. Returns their end.
+    pub(crate) fn hasten(&mut self) -> Option<u64> {
+        if self.queue.is_empty() {
+            return None;
+        }
+        (self.urgent_end, self.must_send) = (self.end(), true);
+        Some(self.urgent_end)
+    }
+
+    /// Whether no message below `end` awaits its acknowledgement.
+    pub(crate) fn has_passed(&self, end: u64) -> bool {
+        self.first >= end || self.queue.is_empty()
     }
 
     /// Takes all messages, for a node that does not acknowledge any.
@@ -289,6 +308,8 @@ impl Incoming {
                 if run.is_last && run.first == self.next {
                     // The sender waits for the acknowledgement before it exits.
                     (self.is_open, *unacknowledged_bytes) = (false, usize::MAX);
+                } else if run.is_urgent {
+                    *unacknowledged_bytes = usize::MAX;
                 }
                 break;
             };

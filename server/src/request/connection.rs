@@ -13,6 +13,7 @@ use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::records::{Counted, Name};
 use crate::mail::waiting::Reason;
 use crate::pubsub::Publication;
+use crate::pubsub::receipts::Sender;
 use crate::session::Session;
 use crate::session::output::{flush_replies, push};
 use crate::session::wire::Wire;
@@ -33,7 +34,10 @@ impl Shard {
         session.end_wait_for_replies();
         if self.postpones(session, command) {
             return session.wait_for_replies();
-        } else if matches!(command, Command::Publish { .. }) && self.env.awaits_acknowledgements() {
+        } else if matches!(command, Command::Publish { .. })
+            && (self.env.awaits_acknowledgements()
+                || self.env.awaits_receipt(session.conn(), Sender::Own))
+        {
             return self.park(session, Reason::Messages);
         }
         match *command {
@@ -192,6 +196,16 @@ impl Shard {
         if self.worker.sync_users(&mut self.env, wire) {
             self.worker.renew(&mut self.env, session, false, wire);
         }
+    }
+
+    /// Parks a request for which `sender` may publish, if that could overtake earlier messages.
+    #[inline]
+    pub(super) fn waits_for_receipt(&mut self, session: &mut Session, sender: Sender) -> bool {
+        let waits = self.env.awaits_receipt(session.conn(), sender);
+        if waits {
+            self.park(session, Reason::Messages);
+        }
+        waits
     }
 
     fn publish_for(&mut self, session: &mut Session, publication: Publication) {

@@ -18,6 +18,7 @@ use crate::limits::FENCE_BYTES_MAX;
 use crate::mail::batch::{NO_SLOT, Scope, makes_calls};
 use crate::mail::packed_exec;
 use crate::mail::routes::NO_ADDRESS;
+use crate::pubsub::receipts::Sender;
 use crate::request::plan::exceeds_step;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
@@ -67,7 +68,7 @@ impl Shard {
             && (self.env.routes.are_together() || !uses_other_slots(command, slots))
             && (call.is_script() || args.total_len_max() <= FENCE_BYTES_MAX)
             && self.has_script_of(command);
-        if is_sent && self.may_send_fence(session, to) {
+        if is_sent && self.may_send_fence(session, to, call.is_script()) {
             self.worker.send_script_of(&mut self.env, to, command);
             self.send_fence(session, (to, slot), (spec, args), spec.flags.contains(flags::WRITE));
         }
@@ -97,7 +98,7 @@ impl Shard {
             && queued.memory_bytes() <= FENCE_BYTES_MAX
             && session.watching().iter().all(|(shard, _)| shards.contains(shard))
             && scripts().all(|it| self.has_script_of(&it));
-        if is_sent && self.may_send_fence(session, to) {
+        if is_sent && self.may_send_fence(session, to, queued.needs_coordinator) {
             scripts().for_each(|it| self.worker.send_script_of(&mut self.env, to, &it));
             let may_repeat = !(queued.may_write() || queued.flags.contains(flags::MAY_REPLICATE))
                 && session.watching().is_empty();
@@ -147,12 +148,13 @@ impl Shard {
             || self.worker.host().script_of(command).is_ok()
     }
 
-    fn may_send_fence(&mut self, session: &mut Session, to: u16) -> bool {
+    fn may_send_fence(&mut self, session: &mut Session, to: u16, may_publish: bool) -> bool {
         if !session.replies().is_empty() {
             session.wait_for_replies();
             return false;
         }
-        self.may_send(session, to)
+        !(may_publish && self.waits_for_receipt(session, Sender::Other))
+            && self.may_send(session, to)
     }
 
     fn send_fence(

@@ -13,6 +13,7 @@ use velodrome_transactions::{Call, Mode, Reply};
 use crate::limits::{INPUT_BYTES_ALWAYS, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX};
 use crate::mail::batch::Caller;
 use crate::mail::packed_exec;
+use crate::pubsub::receipts::Sender;
 use crate::request::confirm::Deferral;
 use crate::request::plan::exceeds_step;
 use crate::request::record::{Outcome, REQUEST_NS};
@@ -138,7 +139,10 @@ impl Shard {
             self.fail(session, call.spec, ABORTED, wire);
             return Outcome::Ran;
         }
-        if self.env.routes.is_clustered() && self.forward_exec(session, call.spec, &queued) {
+        if self.env.routes.is_clustered()
+            && (queued.needs_coordinator && self.waits_for_receipt(session, Sender::Own)
+                || self.forward_exec(session, call.spec, &queued))
+        {
             if session.must_retry() {
                 *session.queued_mut() = Some(queued);
             } else {

@@ -192,11 +192,14 @@ impl Shard {
             Announcement::Event(event) => event.side,
             Announcement::Publication(_) => Side::Neither,
         });
+        let mut leaves_node = false;
         for message in &rare.messages {
             match message {
                 Announcement::Event(event) => self.store.publish_event(&mut self.env, event),
                 Announcement::Publication(it) => {
-                    self.store.announce(&mut self.env, it.clone(), MessageOrigin::Transaction)
+                    let origin = MessageOrigin::Transaction;
+                    leaves_node |=
+                        self.store.announce(&mut self.env, it.clone(), origin).leaves_node;
                 }
             }
         }
@@ -205,6 +208,9 @@ impl Shard {
         }
         let Some(client) = client else { return };
         let to = client.shard;
+        if leaves_node {
+            self.env.record_publisher(to, client.identity.conn);
+        }
         for (counted, code, count) in rare.errors {
             self.record(to, Record::Errors { counted, code, count });
         }

@@ -9,6 +9,7 @@ use velodrome_transactions::Call;
 
 use crate::admin;
 use crate::durability::aof::Durability;
+use crate::pubsub::receipts::Sender;
 use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -26,7 +27,10 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) -> Outcome {
-        if self.env.routes.is_clustered() && self.forward_whole(session, call) {
+        if self.env.routes.is_clustered()
+            && (call.is_script() && self.waits_for_receipt(session, Sender::Own)
+                || self.forward_whole(session, call))
+        {
             return Outcome::Ran;
         }
         let mut begun = None;
@@ -134,6 +138,9 @@ impl Shard {
         let awaits_fsync = self.store.promise() == Some(Durability::Synced);
         if !is_pipelined && (is_own || awaits_fsync && !is_clustered) {
             return false;
+        }
+        if is_clustered && self.waits_for_receipt(session, Sender::Other) {
+            return true;
         }
         self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
         self.forward(session, home, first, call.spec, call.args);

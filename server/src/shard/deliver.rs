@@ -12,6 +12,7 @@ use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
 use crate::mail::mailbox::Endpoint;
 use crate::mail::step::OpResult;
 use crate::mail::waiting::Reason;
+use crate::pubsub::receipts::Transit;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
@@ -382,6 +383,13 @@ impl Shard {
             }
             Message::MessagesTaken { next } => self.take_message_acknowledgement(from, next),
             Message::RepeatMessages => self.repeat_messages(from),
+            Message::AwaitReceipt(conn) => {
+                self.env.receipts.record(self.env.ctx.now_ms, conn, Transit::AwaitsReceipt)
+            }
+            Message::Receipt(conn) => {
+                self.env.receipts.take(conn);
+                self.worker.resume(&mut self.env, |reason| reason == Reason::Messages);
+            }
             Message::MessagesLost { until_ms, loss } => {
                 self.worker.disconnect_subscribers(&mut self.env, until_ms, loss, wire)
             }

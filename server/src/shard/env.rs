@@ -30,6 +30,7 @@ use crate::mail::deferred::DeferredReply;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::{Peer, Routes};
 use crate::pubsub::deferred::DeferredMessages;
+use crate::pubsub::receipts::Receipts;
 use crate::pubsub::streams::Streams;
 use crate::shard::budget::TurnBudget;
 use crate::shard::client_budget::ClientBudget;
@@ -65,6 +66,7 @@ pub(crate) struct Env {
     pub(crate) large_writes: LargeWrites,
     pub(crate) deferred_messages: DeferredMessages,
     pub(crate) streams: Streams,
+    pub(crate) receipts: Receipts,
     /// The long messages that have entered the node at this shard, and are still needed.
     pub(crate) shared_message_bytes: Arc<AtomicUsize>,
     /// Requests for the control thread, sent at the end of the turn.
@@ -116,6 +118,7 @@ impl Env {
             large_writes: LargeWrites::new(node_state.write_flow.clone()),
             deferred_messages: DeferredMessages::default(),
             streams: Streams::default(),
+            receipts: Receipts::default(),
             shared_message_bytes: Arc::default(),
             control_requests: Vec::new(),
             cluster_settings: Settings::default(),

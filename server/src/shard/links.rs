@@ -73,6 +73,7 @@ impl Shard {
     pub(super) fn take_message_acknowledgement(&mut self, from: u16, next: u64) {
         let Some(peer) = self.env.routes.peer(from) else { return };
         self.env.streams.of(peer.member).outgoing.acknowledge(next);
+        self.env.send_due_receipts();
         self.worker.resume(&mut self.env, |reason| reason == Reason::Messages);
     }
 

@@ -2,12 +2,15 @@
 
 use smallvec::SmallVec;
 use velodrome_atomics::ShardSet;
+use velodrome_net::ConnId;
+use velodrome_protocol::command::Topic;
 use velodrome_ring::replication::Member;
 
 use crate::limits::{MESSAGES_QUEUED_BYTES_MAX, PUBLISHED_BYTES_MAX};
 use crate::mail::batch::Message;
 use crate::pubsub::counts::{LEASE_MS, SubscriberCounts};
 use crate::pubsub::deferred::Audience;
+use crate::pubsub::receipts::{Owed, Sender, Transit};
 use crate::pubsub::streams::PeerState;
 use crate::pubsub::{Loss, MessageOrigin, Publication};
 use crate::shard::env::Env;
@@ -18,6 +21,7 @@ pub(crate) struct Broadcast {
     pub(crate) shards: usize,
     /// The receivers on other nodes.
     pub(crate) remote_receivers: u32,
+    pub(crate) leaves_node: bool,
 }
 
 impl Env {
@@ -52,6 +56,7 @@ impl Env {
             publication.confirmation = Some(self.log.confirmation(shards));
         }
         publication.share(&self.shared_message_bytes);
+        let leaves_node = !addresses.is_empty();
         for address in addresses {
             let publication = Publication { is_foreign_event: is_event, ..publication.clone() };
             let due =
@@ -60,7 +65,62 @@ impl Env {
         }
         let count = if let MessageOrigin::Client { count } = origin { Some(count) } else { None };
         shards.for_each(|shard| self.send_publication(shard, publication.clone(), count));
-        Broadcast { shards: shards.count(), remote_receivers }
+        Broadcast { shards: shards.count(), remote_receivers, leaves_node }
+    }
+
+    /// Records that this shard has sent other nodes a message of a connection of shard `to`.
+    pub(crate) fn record_publisher(&mut self, to: u16, conn: ConnId) {
+        if to == self.id {
+            self.receipts.record(self.ctx.now_ms, conn, Transit::FromOwnShard);
+        } else if self.routes.is_local(to) || self.shares_clients(to) {
+            self.send(to, Message::AwaitReceipt(conn));
+            self.promise_receipt(to, conn);
+        }
+    }
+
+    /// Whether a connection must wait for a receipt before `sender` publishes for it.
+    #[inline]
+    pub(crate) fn awaits_receipt(&mut self, conn: ConnId, sender: Sender) -> bool {
+        match (self.receipts.transit_of(conn), sender) {
+            (None, _) | (Some(Transit::FromOwnShard), Sender::Own) => false,
+            (Some(Transit::AwaitsReceipt), _) => true,
+            (Some(Transit::FromOwnShard), Sender::Other) => {
+                self.receipts.record(self.ctx.now_ms, conn, Transit::AwaitsReceipt);
+                self.promise_receipt(self.id, conn);
+                true
+            }
+        }
+    }
+
+    /// A receipt also covers the messages that still wait for a quorum.
+    fn promise_receipt(&mut self, to: u16, conn: ConnId) {
+        let (audience, mark) =
+            (Audience::Receipt { to, conn }, Publication::new(Topic::Channel, b"", b""));
+        if self.deferred_messages.defer(self.ctx.now_ms, audience, mark).is_some() {
+            self.owe_receipt(to, conn);
+        }
+    }
+
+    /// Sends a receipt once the other nodes have what is in this shard's streams now.
+    pub(crate) fn owe_receipt(&mut self, to: u16, conn: ConnId) {
+        let streams = self.streams.all.iter_mut();
+        let ends = streams.filter_map(|it| Some((it.member, it.outgoing.hasten()?))).collect();
+        self.receipts.owed.push_back(Owed { to, conn, ends });
+        self.send_due_receipts();
+    }
+
+    /// No receipt waits for a node without a link, so that its failure does not stop publishers.
+    pub(crate) fn send_due_receipts(&mut self) {
+        while let Some(Owed { to, conn, .. }) = self.receipts.owed.pop_front_if(|owed| {
+            owed.ends.iter().all(|&(member, end)| {
+                self.links.to(member).next().is_none()
+                    || self.streams.of(member).outgoing.has_passed(end)
+            })
+        }) {
+            if self.routes.is_local(to) || self.shares_clients(to) {
+                self.send(to, Message::Receipt(conn));
+            }
+        }
     }
 
     /// Passes a message from another node on to the other shards of this one.
@@ -201,6 +261,8 @@ impl Env {
     /// Once a tick: acknowledges messages, and gives up those of nodes that have been away too long.
     pub(crate) fn review_streams(&mut self) {
         let (routes, now_ms) = (self.routes.clone(), self.ctx.now_ms);
+        self.receipts.expire(now_ms);
+        self.send_due_receipts();
         let member_of = |member| routes.members().iter().find(|it| it.member == member);
         for member in self.streams.all.iter().map(|it| it.member).collect::<Vec<_>>() {
             let (peer, stream) = (member_of(member), self.streams.of(member));

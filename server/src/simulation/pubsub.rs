@@ -11,6 +11,7 @@ use super::seeds::each_seed;
 const SUBSCRIBERS: usize = 4;
 const PUBLISHERS: usize = 3;
 const MESSAGES: usize = 12;
+const PUBLISHING_SCRIPT: &str = "return(redis.call('PUBLISH','news',ARGV[1]))";
 
 /// A subscriber, or a publisher of numbered messages.
 enum PubSubClient {
@@ -67,7 +68,13 @@ impl Actor for PubSubClient {
                     requests.extend([argv("MULTI"), argv(&format!("SET key:{key} {sent}"))]);
                 }
                 for _ in 0..rng.random_range(1..=3).min(MESSAGES - *sent) {
-                    requests.push(argv(&format!("PUBLISH news {name}:{sent}")));
+                    let command = match rng.random_ratio(1, 3) {
+                        true => {
+                            format!("EVAL {PUBLISHING_SCRIPT} 1 key:{}", rng.random_range(0..100))
+                        }
+                        false => "PUBLISH news".to_owned(),
+                    };
+                    requests.push(argv(&format!("{command} {name}:{sent}")));
                     *sent += 1;
                 }
                 requests.extend(in_multi.then(|| argv("EXEC")));
@@ -124,7 +131,7 @@ fn every_subscriber_receives_each_publisher_in_order() {
 
 #[test]
 fn messages_reach_the_subscribers_of_all_nodes() {
-    each_seed("pubsub_cluster", 20, |seed| {
+    each_seed("pubsub_cluster", 200, |seed| {
         let mut sim = SimCluster::new(seed);
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         let all_received = |sim: &SimCluster<PubSubClient>| {

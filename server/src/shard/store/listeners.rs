@@ -9,6 +9,7 @@ use crate::mail::step::{DbKey, OpResult, Parked};
 use crate::pubsub::events::{Event, put_sources_first};
 use crate::pubsub::{MessageOrigin, Publication};
 use crate::shard::env::Env;
+use crate::shard::publishing::Broadcast;
 use crate::shard::store::Store;
 use crate::tracking::{Invalidation, SharedBytes};
 use crate::transaction::table::Blocking;
@@ -158,10 +159,15 @@ impl Store {
     }
 
     /// Publishes a message from which subscribers can learn of a write.
-    pub(crate) fn announce(&self, env: &mut Env, publication: Publication, origin: MessageOrigin) {
+    pub(crate) fn announce(
+        &self,
+        env: &mut Env,
+        publication: Publication,
+        origin: MessageOrigin,
+    ) -> Broadcast {
         let awaits_quorum =
             self.replication.leads_log() && env.config.consistency != Consistency::One;
-        env.broadcast_publication(publication, origin, awaits_quorum);
+        env.broadcast_publication(publication, origin, awaits_quorum)
     }
 
     /// Replaces the BCAST prefixes registered for a shard's clients, and flushes their caches if that

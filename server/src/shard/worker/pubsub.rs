@@ -156,8 +156,11 @@ impl Worker {
         self.pubsub.next_count = number.wrapping_add(1);
         let origin = MessageOrigin::Client { count: number };
         let is_counted = scope == Scope::Cluster && !is_reserved(&publication.channel);
-        let Broadcast { shards: pending_shards, remote_receivers } =
+        let Broadcast { shards: pending_shards, remote_receivers, leaves_node } =
             env.broadcast_publication(publication, origin, false);
+        if leaves_node && let Ticket::Reply { conn, .. } = ticket {
+            env.record_publisher(env.id, conn);
+        }
         let receivers = if is_counted { remote_receivers } else { 0 };
         if pending_shards == 0 {
             return env.answer(env.id, ticket, Proto::Resp2, |out| out.integer(receivers.into()));
@@ -219,6 +222,7 @@ impl Worker {
         while let Some((audience, publication)) = env.deferred_messages.pop(env.ctx.now_ms) {
             match audience {
                 Audience::Node(address) => env.publish_to_node(address, publication),
+                Audience::Receipt { to, conn } => env.owe_receipt(to, conn),
                 Audience::Subscribers { from, count } => {
                     self.deliver_publication(env, (from, count), &publication, wire);
                 }
