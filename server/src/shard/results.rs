@@ -2,7 +2,8 @@
 //!
 //! A result counts as client memory only once it is made, and a coordinator or another node makes it
 //! later. So such a read reserves the size that it expects until its reply has arrived. Further ones wait
-//! while too much is reserved, or while results like theirs exceed `client-memory-max`.
+//! while too much is reserved, or while results like theirs exceed `client-memory-max`. A read of one
+//! key does not wait for far larger results, because one long `MGET` would then stall all clients.
 
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
@@ -36,6 +37,13 @@ struct Reservation {
     until_ms: u64,
 }
 
+impl Results {
+    /// What is reserved for results of at most this size.
+    fn reserved_up_to(&self, bytes_max: usize) -> usize {
+        self.reservations.iter().map(|it| it.bytes).filter(|bytes| *bytes <= bytes_max).sum()
+    }
+}
+
 impl Shard {
     /// Whether a request may make its result now. If not, it is parked.
     #[inline]
@@ -63,9 +71,10 @@ impl Shard {
         let items_bytes =
             if returns_items { (args.len() - 1) * self.item_bytes(session.db()) } else { 0 };
         let bytes = items_bytes.max(self.env.budget.mean_reply_bytes());
+        let is_plain = has_one_key && !makes_calls(spec);
         if bytes < LARGE_RESULT_BYTES {
             return true;
-        } else if !self.has_memory_for_result(bytes, Some(session), wire) {
+        } else if !self.has_memory_for_result((bytes, is_plain), Some(session), wire) {
             self.park(session, Reason::ResultMemory(bytes.try_into().unwrap_or(u32::MAX)));
             return false;
         }
@@ -97,7 +106,9 @@ impl Shard {
     pub(crate) fn resume_results(&mut self, wire: &impl Wire) {
         let expected = |it| if let Reason::ResultMemory(bytes) = it { Some(bytes) } else { None };
         let oldest = self.env.mail.waiting.reasons().find_map(expected);
-        if oldest.is_some_and(|bytes| self.has_memory_for_result(bytes as usize, None, wire)) {
+        if oldest
+            .is_some_and(|bytes| self.has_memory_for_result((bytes as usize, false), None, wire))
+        {
             let mut left = 0..RESULTS_RESUMED_MAX;
             self.worker.resume(&mut self.env, |it| expected(it).is_some() && left.next().is_some());
         }
@@ -112,7 +123,7 @@ impl Shard {
 
     fn has_memory_for_result(
         &mut self,
-        bytes: usize,
+        (bytes, has_one_key): (usize, bool),
         current: Option<&Session>,
         wire: &impl Wire,
     ) -> bool {
@@ -120,8 +131,10 @@ impl Shard {
         if self.results.reserved_bytes >= reserved_bytes_max {
             self.release_answered(current);
         }
-        self.results.reserved_bytes < reserved_bytes_max
-            && !self.env.client_budget.blames(bytes * RESULT_ERROR_FACTOR, self.client_bytes(wire))
+        let bytes_max = bytes * RESULT_ERROR_FACTOR;
+        (self.results.reserved_bytes < reserved_bytes_max
+            || has_one_key && self.results.reserved_up_to(bytes_max) < reserved_bytes_max)
+            && !self.env.client_budget.blames(bytes_max, self.client_bytes(wire))
     }
 
     /// The `current` connection, whose request is being admitted, is not in the worker's table.

@@ -156,3 +156,18 @@ fn script_with_many_calls_lets_other_clients_run_and_stays_atomic() {
     assert!(!fixture.has_reply(0) && !fixture.has_reply(1));
     assert_eq!(fixture.wait(1), "$4\r\n1400\r\n");
 }
+
+#[test]
+fn a_get_does_not_wait_for_the_memory_that_a_long_mget_has_reserved() {
+    let mut fixture = Fixture::new();
+    fixture.harness.shard().env.set_client_memory_max(16 << 20);
+    fixture.ask(0, "SETRANGE k 100 v");
+    let mget = format!("MGET{}", " k".repeat(30_000));
+    // After this reply, the shard expects a large one to every read.
+    fixture.ask(0, &mget);
+    fixture.begin(&mget);
+    assert!(fixture.harness.shard().results.are_large);
+    assert_eq!(fixture.ask(1, "GET other"), "$-1\r\n");
+    assert!(!fixture.has_reply(0), "the MGET has ended first");
+    assert!(fixture.wait(0).starts_with("*30000\r\n"));
+}
