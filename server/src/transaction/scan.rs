@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use velodrome_acl::permission::Context;
 use velodrome_commands::{EachKey, Failure, SCAN_UNITS};
-use velodrome_engine::Cursor;
+use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{Command, Scan};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
 use velodrome_ring::colocation::Slots;
@@ -186,9 +186,13 @@ impl Page {
         let cursor = part.next().and_then(|cursor| cursor.text().parse::<u64>().ok()).unwrap_or(0);
         let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
         let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
-        for key in part.next().unwrap_or(Encoded(b"")).elements() {
+        let keys = part.next().unwrap_or(Encoded(b"")).elements();
+        if run.end == SLOT_COUNT || next < end {
+            self.keys.extend_from_slice(keys.rest);
+            self.count += keys.count;
+        } else {
             // A shard with other routes may end its run at a later slot.
-            if Cursor::at(slots.of(key.bulk()).into()) < next {
+            for key in keys.filter(|key| usize::from(slots.of(key.bulk())) < run.end) {
                 self.keys.extend_from_slice(key.0);
                 self.count += 1;
             }
