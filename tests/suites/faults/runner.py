@@ -9,6 +9,7 @@ import collections
 import json
 import pathlib
 import random
+import subprocess
 import sys
 import time
 
@@ -38,6 +39,9 @@ class Runner:
             self.options["previous_binary"] = release_binary(PREVIOUS)
         if self.scenario.has_clock_skew:
             self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
+        if self.scenario.has_slow_disks or self.scenario.has_clock_skew:
+            is_dynamic = b"INTERP" in subprocess.check_output(["readelf", "--program-headers", binary])
+            assert is_dynamic, f"{name} injects its fault with LD_PRELOAD: pass a dynamically linked binary"
         if self.scenario.has_slow_disks:
             self.options["prefixes"] = {node: slow_disk_prefix(directory, node) for node in range(3)}
         if zones := self.scenario.zones:
