@@ -1,7 +1,7 @@
 //! The HELP reply of a container command, generated from the command table so that it cannot go out
 //! of date.
 
-use super::spec::{Arg, Spec};
+use super::{Arg, Spec};
 use crate::resp::Encoder;
 
 /// Encodes the reply to `<container> HELP`: a syntax line and a summary for each subcommand.
@@ -10,7 +10,7 @@ pub fn encode(out: &mut Encoder<'_>, container: &Spec) {
     let name = container.name.to_ascii_uppercase();
     out.simple(&format!("{name} <subcommand> [argument ...]. Subcommands are:"));
     for spec in container.subcommands {
-        let args: String = spec.args.iter().map(|arg| format!(" {}", syntax(arg))).collect();
+        let args: String = spec.args().iter().map(|arg| format!(" {}", syntax(arg))).collect();
         out.simple(&format!("{}{args}", spec.name.to_ascii_uppercase()));
         out.simple(&format!("    {}.", spec.summary));
     }
@@ -20,7 +20,7 @@ pub fn encode(out: &mut Encoder<'_>, container: &Spec) {
 #[must_use]
 pub fn usage(spec: &Spec) -> String {
     let name = spec.full_name.replace('|', " ").to_ascii_uppercase();
-    spec.args.iter().fold(name, |usage, arg| usage + " " + &syntax(arg))
+    spec.args().iter().fold(name, |usage, arg| usage + " " + &syntax(arg))
 }
 
 /// The syntax of one argument: `[EX seconds|PX milliseconds]`, `key [key ...]`.
@@ -56,7 +56,7 @@ mod tests {
         ];
         for (name, want) in cases {
             let spec = find_full(name.as_bytes()).expect(name);
-            let args: Vec<_> = spec.args.iter().map(syntax).collect();
+            let args: Vec<_> = spec.args().iter().map(syntax).collect();
             assert_eq!(args.join(" "), want, "{name}");
         }
     }

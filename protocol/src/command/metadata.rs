@@ -3,9 +3,9 @@
 
 use std::sync::OnceLock;
 
-use super::spec::{Arg, FindKeys, KeySpec, Spec};
+use super::spec::{FindKeys, KeySpec, Spec};
 use super::{
-    COMMANDS, CommandCommand, CommandError, CommandFilter, find, find_full, help, keys_of,
+    Arg, COMMANDS, CommandCommand, CommandError, CommandFilter, find, find_full, help, keys_of,
 };
 use crate::glob;
 use crate::resp::{Args, Encoder, Proto};
@@ -71,20 +71,27 @@ pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), 
     Ok(())
 }
 
+/// A reply in RESP2 and in RESP3.
+type Replies = [OnceLock<Vec<u8>>; 2];
+
+/// Keeps a reply about all commands, for which clients ask when they connect.
+fn encode_once(out: &mut Encoder<'_>, replies: &Replies, encode: fn(&mut Encoder<'_>)) {
+    let (at, proto) = if out.is_resp3() { (1, Proto::Resp3) } else { (0, Proto::Resp2) };
+    out.encoded(replies[at].get_or_init(|| {
+        let mut reply = Vec::new();
+        encode(&mut Encoder::new(&mut reply, proto));
+        reply
+    }));
+}
+
 /// Encodes the reply to COMMAND INFO. No names means all commands.
 fn encode_infos(out: &mut Encoder<'_>, names: Option<Args<'_>>) {
     let Some(names) = names.filter(|names| !names.is_empty()) else {
-        // Clients ask for all when they connect.
-        static REPLIES: [OnceLock<Vec<u8>>; 2] = [const { OnceLock::new() }; 2];
-        let is_resp3 = out.is_resp3();
-        return out.encoded(REPLIES[usize::from(is_resp3)].get_or_init(|| {
-            let mut reply = Vec::new();
-            let out =
-                &mut Encoder::new(&mut reply, if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
+        static REPLIES: Replies = [const { OnceLock::new() }; 2];
+        return encode_once(out, &REPLIES, |out| {
             out.array(COMMANDS.len());
             COMMANDS.iter().for_each(|spec| encode_info(out, spec));
-            reply
-        }));
+        });
     };
     out.array(names.len());
     for name in names.iter() {
@@ -214,9 +221,11 @@ fn encode_typed(out: &mut Encoder<'_>, kind: &str, numbers: &[(&str, i64)]) {
 /// Encodes the reply to COMMAND DOCS. No names means all commands.
 fn encode_all_docs(out: &mut Encoder<'_>, names: Args<'_>) {
     if names.is_empty() {
-        out.map(COMMANDS.len());
-        COMMANDS.iter().for_each(|spec| encode_docs(out, spec));
-        return;
+        static REPLIES: Replies = [const { OnceLock::new() }; 2];
+        return encode_once(out, &REPLIES, |out| {
+            out.map(COMMANDS.len());
+            COMMANDS.iter().for_each(|spec| encode_docs(out, spec));
+        });
     }
     let known = names.iter().filter_map(find_full);
     out.map(known.clone().count());
@@ -225,7 +234,8 @@ fn encode_all_docs(out: &mut Encoder<'_>, names: Args<'_>) {
 
 /// Encodes a command's name and `COMMAND DOCS` map, including its subcommands.
 pub fn encode_docs(out: &mut Encoder<'_>, spec: &Spec) {
-    let with_args = usize::from(!spec.args.is_empty());
+    let args = spec.args();
+    let with_args = usize::from(!args.is_empty());
     let with_subcommands = usize::from(!spec.subcommands.is_empty());
     let with_deprecation = 3 * usize::from(spec.deprecated.is_some());
     out.bulk_str(spec.full_name);
@@ -241,7 +251,7 @@ pub fn encode_docs(out: &mut Encoder<'_>, spec: &Spec) {
         encode_field(out, "replaced_by", instead);
     }
     if with_args == 1 {
-        encode_args(out, spec.args);
+        encode_args(out, &args);
     }
     if with_subcommands == 1 {
         out.bulk_str("subcommands");
@@ -296,7 +306,7 @@ fn encode_arg(out: &mut Encoder<'_>, arg: &Arg) {
         encode_set(out, flags);
     }
     if !arg.args.is_empty() {
-        encode_args(out, arg.args);
+        encode_args(out, &arg.args);
     }
 }
 

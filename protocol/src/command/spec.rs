@@ -5,7 +5,7 @@ use crate::resp::Args;
 use super::flags::{
     ADMIN, BLOCKING, FAST, Flags, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, WRITE,
 };
-use super::{Command, CommandError, Decoded, name};
+use super::{Arg, Command, CommandError, Decoded, name, syntax};
 
 /// Decodes a request whose name and arity have been checked.
 pub(super) type Decode = for<'a> fn(Args<'a>) -> Decoded<'a>;
@@ -42,8 +42,8 @@ pub struct Spec {
     pub summary: &'static str,
     /// The time complexity.
     pub complexity: &'static str,
-    /// The documented arguments.
-    pub args: &'static [Arg],
+    /// The documented arguments, in the notation of `syntax.rs`.
+    syntax: &'static str,
     /// The subcommands of a container command.
     pub subcommands: &'static [Spec],
     /// See [`name::identifying_len`].
@@ -73,7 +73,7 @@ impl Spec {
             group: "",
             summary: "",
             complexity: "O(1)",
-            args: &[],
+            syntax: "",
             subcommands: &[],
             identifying_len: name::identifying_len(full_name),
             decode,
@@ -143,8 +143,8 @@ impl Spec {
         self
     }
 
-    pub(super) const fn args(mut self, args: &'static [Arg]) -> Self {
-        self.args = args;
+    pub(super) const fn syntax(mut self, syntax: &'static str) -> Self {
+        self.syntax = syntax;
         self
     }
 
@@ -180,6 +180,12 @@ impl Spec {
     pub const fn accepts_arity(&self, len: usize) -> bool {
         let (len, arity) = (len as i64, self.arity as i64);
         len == arity || (arity < 0 && len >= -arity)
+    }
+
+    /// The documented arguments.
+    #[must_use]
+    pub fn args(&self) -> Vec<Arg> {
+        syntax::parse(self.syntax, self.keys)
     }
 
     /// Whether it reads or changes data.
@@ -338,119 +344,5 @@ impl KeySpec {
 
     pub(super) const fn counted(begin: usize, step: usize, flags: &'static [&'static str]) -> Self {
         Self { flags, begin, find: FindKeys::Counted { step } }
-    }
-}
-
-/// An argument, as described by COMMAND DOCS.
-#[derive(Clone, Copy, Debug)]
-pub struct Arg {
-    /// The name. Empty for a pure token, which is named after the token.
-    pub name: &'static str,
-    /// The type name in COMMAND DOCS.
-    pub kind: &'static str,
-    /// The keyword that precedes it.
-    pub token: Option<&'static str>,
-    /// May be omitted.
-    pub optional: bool,
-    /// May be repeated.
-    pub multiple: bool,
-    /// The keyword is repeated with each occurrence.
-    pub multiple_token: bool,
-    /// For a key, the index of its key specification.
-    pub key_spec: usize,
-    /// The version that introduced it.
-    pub since: Option<&'static str>,
-    /// The nested arguments of a `oneof` or `block`.
-    pub args: &'static [Arg],
-}
-
-/// Drops the trailing STORE argument, for the read-only variant of a command.
-pub(super) const fn all_but_last(args: &'static [Arg]) -> &'static [Arg] {
-    let [rest @ .., _] = args else { return args };
-    rest
-}
-
-/// The argument most commands start with.
-pub(super) const KEY: Arg = Arg::key("key", 0);
-
-impl Arg {
-    const fn of(name: &'static str, kind: &'static str, args: &'static [Self]) -> Self {
-        Self {
-            name,
-            kind,
-            token: None,
-            optional: false,
-            multiple: false,
-            multiple_token: false,
-            key_spec: 0,
-            since: None,
-            args,
-        }
-    }
-
-    /// A key, described by the key specification at index `spec`.
-    pub(super) const fn key(name: &'static str, spec: usize) -> Self {
-        let mut key = Self::of(name, "key", &[]);
-        key.key_spec = spec;
-        key
-    }
-
-    pub(super) const fn string(name: &'static str) -> Self {
-        Self::of(name, "string", &[])
-    }
-
-    pub(super) const fn integer(name: &'static str) -> Self {
-        Self::of(name, "integer", &[])
-    }
-
-    pub(super) const fn double(name: &'static str) -> Self {
-        Self::of(name, "double", &[])
-    }
-
-    pub(super) const fn pattern(name: &'static str) -> Self {
-        Self::of(name, "pattern", &[])
-    }
-
-    pub(super) const fn unix_time(name: &'static str) -> Self {
-        Self::of(name, "unix-time", &[])
-    }
-
-    /// A keyword without a value.
-    pub(super) const fn pure_token(token: &'static str) -> Self {
-        Self::of("", "pure-token", &[]).after(token)
-    }
-
-    pub(super) const fn one_of(name: &'static str, args: &'static [Self]) -> Self {
-        Self::of(name, "oneof", args)
-    }
-
-    pub(super) const fn block(name: &'static str, args: &'static [Self]) -> Self {
-        Self::of(name, "block", args)
-    }
-
-    /// Sets the keyword that precedes this argument, such as `COUNT`.
-    pub(super) const fn after(mut self, token: &'static str) -> Self {
-        self.token = Some(token);
-        self
-    }
-
-    pub(super) const fn optional(mut self) -> Self {
-        self.optional = true;
-        self
-    }
-
-    pub(super) const fn multiple(mut self) -> Self {
-        self.multiple = true;
-        self
-    }
-
-    pub(super) const fn multiple_token(mut self) -> Self {
-        self.multiple_token = true;
-        self
-    }
-
-    pub(super) const fn since(mut self, version: &'static str) -> Self {
-        self.since = Some(version);
-        self
     }
 }

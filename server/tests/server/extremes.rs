@@ -296,7 +296,7 @@ impl<'a> Generator<'a> {
 
     fn request(mut self) -> Argv {
         let mut argv: Argv = self.spec.full_name.split('|').map(Vec::from).collect();
-        self.spec.args.iter().for_each(|arg| self.add(arg, &mut argv));
+        self.spec.args().iter().for_each(|arg| self.add(arg, &mut argv));
         argv
     }
 
@@ -326,7 +326,7 @@ impl<'a> Generator<'a> {
         match arg.kind {
             "pure-token" => {}
             "block" => arg.args.iter().for_each(|arg| self.add(arg, &mut argv)),
-            "oneof" => self.add_one_of(arg.args, &mut argv),
+            "oneof" => self.add_one_of(&arg.args, &mut argv),
             _ => argv.push(self.value(arg).into_bytes()),
         }
         argv

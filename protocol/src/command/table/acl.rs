@@ -1,7 +1,7 @@
 //! ACL commands: users and their permissions.
 
 use crate::command::flags::{ADMIN, ANYTIME, Flags, LOADING, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
@@ -50,19 +50,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("6.0.0", "Creates a user or modifies its ACL rules")
     .complexity("O(N) with N the number of rules")
-    .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()]),
+    .syntax("username [rule...]"),
     Spec::new("acl|deluser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DelUser { names: args.slice(2) }))
     })
     .doc("6.0.0", "Deletes users and closes their connections")
     .complexity("O(N) with N the number of connections")
-    .args(&[Arg::string("username").multiple()]),
+    .syntax("username..."),
     Spec::new("acl|getuser", 3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::GetUser { name: args.get(2) }))
     })
     .doc("6.0.0", "Returns the ACL rules of a user")
     .complexity("O(N) with N the number of rules")
-    .args(&[Arg::string("username")]),
+    .syntax("username"),
     Spec::new("acl|list", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::List)))
         .doc("6.0.0", "Lists all users and their rules in ACL file format")
         .complexity("O(N) with N the number of users"),
@@ -74,25 +74,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("acl|cat", -2, ANYTIME, cat)
         .doc("6.0.0", "Lists the ACL categories, or the commands in one category")
         .complexity("O(N) with N the number of commands")
-        .args(&[Arg::string("category").optional()]),
+        .syntax("[category]"),
     Spec::new("acl|dryrun", -4, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DryRun { name: args.get(2), request: args.slice(3) }))
     })
     .doc("7.0.0", "Checks whether a user may run a command, without executing it")
-    .args(&[
-        Arg::string("username"),
-        Arg::string("command"),
-        Arg::string("arg").optional().multiple(),
-    ]),
+    .syntax("username command [arg...]"),
     Spec::new("acl|genpass", -2, ANYTIME, genpass)
         .doc("6.0.0", "Generates a secure random password")
-        .args(&[Arg::integer("bits").optional()]),
+        .syntax("[bits:int]"),
     Spec::new("acl|log", -2, ADMIN_FLAGS, log)
         .doc("6.0.0", "Lists or clears recent ACL denials and authentication failures")
         .complexity("O(N) with N the number of entries")
-        .args(&[
-            Arg::one_of("operation", &[Arg::integer("count"), Arg::pure_token("RESET")]).optional()
-        ]),
+        .syntax("[operation: count:int | RESET]"),
     Spec::new("acl|load", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Load)))
         .doc("6.0.0", "Reloads the users from the ACL file")
         .complexity("O(N) with N the number of users"),
@@ -103,7 +97,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Acl(AclCommand::Act { name: args.get(2) }))
     })
     .doc("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
-    .args(&[Arg::string("username")]),
+    .syntax("username"),
     Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "acl" }))
         .doc("6.0.0", "Lists the subcommands with their syntax"),
 ];

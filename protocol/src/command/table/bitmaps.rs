@@ -1,7 +1,7 @@
 //! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{choice, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_i64};
@@ -204,134 +204,54 @@ fn bit_offset(token: &[u8]) -> Result<u64, CommandError> {
     offset_of(token, 1)
 }
 
-const UNIT: Arg =
-    Arg::one_of("index_unit", &[Arg::pure_token("BYTE"), Arg::pure_token("BIT")]).optional();
-
-const ENCODING: Arg = Arg::string("encoding");
-const OFFSET: Arg = Arg::integer("offset");
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("getbit", 3, READONLY.and(FAST), |args| {
         Ok(Command::GetBit { key: args.get(1), offset: bit_offset(args.get(2))? })
     })
     .doc("2.2.0", "Returns the bit at an offset in a string")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, Arg::integer("offset")]),
+    .syntax("key offset:int"),
     Spec::new("setbit", 4, WRITE.and(DENYOOM), setbit)
         .doc("2.2.0", "Sets or clears the bit at an offset and returns its old value")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, Arg::integer("offset"), Arg::integer("value")]),
+        .syntax("key offset:int value:int"),
     Spec::new("bitcount", -2, READONLY, bitcount)
         .doc("2.6.0", "Counts the set bits in a string or a range of it")
         .complexity("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[
-            KEY,
-            Arg::block(
-                "range",
-                &[
-                    Arg::integer("start"),
-                    Arg::block("end-unit", &[Arg::integer("end"), UNIT.since("7.0.0")]).optional(),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax("key [range: start:int [end-unit: end:int [index_unit: BYTE | BIT]@7.0.0]]"),
     Spec::new("bitpos", -3, READONLY, bitpos)
         .doc("2.8.7", "Returns the position of the first set or clear bit in a string")
         .complexity("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[
-            KEY,
-            Arg::integer("bit"),
-            Arg::block(
-                "index",
-                &[
-                    Arg::integer("start"),
-                    Arg::block("end_index", &[Arg::integer("end"), UNIT.since("7.0.0")]).optional(),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax(
+            "key bit:int [index: start:int [end_index: end:int [index_unit: BYTE | BIT]@7.0.0]]",
+        ),
     Spec::new("bitop", -4, WRITE.and(DENYOOM), bitop)
         .doc("2.6.0", "Stores the result of a bitwise operation on strings")
         .complexity("O(N) with N the bytes of all strings")
         .keys(&[KeySpec::one(2, &["OW", "update"]), KeySpec::to_end(3, 1, &["RO", "access"])])
-        .args(&[
-            Arg::one_of(
-                "operation",
-                &[
-                    Arg::pure_token("AND"),
-                    Arg::pure_token("OR"),
-                    Arg::pure_token("XOR"),
-                    Arg::pure_token("NOT"),
-                    Arg::pure_token("DIFF").since("8.2.0"),
-                    Arg::pure_token("DIFF1").since("8.2.0"),
-                    Arg::pure_token("ANDOR").since("8.2.0"),
-                    Arg::pure_token("ONE").since("8.2.0"),
-                ],
-            ),
-            Arg::key("destkey", 0),
-            Arg::key("key", 1).multiple(),
-        ]),
+        .syntax(
+            "(operation: AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | \
+             ONE@8.2.0) destkey:key key...",
+        ),
     Spec::new("bitfield", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::BitField { key: args.get(1), fields: BitFields::read(args.slice(2))? })
     })
     .doc("3.2.0", "Gets, sets and increments integer bit fields in a string")
     .complexity("O(1) for each operation")
     .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
-    .args(&[
-        KEY,
-        Arg::one_of(
-            "operation",
-            &[
-                Arg::block("encoding_offset", &[ENCODING, OFFSET]).after("GET"),
-                Arg::block(
-                    "write",
-                    &[
-                        Arg::one_of(
-                            "wrap_sat_fail",
-                            &[
-                                Arg::pure_token("WRAP"),
-                                Arg::pure_token("SAT"),
-                                Arg::pure_token("FAIL"),
-                            ],
-                        )
-                        .after("OVERFLOW")
-                        .optional(),
-                        Arg::one_of(
-                            "write_operation",
-                            &[
-                                Arg::block(
-                                    "encoding_offset_value",
-                                    &[ENCODING, OFFSET, Arg::integer("value")],
-                                )
-                                .after("SET"),
-                                Arg::block(
-                                    "encoding_offset_increment",
-                                    &[ENCODING, OFFSET, Arg::integer("increment")],
-                                )
-                                .after("INCRBY"),
-                            ],
-                        ),
-                    ],
-                ),
-            ],
-        )
-        .optional()
-        .multiple(),
-    ]),
+    .syntax(
+        "key [operation: GET (encoding_offset: encoding offset:int) | \
+         (write: [OVERFLOW (wrap_sat_fail: WRAP | SAT | FAIL)] \
+         (write_operation: SET (encoding_offset_value: encoding offset:int value:int) | \
+         INCRBY (encoding_offset_increment: encoding offset:int increment:int)))]...",
+    ),
     Spec::new("bitfield_ro", -2, READONLY.and(FAST), bitfield_ro)
         .doc("6.0.0", "Returns integer bit fields of a string; read-only BITFIELD")
         .complexity("O(1) for each operation")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[
-            KEY,
-            Arg::block("encoding_offset", &[ENCODING, OFFSET])
-                .after("GET")
-                .optional()
-                .multiple()
-                .multiple_token(),
-        ]),
+        .syntax("key [GET (encoding_offset: encoding offset:int)]..."),
 ];
 
 fn setbit(args: Args<'_>) -> Decoded<'_> {

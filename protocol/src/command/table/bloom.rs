@@ -2,7 +2,7 @@
 
 use super::packed::packed;
 use crate::command::flags::{DENYOOM, FAST, Flags, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 
 const TAG: u8 = 8;
 
@@ -10,83 +10,61 @@ const ADDS: Flags = WRITE.and(DENYOOM);
 const CHANGED: &[KeySpec] = &[KeySpec::one(1, &["RW", "access", "update"])];
 const READ: &[KeySpec] = &[KeySpec::one(1, &["RO", "access"])];
 
-const ITEM: Arg = Arg::string("item");
-const EXPANSION: Arg = Arg::integer("expansion").after("EXPANSION").optional();
-const NONSCALING: Arg = Arg::pure_token("NONSCALING").optional();
 const PER_ITEM: &str = "O(k) for each item, with k the number of hash functions of all layers";
 
 pub(super) const SPECS: &[Spec] = &[
     packed!(TAG, "bf.reserve", -4, ADDS)
         .doc("8.0.0", "Creates an empty Bloom filter")
         .keys(CHANGED)
-        .args(&[KEY, Arg::double("error_rate"), Arg::integer("capacity"), EXPANSION, NONSCALING]),
+        .syntax("key error_rate:double capacity:int [EXPANSION expansion:int] [NONSCALING]"),
     packed!(TAG, "bf.add", 3, ADDS)
         .doc("8.0.0", "Adds an item to a Bloom filter, which is created if necessary")
         .complexity(PER_ITEM)
         .keys(CHANGED)
-        .args(&[KEY, ITEM]),
+        .syntax("key item"),
     packed!(TAG, "bf.madd", -3, ADDS)
         .doc("8.0.0", "Adds items to a Bloom filter, which is created if necessary")
         .complexity(PER_ITEM)
         .keys(CHANGED)
-        .args(&[KEY, ITEM.multiple()]),
+        .syntax("key item..."),
     packed!(TAG, "bf.insert", -4, ADDS)
         .doc("8.0.0", "Adds items to a Bloom filter, with options for creating it")
         .complexity(PER_ITEM)
         .keys(CHANGED)
-        .args(&[
-            KEY,
-            Arg::integer("capacity").after("CAPACITY").optional(),
-            Arg::double("error").after("ERROR").optional(),
-            EXPANSION,
-            Arg::pure_token("NOCREATE").optional(),
-            NONSCALING,
-            Arg::pure_token("ITEMS"),
-            ITEM.multiple(),
-        ]),
+        .syntax(
+            "key [CAPACITY capacity:int] [ERROR error:double] [EXPANSION expansion:int] [NOCREATE] \
+             [NONSCALING] (ITEMS) item...",
+        ),
     packed!(TAG, "bf.exists", 3, READONLY.and(FAST))
         .doc("8.0.0", "Returns whether a Bloom filter may contain an item")
         .complexity(PER_ITEM)
         .keys(READ)
-        .args(&[KEY, ITEM]),
+        .syntax("key item"),
     packed!(TAG, "bf.mexists", -3, READONLY.and(FAST))
         .doc("8.0.0", "Returns for each item whether a Bloom filter may contain it")
         .complexity(PER_ITEM)
         .keys(READ)
-        .args(&[KEY, ITEM.multiple()]),
+        .syntax("key item..."),
     packed!(TAG, "bf.card", 2, READONLY.and(FAST))
         .doc("8.0.0", "Returns the number of items that were added to a Bloom filter")
         .keys(READ)
-        .args(&[KEY]),
+        .syntax("key"),
     packed!(TAG, "bf.debug", 2, READONLY.and(FAST))
         .doc("8.0.0", "Describes each layer of a Bloom filter")
         .keys(READ)
-        .args(&[KEY]),
+        .syntax("key"),
     packed!(TAG, "bf.info", -2, READONLY.and(FAST))
         .doc("8.0.0", "Returns the capacity, size and other properties of a Bloom filter")
         .keys(READ)
-        .args(&[
-            KEY,
-            Arg::one_of(
-                "property",
-                &[
-                    Arg::pure_token("CAPACITY"),
-                    Arg::pure_token("SIZE"),
-                    Arg::pure_token("FILTERS"),
-                    Arg::pure_token("ITEMS"),
-                    Arg::pure_token("EXPANSION"),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax("key [property: CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]"),
     packed!(TAG, "bf.scandump", 3, READONLY.and(FAST))
         .doc("8.0.0", "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK")
         .complexity("O(N) with N the length of the chunk")
         .keys(READ)
-        .args(&[KEY, Arg::integer("iterator")]),
+        .syntax("key iterator:int"),
     packed!(TAG, "bf.loadchunk", 4, ADDS)
         .doc("8.0.0", "Restores a chunk of a Bloom filter that BF.SCANDUMP has returned")
         .complexity("O(N) with N the length of the chunk")
         .keys(CHANGED)
-        .args(&[KEY, Arg::integer("iterator"), Arg::string("data")]),
+        .syntax("key iterator:int data"),
 ];

@@ -1,12 +1,12 @@
 //! CLIENT.
 
 use crate::command::flags::{ADMIN, ANYTIME, LOADING, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
-use super::client_filter::{ClientFilter, ClientProperty, FILTERS, INVALID_ID};
+use super::client_filter::{ClientFilter, ClientProperty, INVALID_ID};
 use super::connection::client_name;
 
 /// What a client wants to be told when its node is about to stop.
@@ -129,6 +129,22 @@ pub enum ReplyMode {
     Skip,
 }
 
+/// The syntax of the filters of CLIENT LIST and CLIENT KILL.
+macro_rules! filters {
+    () => {
+        "[ID client-id:int...] \
+         [TYPE (client-type: NORMAL | MASTER | SLAVE | REPLICA | PUBSUB)] [USER user] \
+         [ADDR addr] [LADDR laddr] [NAME name]@9.0.0 [FLAGS flags]@9.0.0 \
+         [LIB-NAME lib-name]@9.0.0 [LIB-VER lib-ver]@9.0.0 [DB db:int]@9.0.0 [CAPA capa]@9.0.0 \
+         [IP ip]@9.0.0 [SKIPME yes/no] [MAXAGE maxage:int]@7.4.0 [IDLE idle:int]@9.0.0 \
+         [NOT-ID not-client-id:int...]@9.0.0 [NOT-TYPE not-client-type]@9.0.0 \
+         [NOT-USER not-user]@9.0.0 [NOT-ADDR not-addr]@9.0.0 [NOT-LADDR not-laddr]@9.0.0 \
+         [NOT-NAME not-name]@9.0.0 [NOT-FLAGS not-flags]@9.0.0 \
+         [NOT-LIB-NAME not-lib-name]@9.0.0 [NOT-LIB-VER not-lib-ver]@9.0.0 \
+         [NOT-DB not-db:int]@9.0.0 [NOT-CAPA not-capa]@9.0.0 [NOT-IP not-ip]@9.0.0"
+    };
+}
+
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|id", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Id)))
         .doc("5.0.0", "Returns the ID of the current connection"),
@@ -141,56 +157,39 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::SetName { name: client_name(args.get(2))? }))
     })
     .doc("2.6.9", "Sets the name of the current connection")
-    .args(&[Arg::string("connection-name")]),
+    .syntax("connection-name"),
     Spec::new("client|setinfo", 4, ANYTIME, setinfo)
         .doc("7.2.0", "Records the name or version of the client library")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .args(&[Arg::one_of(
-            "attr",
-            &[Arg::string("libname").after("LIB-NAME"), Arg::string("libver").after("LIB-VER")],
-        )]),
+        .syntax("(attr: LIB-NAME libname | LIB-VER libver)"),
     Spec::new("client|capa", -3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Capabilities {
             redirect: args.slice(2).iter().any(|it| is(it, "REDIRECT")),
         }))
     })
     .doc("8.0.0", "Records the capabilities of the client library")
-    .args(&[Arg::string("capability").multiple()]),
+    .syntax("capability..."),
     Spec::new("client|maint_notifications", -3, ANYTIME, maintenance_notices)
         .doc("8.0.0", "Asks for a MOVING message before the node stops")
-        .args(&[
-            Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")]),
-            Arg::string("type").after("MOVING-ENDPOINT-TYPE").optional(),
-        ]),
+        .syntax("(enabled: ON | OFF) [MOVING-ENDPOINT-TYPE type]"),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
         .doc("2.4.0", "Lists the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
         .tips(&["nondeterministic_output"])
-        .args(FILTERS),
+        .syntax(filters!()),
     Spec::new("client|kill", -3, ANYTIME.and(ADMIN), kill)
         .doc("2.4.0", "Closes the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
-        .args(&[Arg::one_of(
-            "filter",
-            &[Arg::string("ip:port"), Arg::one_of("new-format", FILTERS).multiple()],
-        )]),
+        .syntax(concat!("(filter: ip:port | (new-format: ", filters!(), "))")),
     Spec::new("client|reply", 3, ANYTIME, |args| {
         let modes = [("ON", ReplyMode::On), ("OFF", ReplyMode::Off), ("SKIP", ReplyMode::Skip)];
         Ok(Command::Client(ClientCommand::Reply { mode: choice(args.get(2), &modes)? }))
     })
     .doc("3.2.0", "Enables or suppresses replies on the current connection")
-    .args(&[Arg::one_of(
-        "on_off_skip",
-        &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("SKIP")],
-    )]),
+    .syntax("(on_off_skip: ON | OFF | SKIP)"),
     Spec::new("client|pause", -3, ANYTIME.and(ADMIN), pause)
         .doc("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
-        .args(&[
-            Arg::integer("timeout"),
-            Arg::one_of("mode", &[Arg::pure_token("WRITE"), Arg::pure_token("ALL")])
-                .optional()
-                .since("6.2.0"),
-        ]),
+        .syntax("timeout:int [mode: WRITE | ALL]@6.2.0"),
     Spec::new("client|unpause", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Client(ClientCommand::Unpause))
     })
@@ -200,25 +199,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::NoEvict { on: on_off(args.get(2))? }))
     })
     .doc("7.0.0", "Exempts the current connection from client eviction")
-    .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
+    .syntax("(enabled: ON | OFF)"),
     Spec::new("client|no-touch", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::NoTouch { on: on_off(args.get(2))? }))
     })
     .doc("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
-    .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
+    .syntax("(enabled: ON | OFF)"),
     Spec::new("client|consistency", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Consistency { level: args.get(2) }))
     })
     .doc("7.2.0", "Sets the consistency level of the connection's reads and writes")
-    .args(&[Arg::one_of(
-        "level",
-        &[
-            Arg::pure_token("ONE"),
-            Arg::pure_token("QUORUM"),
-            Arg::pure_token("ALL"),
-            Arg::pure_token("DEFAULT"),
-        ],
-    )]),
+    .syntax("(level: ONE | QUORUM | ALL | DEFAULT)"),
     Spec::new("client|cost", 3, ANYTIME, |args| {
         Ok(Command::Client(match args.get(2) {
             token if is(token, "GET") => ClientCommand::CostGet,
@@ -226,31 +217,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         }))
     })
     .doc("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
-    .args(&[Arg::one_of(
-        "action",
-        &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("GET")],
-    )]),
+    .syntax("(action: ON | OFF | GET)"),
     Spec::new("client|unblock", -3, ANYTIME.and(ADMIN), unblock)
         .doc("5.0.0", "Unblocks a client that is waiting in a blocking command")
-        .args(&[
-            Arg::integer("client-id"),
-            Arg::one_of("timeout_error", &[Arg::pure_token("TIMEOUT"), Arg::pure_token("ERROR")])
-                .optional(),
-        ]),
+        .syntax("client-id:int [timeout_error: TIMEOUT | ERROR]"),
     Spec::new("client|throttle", 4, ANYTIME.and(ADMIN), throttle)
         .doc("7.2.4", "Limits a connection's commands per second; 0 removes the limit")
-        .args(&[Arg::integer("client-id"), Arg::integer("commands-per-second")]),
+        .syntax("client-id:int commands-per-second:int"),
     Spec::new("client|tracking", -3, ANYTIME, tracking)
         .doc("6.0.0", "Enables or disables invalidation messages for client-side caching")
-        .args(&[
-            Arg::one_of("status", &[Arg::pure_token("ON"), Arg::pure_token("OFF")]),
-            Arg::integer("client-id").after("REDIRECT").optional(),
-            Arg::string("prefix").after("PREFIX").optional().multiple().multiple_token(),
-            Arg::pure_token("BCAST").optional(),
-            Arg::pure_token("OPTIN").optional(),
-            Arg::pure_token("OPTOUT").optional(),
-            Arg::pure_token("NOLOOP").optional(),
-        ]),
+        .syntax(
+            "(status: ON | OFF) [REDIRECT client-id:int] [PREFIX prefix]... [BCAST] [OPTIN] \
+             [OPTOUT] [NOLOOP]",
+        ),
     Spec::new("client|trackinginfo", 2, ANYTIME, |_| {
         Ok(Command::Client(ClientCommand::TrackingInfo))
     })
@@ -260,7 +239,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::Caching { yes }))
     })
     .doc("6.0.0", "Controls whether the keys of the next command are tracked")
-    .args(&[Arg::one_of("mode", &[Arg::pure_token("YES"), Arg::pure_token("NO")])]),
+    .syntax("(mode: YES | NO)"),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
         .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations"),
     Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "client" }))

@@ -1,7 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL.
 
 use crate::command::CommandError;
-use crate::command::spec::Arg;
 use crate::command::tokens::{Tokens, choice, is};
 use crate::resp::{Args, parse_i64};
 
@@ -58,44 +57,6 @@ pub enum ClientKind {
     /// A subscriber.
     PubSub,
 }
-
-const KINDS: &[Arg] = &[
-    Arg::pure_token("NORMAL"),
-    Arg::pure_token("MASTER"),
-    Arg::pure_token("SLAVE"),
-    Arg::pure_token("REPLICA"),
-    Arg::pure_token("PUBSUB"),
-];
-
-pub(super) const FILTERS: &[Arg] = &[
-    Arg::integer("client-id").after("ID").optional().multiple(),
-    Arg::one_of("client-type", KINDS).after("TYPE").optional(),
-    Arg::string("user").after("USER").optional(),
-    Arg::string("addr").after("ADDR").optional(),
-    Arg::string("laddr").after("LADDR").optional(),
-    Arg::string("name").after("NAME").optional().since("9.0.0"),
-    Arg::string("flags").after("FLAGS").optional().since("9.0.0"),
-    Arg::string("lib-name").after("LIB-NAME").optional().since("9.0.0"),
-    Arg::string("lib-ver").after("LIB-VER").optional().since("9.0.0"),
-    Arg::integer("db").after("DB").optional().since("9.0.0"),
-    Arg::string("capa").after("CAPA").optional().since("9.0.0"),
-    Arg::string("ip").after("IP").optional().since("9.0.0"),
-    Arg::string("yes/no").after("SKIPME").optional(),
-    Arg::integer("maxage").after("MAXAGE").optional().since("7.4.0"),
-    Arg::integer("idle").after("IDLE").optional().since("9.0.0"),
-    Arg::integer("not-client-id").after("NOT-ID").optional().multiple().since("9.0.0"),
-    Arg::string("not-client-type").after("NOT-TYPE").optional().since("9.0.0"),
-    Arg::string("not-user").after("NOT-USER").optional().since("9.0.0"),
-    Arg::string("not-addr").after("NOT-ADDR").optional().since("9.0.0"),
-    Arg::string("not-laddr").after("NOT-LADDR").optional().since("9.0.0"),
-    Arg::string("not-name").after("NOT-NAME").optional().since("9.0.0"),
-    Arg::string("not-flags").after("NOT-FLAGS").optional().since("9.0.0"),
-    Arg::string("not-lib-name").after("NOT-LIB-NAME").optional().since("9.0.0"),
-    Arg::string("not-lib-ver").after("NOT-LIB-VER").optional().since("9.0.0"),
-    Arg::integer("not-db").after("NOT-DB").optional().since("9.0.0"),
-    Arg::string("not-capa").after("NOT-CAPA").optional().since("9.0.0"),
-    Arg::string("not-ip").after("NOT-IP").optional().since("9.0.0"),
-];
 
 pub(super) const INVALID_ID: CommandError =
     CommandError::Static("ERR client-id should be greater than 0");

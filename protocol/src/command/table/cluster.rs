@@ -1,7 +1,7 @@
 //! CLUSTER and related commands.
 
 use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::{integer, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -104,28 +104,28 @@ const CLUSTER: &[Spec] = &[
     })
     .doc("3.0.0", "Returns the hash slot of a key")
     .complexity("O(N) with N the key's length")
-    .args(&[Arg::string("key")]),
+    .syntax("key:string"),
     Spec::new("cluster|countkeysinslot", 3, STALE, countkeysinslot)
         .doc("3.0.0", "Returns the number of keys in a hash slot")
-        .args(&[Arg::integer("slot")]),
+        .syntax("slot:int"),
     Spec::new("cluster|getkeysinslot", 4, STALE, getkeysinslot)
         .doc("3.0.0", "Returns key names from a hash slot")
         .complexity("O(N) with N the number of keys requested")
         .tips(&["nondeterministic_output"])
-        .args(&[Arg::integer("slot"), Arg::integer("count")]),
+        .syntax("slot:int count:int"),
     Spec::new("cluster|replicas", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Replicas { node: args.get(2) }))
     })
     .doc("5.0.0", "Lists the replicas of a node")
     .tips(&["nondeterministic_output"])
-    .args(&[Arg::string("node-id")]),
+    .syntax("node-id"),
     Spec::new("cluster|slaves", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Replicas { node: args.get(2) }))
     })
     .doc("3.0.0", "Lists the replicas of a node; alias of CLUSTER REPLICAS")
     .tips(&["nondeterministic_output"])
     .deprecated("5.0.0", "`CLUSTER REPLICAS`")
-    .args(&[Arg::string("node-id")]),
+    .syntax("node-id"),
     Spec::new("cluster|links", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Links)))
         .doc("7.0.0", "Lists the links to other nodes")
         .complexity("O(N) with N the number of nodes")
@@ -148,18 +148,18 @@ const CLUSTER: &[Spec] = &[
         "Internal: the HTTP API reaches the clients, slow logs and settings of other nodes with it",
     )
     .complexity("O(N) with N the number of shards")
-    .args(&[Arg::string("node"), Arg::string("command"), Arg::string("arg").multiple()]),
+    .syntax("node command arg..."),
     Spec::new("cluster|locate", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::Locate { key: args.get(2) }))
     })
     .doc("7.2.0", "Returns a key's slot and the nodes and shards that store it, as JSON")
     .tips(&["nondeterministic_output"])
-    .args(&[Arg::string("key")]),
+    .syntax("key:string"),
     Spec::new("cluster|failover", 3, ADMIN.and(STALE).and(NO_ASYNC_LOADING), |args| {
         Ok(Command::Cluster(ClusterCommand::Failover { node: args.get(2) }))
     })
     .doc("3.0.0", "Fails over the groups that a node is primary for to other nodes")
-    .args(&[Arg::string("node")]),
+    .syntax("node"),
     Spec::new("cluster|leave", -3, ADMIN.and(STALE), |args| {
         let dry_run = match args.try_get(3) {
             None => false,
@@ -169,17 +169,17 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::Leave { node: args.get(2), dry_run }))
     })
     .doc("7.2.0", "Migrates all data off a node and removes it from the cluster")
-    .args(&[Arg::string("node"), Arg::pure_token("DRYRUN").optional()]),
+    .syntax("node [DRYRUN]"),
     Spec::new("cluster|stay", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Stay { node: args.get(2) }))
     })
     .doc("7.2.0", "Cancels a node's pending CLUSTER LEAVE")
-    .args(&[Arg::string("node")]),
+    .syntax("node"),
     Spec::new("cluster|forget", 3, ADMIN.and(STALE).and(NO_ASYNC_LOADING), |args| {
         Ok(Command::Cluster(ClusterCommand::Forget { node: args.get(2) }))
     })
     .doc("3.0.0", "Removes a failed node from the cluster")
-    .args(&[Arg::string("node")]),
+    .syntax("node"),
     Spec::new("cluster|primaries", 3, ADMIN.and(STALE), |args| {
         let together = is(args.get(2), "TOGETHER");
         if !together && !is(args.get(2), "SPREAD") {
@@ -188,12 +188,12 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::Primaries { together }))
     })
     .doc("7.4.0", "Places all primaries on one node, or spreads them over all nodes")
-    .args(&[Arg::one_of("mode", &[Arg::pure_token("TOGETHER"), Arg::pure_token("SPREAD")])]),
+    .syntax("(mode: TOGETHER | SPREAD)"),
     Spec::new("cluster|replication", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Replication { factor: integer(args.get(2))? }))
     })
     .doc("7.4.0", "Sets the number of nodes that store each key")
-    .args(&[Arg::integer("factor")]),
+    .syntax("factor:int"),
     Spec::new("cluster|settings", 2, ADMIN.and(STALE), |_| {
         Ok(Command::Cluster(ClusterCommand::Settings))
     })
@@ -204,7 +204,7 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::Unset { parameter: args.get(2) }))
     })
     .doc("7.4.0", "Removes a cluster-wide setting, so that each node's own value applies again")
-    .args(&[Arg::string("parameter")]),
+    .syntax("parameter"),
     Spec::new("cluster|join", -3, ADMIN.and(STALE), |args| {
         let is_member = match args.try_get(3) {
             None => false,
@@ -214,7 +214,7 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2), is_member }))
     })
     .doc("7.2.4", "Restarts this empty standalone node as a member of a cluster")
-    .args(&[Arg::string("nodes"), Arg::pure_token("REJOIN").optional()]),
+    .syntax("nodes [REJOIN]"),
     Spec::new("cluster|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Cluster(ClusterCommand::Help))
     })

@@ -1,7 +1,7 @@
 //! SLOWLOG, and COMMANDLOG, which adds logs of large requests and large replies.
 
 use crate::command::flags::{ADMIN, Flags, LOADING, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::choice;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
@@ -34,10 +34,6 @@ const GET_TIPS: &[&str] = &["request_policy:all_nodes", "nondeterministic_output
 const LEN_TIPS: &[&str] =
     &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"];
 const RESET_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
-const LOG: Arg = Arg::one_of(
-    "type",
-    &[Arg::pure_token("SLOW"), Arg::pure_token("LARGE-REQUEST"), Arg::pure_token("LARGE-REPLY")],
-);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::container("slowlog", "2.2.12", "Inspects the slow log", SLOWLOG),
@@ -54,7 +50,7 @@ const SLOWLOG: &[Spec] = &[
         .doc("2.2.12", "Returns the most recent slow log entries")
         .complexity("O(N) with N the number of entries")
         .tips(GET_TIPS)
-        .args(&[Arg::integer("count").optional()]),
+        .syntax("[count:int]"),
     Spec::new("slowlog|len", 2, FLAGS, |_| {
         Ok(Command::Slowlog(CommandLog::Slow, SlowlogCommand::Len))
     })
@@ -76,15 +72,15 @@ const COMMANDLOG: &[Spec] = &[
         .doc("8.1.0", "Returns the most recent entries of a command log")
         .complexity("O(N) with N the number of entries")
         .tips(GET_TIPS)
-        .args(&[Arg::integer("count"), LOG]),
+        .syntax("count:int (type: SLOW | LARGE-REQUEST | LARGE-REPLY)"),
     Spec::new("commandlog|len", 3, FLAGS, |args| on_log(args.get(2), SlowlogCommand::Len))
         .doc("8.1.0", "Returns the number of entries in a command log")
         .tips(LEN_TIPS)
-        .args(&[LOG]),
+        .syntax("(type: SLOW | LARGE-REQUEST | LARGE-REPLY)"),
     Spec::new("commandlog|reset", 3, FLAGS, |args| on_log(args.get(2), SlowlogCommand::Reset))
         .doc("8.1.0", "Clears a command log")
         .tips(RESET_TIPS)
-        .args(&[LOG]),
+        .syntax("(type: SLOW | LARGE-REQUEST | LARGE-REPLY)"),
     Spec::new("commandlog|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Help { container: "commandlog" })
     })

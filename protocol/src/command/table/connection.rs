@@ -1,7 +1,7 @@
 //! Connection commands.
 
 use crate::command::flags::{ALLOW_BUSY, ANYTIME, FAST, LOADING, NO_AUTH, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, database, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, CLIENT_NAME_LEN_MAX_BYTES, Proto, parse_i64};
@@ -23,32 +23,22 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("ping", -1, FAST, ping)
         .doc("1.0.0", "Returns PONG or the given message, to test the connection")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .args(&[Arg::string("message").optional()]),
+        .syntax("[message]"),
     Spec::new("echo", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Echo { message: args.get(1) })
     })
     .doc("1.0.0", "Returns the given message")
-    .args(&[Arg::string("message")]),
+    .syntax("message"),
     Spec::new("quit", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Quit))
         .doc("1.0.0", "Closes the connection"),
     Spec::new("reset", 1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Reset))
         .doc("6.2.0", "Resets the connection to its initial state"),
     Spec::new("hello", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), hello)
         .doc("6.0.0", "Negotiates the RESP version; can also authenticate and set the client name")
-        .args(&[Arg::block(
-            "arguments",
-            &[
-                Arg::integer("protover"),
-                Arg::block(
-                    "username_password",
-                    &[Arg::string("username"), Arg::string("password")],
-                )
-                .after("AUTH")
-                .optional(),
-                Arg::string("clientname").after("SETNAME").optional(),
-            ],
-        )
-        .optional()]),
+        .syntax(
+            "[arguments: protover:int [AUTH (username_password: username password)] \
+             [SETNAME clientname]]",
+        ),
     Spec::new("auth", -2, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |args| {
         match args.len() {
             2 => Ok(Command::Auth { user: None, password: args.get(1) }),
@@ -57,12 +47,12 @@ pub(super) const SPECS: &[Spec] = &[
         }
     })
     .doc("1.0.0", "Authenticates the connection")
-    .args(&[Arg::string("username").optional().since("6.0.0"), Arg::string("password")]),
+    .syntax("[username]@6.0.0 password"),
     Spec::new("select", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Select { db: database(args.get(1))? })
     })
     .doc("1.0.0", "Selects the database for the current connection")
-    .args(&[Arg::integer("index")]),
+    .syntax("index:int"),
     Spec::container("client", "2.4.0", "Manages client connections", client::SUBCOMMANDS),
 ];
 

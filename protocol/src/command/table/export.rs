@@ -1,7 +1,7 @@
 //! EXPORT (Velodrome extension): what `velodrome cluster backup` needs besides SCAN and DUMPITEM.
 
 use crate::command::flags::{ADMIN, Flags, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -39,7 +39,7 @@ const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Export(ExportCommand::Begin { id: number(args.get(2))? }))
     })
     .doc("7.4.0", "Starts to save the old value of each key that changes")
-    .args(&[Arg::integer("id")]),
+    .syntax("id:int"),
     Spec::new("export|changes", 4, FLAGS, |args| {
         let (id, round) = (number(args.get(2))?, number(args.get(3))?);
         Ok(Command::Export(ExportCommand::Changes { id, round }))
@@ -47,19 +47,15 @@ const SUBCOMMANDS: &[Spec] = &[
     .doc("7.4.0", "Returns the next part of the saved values from each shard")
     .complexity("O(N) with N the number of shards")
     .tips(&["nondeterministic_output"])
-    .args(&[Arg::integer("id"), Arg::integer("round")]),
+    .syntax("id:int round:int"),
     Spec::new("export|end", 3, FLAGS, |args| {
         Ok(Command::Export(ExportCommand::End { id: number(args.get(2))? }))
     })
     .doc("7.4.0", "Stops saving old values")
-    .args(&[Arg::integer("id")]),
+    .syntax("id:int"),
     Spec::new("export|report", -3, FLAGS, report)
         .doc("7.4.0", "Records the outcome of a backup, for INFO, the metrics and the alert")
-        .args(&[
-            Arg::pure_token("COMPLETE").optional(),
-            Arg::string("message").after("ERROR").optional(),
-            Arg::integer("seconds").after("MAXAGE").optional(),
-        ]),
+        .syntax("[COMPLETE] [ERROR message] [MAXAGE seconds:int]"),
     Spec::new("export|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "export" }))
         .doc("7.4.0", "Lists the subcommands with their syntax"),
 ];

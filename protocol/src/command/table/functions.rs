@@ -1,7 +1,7 @@
 //! FUNCTION: function libraries.
 
 use crate::command::flags::{ALLOW_BUSY, DENYOOM, LOADING, NOSCRIPT, STALE, WRITE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -47,27 +47,23 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|load", -3, WRITE.and(DENYOOM).and(NOSCRIPT), load)
         .doc("7.0.0", "Loads a function library")
         .tips(BROADCAST_TIPS)
-        .args(&[Arg::pure_token("REPLACE").optional(), Arg::string("function-code")]),
+        .syntax("[REPLACE] function-code"),
     Spec::new("function|delete", 3, WRITE.and(NOSCRIPT), |args| {
         Ok(Command::Function(FunctionCommand::Delete { library: args.get(2) }))
     })
     .doc("7.0.0", "Deletes a function library")
     .tips(BROADCAST_TIPS)
-    .args(&[Arg::string("library-name")]),
+    .syntax("library-name"),
     Spec::new("function|flush", -2, WRITE.and(NOSCRIPT), flush)
         .doc("7.0.0", "Deletes all function libraries")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
-        .args(&[Arg::one_of("flush-type", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
-            .optional()]),
+        .syntax("[flush-type: ASYNC | SYNC]"),
     Spec::new("function|list", -2, NOSCRIPT, list)
         .doc("7.0.0", "Lists the libraries and their functions")
         .complexity("O(N) with N the number of functions")
         .tips(&["nondeterministic_output_order"])
-        .args(&[
-            Arg::string("library-name-pattern").after("LIBRARYNAME").optional(),
-            Arg::pure_token("WITHCODE").optional(),
-        ]),
+        .syntax("[LIBRARYNAME library-name-pattern] [WITHCODE]"),
     Spec::new("function|stats", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Stats))
     })
@@ -84,14 +80,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         .doc("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
-        .args(&[
-            Arg::string("serialized-value"),
-            Arg::one_of(
-                "policy",
-                &[Arg::pure_token("FLUSH"), Arg::pure_token("APPEND"), Arg::pure_token("REPLACE")],
-            )
-            .optional(),
-        ]),
+        .syntax("serialized-value [policy: FLUSH | APPEND | REPLACE]"),
     Spec::new("function|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Kill))
     })

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is};
 use crate::command::{AddOptions, Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_f64};
@@ -109,54 +109,9 @@ const UNITS: &[(&str, GeoUnit)] = &[
     ("FT", GeoUnit::Foot),
     ("MI", GeoUnit::Mile),
 ];
-const UNIT: Arg = Arg::one_of(
-    "unit",
-    &[Arg::pure_token("M"), Arg::pure_token("KM"), Arg::pure_token("FT"), Arg::pure_token("MI")],
-);
-const ORDER: Arg =
-    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional();
-const COUNT: Arg = Arg::block(
-    "count-block",
-    &[Arg::integer("count").after("COUNT"), Arg::pure_token("ANY").optional().since("6.2.0")],
-)
-.optional();
-const FROM: Arg = Arg::one_of(
-    "from",
-    &[
-        Arg::string("member").after("FROMMEMBER"),
-        Arg::block("fromlonlat", &[Arg::double("longitude"), Arg::double("latitude")])
-            .after("FROMLONLAT"),
-    ],
-)
-.optional();
-const BY: Arg = Arg::one_of(
-    "by",
-    &[
-        Arg::block("circle", &[Arg::double("radius").after("BYRADIUS"), UNIT]),
-        Arg::block("box", &[Arg::double("width").after("BYBOX"), Arg::double("height"), UNIT]),
-        Arg::block(
-            "polygon",
-            &[
-                Arg::integer("num-vertices").after("BYPOLYGON"),
-                Arg::block("vertex", &[Arg::double("longitude"), Arg::double("latitude")])
-                    .multiple(),
-            ],
-        )
-        .since("9.0.0"),
-    ],
-);
-const WITH_COORD: Arg = Arg::pure_token("WITHCOORD").optional();
-const WITH_DIST: Arg = Arg::pure_token("WITHDIST").optional();
-const WITH_HASH: Arg = Arg::pure_token("WITHHASH").optional();
-const MEMBERS: Arg = Arg::string("member").optional().multiple();
 const READ: KeySpec = KeySpec::one(1, &["RO", "access"]);
 const READS: &[KeySpec] = &[READ];
 const STORES: &[&str] = &["OW", "update"];
-const STORE: Arg = Arg::one_of(
-    "store",
-    &[Arg::key("storekey", 1).after("STORE"), Arg::key("storedistkey", 2).after("STOREDIST")],
-)
-.optional();
 const SEARCH_COST: &str =
     "O(N + log M) with N the members near the search area and M the size of the index";
 
@@ -165,32 +120,24 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("3.2.0", "Adds members with their coordinates to a geospatial index")
         .complexity("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::one_of("condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")])
-                .optional()
-                .since("6.2.0"),
-            Arg::pure_token("CH").optional().since("6.2.0"),
-            Arg::block(
-                "data",
-                &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")],
-            )
-            .multiple(),
-        ]),
+        .syntax(
+            "key [condition: NX | XX]@6.2.0 [CH]@6.2.0 \
+             (data: longitude:double latitude:double member)...",
+        ),
     Spec::new("geopos", -2, READONLY, |args| {
         with_key(args, GeoCommand::Positions { members: args.slice(2) })
     })
     .doc("3.2.0", "Returns the longitude and latitude of members of a geospatial index")
     .complexity("O(1) for each member")
     .keys(READS)
-    .args(&[KEY, MEMBERS]),
+    .syntax("key [member...]"),
     Spec::new("geohash", -2, READONLY, |args| {
         with_key(args, GeoCommand::Hashes { members: args.slice(2) })
     })
     .doc("3.2.0", "Returns the geohash strings of members of a geospatial index")
     .complexity("O(1) for each member")
     .keys(READS)
-    .args(&[KEY, MEMBERS]),
+    .syntax("key [member...]"),
     Spec::new("geodist", -4, READONLY, |args| {
         let unit = match args.len() {
             4 => GeoUnit::Metre,
@@ -201,14 +148,23 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("3.2.0", "Returns the distance between two members of a geospatial index")
     .keys(READS)
-    .args(&[KEY, Arg::string("member1"), Arg::string("member2"), UNIT.optional()]),
+    .syntax("key member1 member2 [unit: M | KM | FT | MI]"),
     Spec::new("geosearch", -7, READONLY, |args| {
         with_key(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
     })
     .doc("6.2.0", "Searches a geospatial index within a radius, a box or a polygon")
     .complexity(SEARCH_COST)
     .keys(READS)
-    .args(&[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH]),
+    .syntax(
+        "key \
+         [from: FROMMEMBER member | FROMLONLAT (fromlonlat: longitude:double latitude:double)] \
+         (by: (circle: BYRADIUS radius:double (unit: M | KM | FT | MI)) | \
+         (box: BYBOX width:double height:double (unit: M | KM | FT | MI)) | \
+         (polygon: BYPOLYGON num-vertices:int \
+         (vertex: longitude:double latitude:double)...)@9.0.0) \
+         [order: ASC | DESC] [count-block: COUNT count:int [ANY]@6.2.0] [WITHCOORD] [WITHDIST] \
+         [WITHHASH]",
+    ),
     Spec::new("geosearchstore", -8, WRITE.and(DENYOOM), |args| {
         let (search, distances) = search(args, 3, "geosearchstore")?;
         Ok(store(Keys::plain(args.range(1..3)), search, distances))
@@ -219,15 +175,15 @@ pub(super) const SPECS: &[Spec] = &[
     )
     .complexity(SEARCH_COST)
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
-    .args(&[
-        Arg::key("destination", 0),
-        Arg::key("source", 1),
-        FROM,
-        BY,
-        ORDER,
-        COUNT,
-        Arg::pure_token("STOREDIST").optional(),
-    ]),
+    .syntax(
+        "destination:key source:key \
+         [from: FROMMEMBER member | FROMLONLAT (fromlonlat: longitude:double latitude:double)] \
+         (by: (circle: BYRADIUS radius:double (unit: M | KM | FT | MI)) | \
+         (box: BYBOX width:double height:double (unit: M | KM | FT | MI)) | \
+         (polygon: BYPOLYGON num-vertices:int \
+         (vertex: longitude:double latitude:double)...)@9.0.0) \
+         [order: ASC | DESC] [count-block: COUNT count:int [ANY]@6.2.0] [STOREDIST]",
+    ),
     Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| georadius(args, false, true))
         .doc("3.2.0", "Returns or stores the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
@@ -237,13 +193,21 @@ pub(super) const SPECS: &[Spec] = &[
             KeySpec::after_keyword(6, &["STORE"], STORES),
             KeySpec::after_keyword(6, &["STOREDIST"], STORES),
         ])
-        .args(GEORADIUS_ARGS),
+        .syntax(
+            "key longitude:double latitude:double radius:double (unit: M | KM | FT | MI) \
+             [WITHCOORD] [WITHDIST] [WITHHASH] [count-block: COUNT count:int [ANY]@6.2.0] \
+             [order: ASC | DESC] [store: STORE storekey:key | STOREDIST storedistkey:key]",
+        ),
     Spec::new("georadius_ro", -6, READONLY, |args| georadius(args, false, false))
         .doc("3.2.10", "Returns the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH")
         .complexity(SEARCH_COST)
         .keys(READS)
-        .args(all_but_last(GEORADIUS_ARGS)),
+        .syntax(
+            "key longitude:double latitude:double radius:double (unit: M | KM | FT | MI) \
+             [WITHCOORD] [WITHDIST] [WITHHASH] [count-block: COUNT count:int [ANY]@6.2.0] \
+             [order: ASC | DESC]",
+        ),
     Spec::new("georadiusbymember", -5, WRITE.and(DENYOOM), |args| georadius(args, true, true))
         .doc("3.2.0", "Returns or stores the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
@@ -253,39 +217,20 @@ pub(super) const SPECS: &[Spec] = &[
             KeySpec::after_keyword(5, &["STORE"], STORES),
             KeySpec::after_keyword(5, &["STOREDIST"], STORES),
         ])
-        .args(GEORADIUSBYMEMBER_ARGS),
+        .syntax(
+            "key member radius:double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+             [count-block: COUNT count:int [ANY]@6.2.0] [order: ASC | DESC] \
+             [store: STORE storekey:key | STOREDIST storedistkey:key]",
+        ),
     Spec::new("georadiusbymember_ro", -5, READONLY, |args| georadius(args, true, false))
         .doc("3.2.10", "Returns the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH")
         .complexity(SEARCH_COST)
         .keys(READS)
-        .args(all_but_last(GEORADIUSBYMEMBER_ARGS)),
-];
-
-const GEORADIUS_ARGS: &[Arg] = &[
-    KEY,
-    Arg::double("longitude"),
-    Arg::double("latitude"),
-    Arg::double("radius"),
-    UNIT,
-    WITH_COORD,
-    WITH_DIST,
-    WITH_HASH,
-    COUNT,
-    ORDER,
-    STORE,
-];
-const GEORADIUSBYMEMBER_ARGS: &[Arg] = &[
-    KEY,
-    Arg::string("member"),
-    Arg::double("radius"),
-    UNIT,
-    WITH_COORD,
-    WITH_DIST,
-    WITH_HASH,
-    COUNT,
-    ORDER,
-    STORE,
+        .syntax(
+            "key member radius:double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+             [count-block: COUNT count:int [ANY]@6.2.0] [order: ASC | DESC]",
+        ),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {

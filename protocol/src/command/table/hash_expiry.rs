@@ -1,7 +1,7 @@
 //! Hash field expiry: HEXPIRE, HGETEX and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{choice, integer, is};
 use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys};
 use crate::resp::{Args, parse_i64};
@@ -26,123 +26,97 @@ pub enum FieldCommand<'a> {
     SetEx { pairs: Keys<'a>, expiry: Expiry, key_exists: Option<bool>, exist: Option<bool> },
 }
 
-const FIELDS: Arg =
-    Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()])
-        .after("FIELDS");
-const CONDITION: Arg = Arg::one_of(
-    "condition",
-    &[Arg::pure_token("NX"), Arg::pure_token("XX"), Arg::pure_token("GT"), Arg::pure_token("LT")],
-)
-.optional();
-const TIMES: [Arg; 4] = [
-    Arg::integer("seconds").after("EX"),
-    Arg::integer("milliseconds").after("PX"),
-    Arg::unix_time("unix-time-seconds").after("EXAT"),
-    Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-];
 const COST: &str = "O(N log M) with N the fields requested and M the size of the hash";
-
-const SECONDS: &[Arg] = &[KEY, Arg::integer("seconds"), CONDITION, FIELDS];
-const MILLISECONDS: &[Arg] = &[KEY, Arg::integer("milliseconds"), CONDITION, FIELDS];
-const AT_SECONDS: &[Arg] = &[KEY, Arg::unix_time("unix-time-seconds"), CONDITION, FIELDS];
-const AT_MILLISECONDS: &[Arg] = &[KEY, Arg::unix_time("unix-time-milliseconds"), CONDITION, FIELDS];
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("hexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Ex))
         .doc("7.4.0", "Sets the TTL of hash fields in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(SECONDS),
+        .syntax(
+            "key seconds:int [condition: NX | XX | GT | LT] \
+             FIELDS (fields: numfields:int field...)",
+        ),
     Spec::new("hpexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Px))
         .doc("7.4.0", "Sets the TTL of hash fields in milliseconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(MILLISECONDS),
+        .syntax(
+            "key milliseconds:int [condition: NX | XX | GT | LT] \
+             FIELDS (fields: numfields:int field...)",
+        ),
     Spec::new("hexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::ExAt))
         .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(AT_SECONDS),
+        .syntax(
+            "key unix-time-seconds:time [condition: NX | XX | GT | LT] \
+             FIELDS (fields: numfields:int field...)",
+        ),
     Spec::new("hpexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::PxAt))
         .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in milliseconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(AT_MILLISECONDS),
+        .syntax(
+            "key unix-time-milliseconds:time [condition: NX | XX | GT | LT] \
+             FIELDS (fields: numfields:int field...)",
+        ),
     Spec::new("httl", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Seconds, false))
         .doc("7.4.0", "Returns the remaining TTL of hash fields in seconds")
         .complexity(COST)
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, FIELDS]),
+        .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hpttl", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Milliseconds, false))
         .doc("7.4.0", "Returns the remaining TTL of hash fields in milliseconds")
         .complexity(COST)
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, FIELDS]),
+        .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hexpiretime", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Seconds, true))
         .doc("7.4.0", "Returns the expiry time of hash fields as a Unix time in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, FIELDS]),
+        .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hpexpiretime", -5, READONLY.and(FAST), |args| {
         ttls(args, TimeUnit::Milliseconds, true)
     })
     .doc("7.4.0", "Returns the expiry time of hash fields as a Unix time in milliseconds")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, FIELDS]),
+    .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hpersist", -5, WRITE.and(FAST), |args| {
         field_command(args, FieldCommand::Persist { fields: counted_fields(args)? })
     })
     .doc("7.4.0", "Removes the TTL of hash fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .args(&[KEY, FIELDS]),
+    .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hgetex", -5, WRITE.and(FAST), get_ex)
         .doc("8.0.0", "Returns the values of hash fields and optionally changes their TTL")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[
-            KEY,
-            Arg::one_of(
-                "expiration",
-                &[TIMES[0], TIMES[1], TIMES[2], TIMES[3], Arg::pure_token("PERSIST")],
-            )
-            .optional(),
-            FIELDS,
-        ]),
+        .syntax(
+            "key [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
+             PXAT unix-time-milliseconds:time | PERSIST] FIELDS (fields: numfields:int field...)",
+        ),
     Spec::new("hgetdel", -5, WRITE.and(FAST), |args| {
         field_command(args, FieldCommand::GetDel { fields: counted_fields(args)? })
     })
     .doc("8.0.0", "Returns the values of hash fields and deletes the fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-    .args(&[KEY, FIELDS]),
+    .syntax("key FIELDS (fields: numfields:int field...)"),
     Spec::new("hsetex", -6, WRITE.and(DENYOOM).and(FAST), set_ex)
         .doc("8.0.0", "Sets hash fields, with an optional condition and TTL")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::one_of("key-condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")])
-                .optional()
-                .since("9.0.0"),
-            Arg::one_of("condition", &[Arg::pure_token("FNX"), Arg::pure_token("FXX")]).optional(),
-            Arg::one_of(
-                "expiration",
-                &[TIMES[0], TIMES[1], TIMES[2], TIMES[3], Arg::pure_token("KEEPTTL")],
-            )
-            .optional(),
-            Arg::block(
-                "fields",
-                &[
-                    Arg::integer("numfields"),
-                    Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
-                ],
-            )
-            .after("FIELDS"),
-        ]),
+        .syntax(
+            "key [key-condition: NX | XX]@9.0.0 [condition: FNX | FXX] \
+             [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
+             PXAT unix-time-milliseconds:time | KEEPTTL] \
+             FIELDS (fields: numfields:int (data: field value)...)",
+        ),
 ];
 
 fn field_command<'a>(args: Args<'a>, command: FieldCommand<'a>) -> Decoded<'a> {

@@ -1,7 +1,7 @@
 //! Hashes: HSET, HGET and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -67,10 +67,6 @@ pub enum HashWrite<'a> {
     IncrByFloat { field: &'a [u8], delta: &'a [u8] },
 }
 
-const FIELD: Arg = Arg::string("field");
-const VALUE: Arg = Arg::string("value");
-const FIELDS_AND_VALUES: Arg = Arg::block("data", &[FIELD, VALUE]).multiple();
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("hset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::Set { pairs: pairs(args, "hset")? })
@@ -78,7 +74,7 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.0.0", "Sets one or more hash fields")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .args(&[KEY, FIELDS_AND_VALUES]),
+    .syntax("key (data: field value)..."),
     Spec::new("hmset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::MSet { pairs: pairs(args, "hmset")? })
     })
@@ -86,86 +82,86 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each field")
     .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .args(&[KEY, FIELDS_AND_VALUES]),
+    .syntax("key (data: field value)..."),
     Spec::new("hsetnx", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::SetNx { field: args.get(2), value: args.get(3) })
     })
     .doc("2.0.0", "Sets a hash field only if it does not exist")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .args(&[KEY, FIELD, VALUE]),
+    .syntax("key field value"),
     Spec::new("hdel", -3, WRITE.and(FAST), |args| {
         write(args, HashWrite::Del { fields: args.slice(2) })
     })
     .doc("2.0.0", "Deletes hash fields, and the key if none remain")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, FIELD.multiple()]),
+    .syntax("key field..."),
     Spec::new("hincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
     })
     .doc("2.0.0", "Increments a hash field by an integer")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, FIELD, Arg::integer("increment")]),
+    .syntax("key field increment:int"),
     Spec::new("hincrbyfloat", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrByFloat { field: args.get(2), delta: args.get(3) })
     })
     .doc("2.6.0", "Increments a hash field by a floating-point number")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, FIELD, Arg::double("increment")]),
+    .syntax("key field increment:double"),
     Spec::new("hget", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Get { field: args.get(2) })
     })
     .doc("2.0.0", "Returns the value of a hash field")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, FIELD]),
+    .syntax("key field"),
     Spec::new("hmget", -3, READONLY.and(FAST), |args| {
         read(args, HashRead::MGet { fields: args.slice(2) })
     })
     .doc("2.0.0", "Returns the values of one or more hash fields")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, FIELD.multiple()]),
+    .syntax("key field..."),
     Spec::new("hgetall", 2, READONLY, |args| read(args, HashRead::GetAll))
         .doc("2.0.0", "Returns all fields of a hash with their values")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("hkeys", 2, READONLY, |args| read(args, HashRead::Keys))
         .doc("2.0.0", "Returns all field names of a hash")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("hvals", 2, READONLY, |args| read(args, HashRead::Values))
         .doc("2.0.0", "Returns all values of a hash")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("hexists", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Exists { field: args.get(2) })
     })
     .doc("2.0.0", "Checks whether a hash field exists")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
-    .args(&[KEY, FIELD]),
+    .syntax("key field"),
     Spec::new("hlen", 2, READONLY.and(FAST), |args| read(args, HashRead::Len))
         .doc("2.0.0", "Returns the number of fields in a hash")
         .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("hstrlen", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::StrLen { field: args.get(2) })
     })
     .doc("3.2.0", "Returns the length of a hash field's value")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
-    .args(&[KEY, FIELD]),
+    .syntax("key field"),
     Spec::new("hrandfield", -2, READONLY, |args| {
         let with_values = match args.try_get(3) {
             None => false,
@@ -179,11 +175,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each field")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[
-        KEY,
-        Arg::block("options", &[Arg::integer("count"), Arg::pure_token("WITHVALUES").optional()])
-            .optional(),
-    ]),
+    .syntax("key [options: count:int [WITHVALUES]]"),
     Spec::new("hscan", -3, READONLY, |args| {
         read(args, HashRead::Scan(member_scan(args, Some("NOVALUES"))?))
     })
@@ -191,13 +183,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[
-        KEY,
-        Arg::integer("cursor"),
-        Arg::pattern("pattern").after("MATCH").optional(),
-        Arg::integer("count").after("COUNT").optional(),
-        Arg::pure_token("NOVALUES").optional(),
-    ]),
+    .syntax("key cursor:int [MATCH pattern] [COUNT count:int] [NOVALUES]"),
 ];
 
 fn read<'a>(args: Args<'a>, command: HashRead<'a>) -> Decoded<'a> {

@@ -1,7 +1,7 @@
 //! HOTKEYS: the most accessed keys of the last minute, and Redis's tracking sessions.
 
 use crate::command::flags::{ADMIN, READONLY};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
@@ -36,33 +36,14 @@ pub struct HotKeySession {
     pub sample_ratio: u64,
 }
 
-const START: &[Arg] = &[
-    Arg::integer("count").after("METRICS"),
-    Arg::pure_token("CPU").optional(),
-    Arg::pure_token("NET").optional(),
-    Arg::integer("k").after("COUNT").optional(),
-    Arg::integer("seconds").after("DURATION").optional(),
-    Arg::integer("ratio").after("SAMPLE").optional(),
-    Arg::block("slots", &[Arg::integer("count"), Arg::integer("slot").multiple()])
-        .after("SLOTS")
-        .optional(),
-];
-
 pub(super) const SPECS: &[Spec] = &[Spec::new("hotkeys", -1, ADMIN.and(READONLY), decode)
     .doc("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic, or tracks the costliest keys")
     .tips(RANKING_TIPS)
-    .args(&[Arg::one_of(
-        "action",
-        &[
-            Arg::integer("count").after("COUNT"),
-            Arg::pure_token("TRANSACTIONS"),
-            Arg::block("start", START).after("START").since("8.6.0"),
-            Arg::pure_token("STOP").since("8.6.0"),
-            Arg::pure_token("GET").since("8.6.0"),
-            Arg::pure_token("RESET").since("8.6.0"),
-        ],
-    )
-    .optional()])];
+    .syntax(
+        "[action: COUNT count:int | TRANSACTIONS | START (start: METRICS count:int [CPU] [NET] \
+         [COUNT k:int] [DURATION seconds:int] [SAMPLE ratio:int] \
+         [SLOTS (slots: count:int slot:int...)])@8.6.0 | STOP@8.6.0 | GET@8.6.0 | RESET@8.6.0]",
+    )];
 
 fn decode(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::TrackHotKeys(match args.try_get(1) {

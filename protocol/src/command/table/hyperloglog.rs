@@ -1,7 +1,7 @@
 //! HyperLogLog: PFADD, PFCOUNT and PFMERGE.
 
 use crate::command::flags::{DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::{Command, Keys};
 
 pub(super) const SPECS: &[Spec] = &[
@@ -11,19 +11,19 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.8.9", "Adds elements to a HyperLogLog")
     .complexity("O(1) for each element")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .args(&[KEY, Arg::string("element").optional().multiple()]),
+    .syntax("key [element...]"),
     Spec::new("pfcount", -2, READONLY.and(MAY_REPLICATE), |args| {
         Ok(Command::PfCountOrMerge { keys: Keys::plain(args.slice(1)), stores: false })
     })
     .doc("2.8.9", "Estimates the cardinality of the union of HyperLogLogs")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RW", "access"])])
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("pfmerge", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::PfCountOrMerge { keys: Keys::plain(args.slice(1)), stores: true })
     })
     .doc("2.8.9", "Merges HyperLogLogs into a destination key")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::one(1, &["RW", "access", "insert"]), KeySpec::to_end(2, 1, &["RO", "access"])])
-    .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()]),
+    .syntax("destkey:key [sourcekey:key...]"),
 ];

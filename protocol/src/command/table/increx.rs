@@ -1,7 +1,7 @@
 //! INCREX: a counter with bounds and a TTL, as rate limiters need it.
 
 use crate::command::flags::{DENYOOM, FAST, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
 use crate::command::{Command, CommandError, Decoded, Expiry};
 use crate::resp::{Args, parse_i64};
@@ -31,29 +31,11 @@ pub enum Increment<'a> {
 pub(super) const SPECS: &[Spec] = &[Spec::new("increx", -2, WRITE.and(DENYOOM).and(FAST), decode)
     .doc("8.8.0", "Increments a number within bounds, and optionally sets its TTL")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[
-        KEY,
-        Arg::one_of(
-            "increment",
-            &[Arg::double("float").after("BYFLOAT"), Arg::integer("integer").after("BYINT")],
-        )
-        .optional(),
-        Arg::pure_token("SATURATE").optional(),
-        Arg::string("lowerbound").after("LBOUND").optional(),
-        Arg::string("upperbound").after("UBOUND").optional(),
-        Arg::one_of(
-            "expiration",
-            &[
-                Arg::integer("seconds").after("EX"),
-                Arg::integer("milliseconds").after("PX"),
-                Arg::unix_time("unix-time-seconds").after("EXAT"),
-                Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-                Arg::pure_token("PERSIST"),
-            ],
-        )
-        .optional(),
-        Arg::pure_token("ENX").optional(),
-    ])];
+    .syntax(
+        "key [increment: BYFLOAT float:double | BYINT integer:int] [SATURATE] [LBOUND lowerbound] \
+         [UBOUND upperbound] [expiration: EX seconds:int | PX milliseconds:int | \
+         EXAT unix-time-seconds:time | PXAT unix-time-milliseconds:time | PERSIST] [ENX]",
+    )];
 
 fn decode(args: Args<'_>) -> Decoded<'_> {
     let (mut delta, mut is_float, mut lower, mut upper) = (None, false, None, None);

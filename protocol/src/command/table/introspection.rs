@@ -1,7 +1,7 @@
 //! COMMAND.
 
 use crate::command::flags::{LOADING, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, COMMAND_NAMES_MAX};
@@ -55,7 +55,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
-    .args(&[Arg::string("command-name").optional().multiple()]),
+    .syntax("[command-name...]"),
     Spec::new("command|docs", -2, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::Docs { names: command_names(args)? }))
     })
@@ -63,22 +63,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
-    .args(&[Arg::string("command-name").optional().multiple()]),
+    .syntax("[command-name...]"),
     Spec::new("command|list", -2, LOADING.and(STALE), command_list)
         .doc("7.0.0", "Lists command names, optionally filtered")
         .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
-        .args(&[Arg::one_of(
-            "filterby",
-            &[
-                Arg::string("module-name").after("MODULE"),
-                Arg::string("category").after("ACLCAT"),
-                Arg::pattern("pattern").after("PATTERN"),
-            ],
-        )
-        .after("FILTERBY")
-        .optional()]),
+        .syntax("[FILTERBY (filterby: MODULE module-name | ACLCAT category | PATTERN pattern)]"),
     Spec::new("command|getkeys", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeys { request: args.slice(2) }))
     })

@@ -4,7 +4,7 @@ use crate::command::flags::{
     ADMIN, ALLOW_BUSY, ANYTIME, ASKING, BLOCKING, DENYOOM, FAST, Flags, LOADING, READONLY,
     SKIP_SLOWLOG, STALE, WRITE,
 };
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::table::cluster;
 use crate::command::tokens::{Tokens, database, integer, is, timeout_ms};
 use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys};
@@ -81,20 +81,13 @@ pub struct Restore<'a> {
     pub frequency: Option<u8>,
 }
 
-const CONDITION: Arg = Arg::one_of(
-    "condition",
-    &[Arg::pure_token("NX"), Arg::pure_token("XX"), Arg::pure_token("GT"), Arg::pure_token("LT")],
-)
-.optional()
-.since("7.0.0");
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("del", -2, WRITE, |args| Ok(Command::Del { keys: Keys::plain(args.slice(1)) }))
         .doc("1.0.0", "Deletes one or more keys")
         .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
-        .args(&[KEY.multiple()]),
+        .syntax("key..."),
     Spec::new("unlink", -2, WRITE.and(FAST), |args| {
         Ok(Command::Del { keys: Keys::plain(args.slice(1)) })
     })
@@ -102,7 +95,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("exists", -2, READONLY.and(FAST), |args| {
         Ok(Command::Exists { keys: Keys::plain(args.slice(1)) })
     })
@@ -110,7 +103,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("touch", -2, READONLY.and(FAST), |args| {
         Ok(Command::Touch { keys: Keys::plain(args.slice(1)) })
     })
@@ -118,118 +111,119 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("expire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Ex, "expire"))
         .doc("1.0.0", "Sets a key's TTL in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY, Arg::integer("seconds"), CONDITION]),
+        .syntax("key seconds:int [condition: NX | XX | GT | LT]@7.0.0"),
     Spec::new("pexpire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Px, "pexpire"))
         .doc("2.6.0", "Sets a key's TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY, Arg::integer("milliseconds"), CONDITION]),
+        .syntax("key milliseconds:int [condition: NX | XX | GT | LT]@7.0.0"),
     Spec::new("expireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::ExAt, "expireat"))
         .doc("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY, Arg::unix_time("unix-time-seconds"), CONDITION]),
+        .syntax("key unix-time-seconds:time [condition: NX | XX | GT | LT]@7.0.0"),
     Spec::new("pexpireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::PxAt, "pexpireat"))
         .doc("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY, Arg::unix_time("unix-time-milliseconds"), CONDITION]),
+        .syntax("key unix-time-milliseconds:time [condition: NX | XX | GT | LT]@7.0.0"),
     Spec::new("ttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: false })
     })
     .doc("1.0.0", "Returns a key's remaining TTL in seconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("pttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: false })
     })
     .doc("2.6.0", "Returns a key's remaining TTL in milliseconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("expiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: true })
     })
     .doc("7.0.0", "Returns a key's expiry time as a Unix time in seconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("pexpiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: true })
     })
     .doc("7.0.0", "Returns a key's expiry time as a Unix time in milliseconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("persist", 2, WRITE.and(FAST), |args| Ok(Command::Persist { key: args.get(1) }))
         .doc("2.2.0", "Removes a key's TTL")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("type", 2, READONLY.and(FAST), |args| Ok(Command::Type { key: args.get(1) }))
         .doc("1.0.0", "Returns the type of a key's value")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("rename", 3, WRITE, |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: false })
     })
     .doc("1.0.0", "Renames a key, overwriting any existing destination")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "update"])])
-    .args(&[KEY, Arg::key("newkey", 1)]),
+    .syntax("key newkey:key"),
     Spec::new("renamenx", 3, WRITE.and(FAST), |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: true })
     })
     .doc("1.0.0", "Renames a key only if the new name is not in use")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "insert"])])
-    .args(&[KEY, Arg::key("newkey", 1)]),
+    .syntax("key newkey:key"),
     Spec::new("copy", -3, WRITE.and(DENYOOM), copy)
         .doc("6.2.0", "Copies a key's value and TTL to another key")
         .complexity("O(N) with N the bytes of the value")
         .keys(&[KeySpec::one(1, &["RO", "access"]), KeySpec::one(2, &["OW", "update"])])
-        .args(&[
-            Arg::key("source", 0),
-            Arg::key("destination", 1),
-            Arg::integer("destination-db").after("DB").optional(),
-            Arg::pure_token("REPLACE").optional(),
-        ]),
+        .syntax("source:key destination:key [DB destination-db:int] [REPLACE]"),
     Spec::new("dump", 2, READONLY, |args| Ok(Command::Dump { key: args.get(1) }))
         .doc("2.6.0", "Serialises a key's value in the Redis RDB format")
         .complexity("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("dumpitem", 2, READONLY, |args| Ok(Command::DumpItem { key: args.get(1) }))
         .doc("7.4.0", "Returns a key's serialised value with its expiry time and client flags")
         .complexity("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
         .doc("2.6.0", "Creates a key from a DUMP payload")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .not_routed_by_key()
-        .args(RESTORE),
+        .syntax(
+            "key ttl:int serialized-value [REPLACE]@3.0.0 [APPEND] [ABSTTL]@5.0.0 \
+             [IDLETIME seconds:int]@5.0.0 [FREQ frequency:int]@5.0.0",
+        ),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
         .doc("3.0.0", "Creates a key from a DUMP payload during slot migration")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .not_routed_by_key()
-        .args(RESTORE),
+        .syntax(
+            "key ttl:int serialized-value [REPLACE]@3.0.0 [APPEND] [ABSTTL]@5.0.0 \
+             [IDLETIME seconds:int]@5.0.0 [FREQ frequency:int]@5.0.0",
+        ),
     Spec::new("move", 3, WRITE.and(FAST), |args| {
         Ok(Command::Move { key: args.get(1), db: database(args.get(2))? })
     })
     .doc("1.0.0", "Moves a key to another database")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .not_routed_by_key()
-    .args(&[KEY, Arg::integer("db")]),
+    .syntax("key db:int"),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
         .doc("1.0.0", "Returns all keys that match a glob pattern")
         .complexity("O(N) with N the number of keys in the database")
         .categories(&["keyspace", "dangerous"])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
-        .args(&[Arg::pattern("pattern")]),
+        .syntax("pattern"),
     Spec::new("scan", -2, READONLY, |args| {
         let mut slot = None;
         let scan = scan_options(args, |token, tokens| {
@@ -245,12 +239,7 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.8.0", "Iterates over the keys of the database with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output", "request_policy:special"])
-    .args(&[
-        Arg::integer("cursor"),
-        Arg::pattern("pattern").after("MATCH").optional(),
-        Arg::integer("count").after("COUNT").optional(),
-        Arg::string("type").after("TYPE").optional().since("6.0.0"),
-    ]),
+    .syntax("cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]@6.0.0"),
     Spec::new("rm", -2, WRITE, |args| {
         let scan = scan_options(args, |_, _| Ok(false))?;
         let has_count = args.slice(2).iter().step_by(2).any(|it| is(it, "COUNT"));
@@ -266,21 +255,12 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) per call, O(N) for a full iteration")
     .categories(&["keyspace", "dangerous"])
     .tips(&["nondeterministic_output", "request_policy:special"])
-    .args(&[
-        Arg::integer("cursor"),
-        Arg::pattern("pattern").after("MATCH").optional(),
-        Arg::integer("count").after("COUNT").optional(),
-        Arg::string("type").after("TYPE").optional(),
-    ]),
+    .syntax("cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]"),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
         .doc("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
         .complexity("O(N) with N the number of keys in the database")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .args(&[
-            Arg::string("prefix").after("PREFIX").optional(),
-            Arg::string("separator").after("SEPARATOR").optional(),
-            Arg::integer("count").after("COUNT").optional(),
-        ]),
+        .syntax("[PREFIX prefix] [SEPARATOR separator] [COUNT count:int]"),
     Spec::new("randomkey", 1, READONLY, |_| Ok(Command::RandomKey))
         .doc("1.0.0", "Returns a random key")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
@@ -289,12 +269,12 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")]),
+        .syntax("numreplicas:int timeout:int"),
     Spec::new("waitaof", 4, BLOCKING, wait_aof)
         .doc("7.2.0", "Blocks until the connection's writes are fsynced to the append-only log")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .args(&[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")]),
+        .syntax("numlocal:int numreplicas:int timeout:int"),
 ];
 
 const OBJECT: &[Spec] = &[
@@ -304,34 +284,34 @@ const OBJECT: &[Spec] = &[
     .doc("2.2.3", "Returns the encoding of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("object|freq", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Freq { key: args.get(2) }))
     })
     .doc("4.0.0", "Returns a key's logarithmic access frequency")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("object|idletime", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::IdleTime { key: args.get(2) }))
     })
     .doc("2.2.3", "Returns the number of seconds since a key was last accessed")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("object|refcount", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::RefCount { key: args.get(2) }))
     })
     .doc("2.2.3", "Returns the reference count of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("object|version", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Version { key: args.get(2) }))
     })
     .doc("7.2.4", "Returns a key's version, which increases with every write")
     .keys(&[KeySpec::one(2, &["RO"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "object" }))
         .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
@@ -354,7 +334,7 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .not_routed_by_key()
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("unwatch", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Unwatch))
         .doc("2.2.0", "Stops watching all keys"),
 ];
@@ -402,17 +382,6 @@ fn expire_condition(options: Args<'_>) -> Result<ExpireCondition, CommandError> 
         _ => Ok(ExpireCondition::Always),
     }
 }
-
-const RESTORE: &[Arg] = &[
-    KEY,
-    Arg::integer("ttl"),
-    Arg::string("serialized-value"),
-    Arg::pure_token("REPLACE").optional().since("3.0.0"),
-    Arg::pure_token("APPEND").optional(),
-    Arg::pure_token("ABSTTL").optional().since("5.0.0"),
-    Arg::integer("seconds").after("IDLETIME").optional().since("5.0.0"),
-    Arg::integer("frequency").after("FREQ").optional().since("5.0.0"),
-];
 
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let (mut replace, mut is_absolute, mut append) = (false, false, false);

@@ -1,7 +1,7 @@
 //! Lists: LPUSH, LRANGE and related commands.
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is, timeout_seconds_as_ms};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -61,74 +61,58 @@ pub enum ListCommand<'a> {
     Find { element: &'a [u8], rank: i64, count: Option<u64>, len_max: u64 },
 }
 
-const ELEMENT: Arg = Arg::string("element");
-const ELEMENTS: Arg = ELEMENT.multiple();
-const COUNT: Arg = Arg::integer("count").optional().since("6.2.0");
-pub(super) const TIMEOUT: Arg = Arg::double("timeout");
 pub(super) const BLOCKING_POP_KEYS: &[KeySpec] =
     &[KeySpec::all_but_last_arg(1, &["RW", "access", "delete"])];
-const MOVE_BATCH: Arg = Arg::block(
-    "how-many",
-    &[
-        Arg::one_of(
-            "selector",
-            &[Arg::integer("count").after("COUNT"), Arg::integer("exactly").after("EXACTLY")],
-        ),
-        Arg::one_of("ordering", &[Arg::pure_token("OBO"), Arg::pure_token("BULK")]),
-    ],
-)
-.optional();
-const ENDS: &[Arg] = &[Arg::pure_token("LEFT"), Arg::pure_token("RIGHT")];
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("lpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, false))
         .doc("1.0.0", "Inserts elements at the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .args(&[KEY, ELEMENTS]),
+        .syntax("key element..."),
     Spec::new("rpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, false))
         .doc("1.0.0", "Inserts elements at the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .args(&[KEY, ELEMENTS]),
+        .syntax("key element..."),
     Spec::new("lpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, true))
         .doc("2.2.0", "Inserts elements at the head of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .args(&[KEY, ELEMENTS]),
+        .syntax("key element..."),
     Spec::new("rpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, true))
         .doc("2.2.0", "Inserts elements at the tail of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .args(&[KEY, ELEMENTS]),
+        .syntax("key element..."),
     Spec::new("lpop", -2, WRITE.and(FAST), |args| pop(args, End::First, "lpop"))
         .doc("1.0.0", "Removes and returns elements from the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .args(&[KEY, COUNT]),
+        .syntax("key [count:int]@6.2.0"),
     Spec::new("rpop", -2, WRITE.and(FAST), |args| pop(args, End::Last, "rpop"))
         .doc("1.0.0", "Removes and returns elements from the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .args(&[KEY, COUNT]),
+        .syntax("key [count:int]@6.2.0"),
     Spec::new("llen", 2, READONLY.and(FAST), |args| with_key(args, ListCommand::Len))
         .doc("1.0.0", "Returns the length of a list")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("lindex", 3, READONLY, |args| {
         with_key(args, ListCommand::Get { index: args.get(2) })
     })
     .doc("1.0.0", "Returns the list element at an index")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, Arg::integer("index")]),
+    .syntax("key index:int"),
     Spec::new("lset", 4, WRITE.and(DENYOOM), |args| {
         with_key(args, ListCommand::Set { index: args.get(2), element: args.get(3) })
     })
     .doc("1.0.0", "Sets the list element at an index")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .args(&[KEY, Arg::integer("index"), ELEMENT]),
+    .syntax("key index:int element"),
     Spec::new("lrange", 4, READONLY, |args| {
         let (start, stop) = range(args)?;
         with_key(args, ListCommand::Range { start, stop })
@@ -136,7 +120,7 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Returns the list elements in an index range")
     .complexity("O(log N + M) with M the elements read")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
+    .syntax("key start:int stop:int"),
     Spec::new("ltrim", 4, WRITE, |args| {
         let (start, stop) = range(args)?;
         with_key(args, ListCommand::Trim { start, stop })
@@ -144,14 +128,14 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Trims a list to an index range")
     .complexity("O(log N + M) with M the elements removed")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
+    .syntax("key start:int stop:int"),
     Spec::new("lrem", 4, WRITE, |args| {
         with_key(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
     })
     .doc("1.0.0", "Removes occurrences of an element from a list")
     .complexity("O(N) with N the elements of the list")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, Arg::integer("count"), ELEMENT]),
+    .syntax("key count:int element"),
     Spec::new("linsert", 5, WRITE.and(DENYOOM), |args| {
         let after = choice(args.get(2), &[("BEFORE", false), ("AFTER", true)])?;
         with_key(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
@@ -159,23 +143,12 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.2.0", "Inserts an element before or after a pivot element of a list")
     .complexity("O(N) with N the elements before the pivot")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .args(&[
-        KEY,
-        Arg::one_of("where", &[Arg::pure_token("BEFORE"), Arg::pure_token("AFTER")]),
-        Arg::string("pivot"),
-        ELEMENT,
-    ]),
+    .syntax("key (where: BEFORE | AFTER) pivot element"),
     Spec::new("lpos", -3, READONLY, find)
         .doc("6.0.6", "Returns the indices at which an element occurs in a list")
         .complexity("O(N) with N the elements of the list")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[
-            KEY,
-            ELEMENT,
-            Arg::integer("rank").after("RANK").optional(),
-            Arg::integer("num-matches").after("COUNT").optional(),
-            Arg::integer("len").after("MAXLEN").optional(),
-        ]),
+        .syntax("key element [RANK rank:int] [COUNT num-matches:int] [MAXLEN len:int]"),
     Spec::new("rpoplpush", 3, WRITE.and(DENYOOM), |args| {
         let (keys, block_ms) = (Keys::plain(args.slice(1)), None);
         Ok(Command::ListMove { keys, from: End::Last, to: End::First, batch: None, block_ms })
@@ -184,7 +157,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N)")
     .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .args(&[Arg::key("source", 0), Arg::key("destination", 1)]),
+    .syntax("source:key destination:key"),
     Spec::new("lmove", 5, WRITE.and(DENYOOM), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         let keys = Keys::plain(args.range(1..3));
@@ -193,45 +166,32 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("6.2.0", "Pops an element from one list and pushes it onto another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .args(&[
-        Arg::key("source", 0),
-        Arg::key("destination", 1),
-        Arg::one_of("wherefrom", ENDS),
-        Arg::one_of("whereto", ENDS),
-    ]),
+    .syntax("source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT)"),
     Spec::new("lmovem", -5, WRITE.and(DENYOOM), |args| move_batch(args, false))
         .doc("8.10.0", "Moves several elements from one list to another")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-        .args(&[
-            Arg::key("source", 0),
-            Arg::key("destination", 1),
-            Arg::one_of("wherefrom", ENDS),
-            Arg::one_of("whereto", ENDS),
-            MOVE_BATCH,
-        ]),
+        .syntax(
+            "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
+             [how-many: (selector: COUNT count:int | EXACTLY exactly:int) (ordering: OBO | BULK)]",
+        ),
     Spec::new("lmpop", -4, WRITE, |args| multi_pop(args, 1, false))
         .doc("7.0.0", "Pops elements from the first non-empty list")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
-        .args(&[
-            Arg::integer("numkeys"),
-            KEY.multiple(),
-            Arg::one_of("where", ENDS),
-            Arg::integer("count").after("COUNT").optional(),
-        ]),
+        .syntax("numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]"),
     Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::First, false))
         .doc("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
-        .args(&[KEY.multiple(), TIMEOUT]),
+        .syntax("key... timeout:double"),
     Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::Last, false))
         .doc("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
-        .args(&[KEY.multiple(), TIMEOUT]),
+        .syntax("key... timeout:double"),
     Spec::new("brpoplpush", 4, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(3))?);
         let (from, to) = (End::Last, End::First);
@@ -242,7 +202,7 @@ pub(super) const SPECS: &[Spec] = &[
     .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .not_routed_by_key()
-    .args(&[Arg::key("source", 0), Arg::key("destination", 1), TIMEOUT]),
+    .syntax("source:key destination:key timeout:double"),
     Spec::new("blmove", 6, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(5))?);
@@ -252,38 +212,26 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .not_routed_by_key()
-    .args(&[
-        Arg::key("source", 0),
-        Arg::key("destination", 1),
-        Arg::one_of("wherefrom", ENDS),
-        Arg::one_of("whereto", ENDS),
-        TIMEOUT,
-    ]),
+    .syntax(
+        "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
+         timeout:double",
+    ),
     Spec::new("blmovem", -6, WRITE.and(DENYOOM).and(BLOCKING), |args| move_batch(args, true))
         .doc("8.10.0", "Moves several elements between lists, blocking if the source has too few")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
         .not_routed_by_key()
-        .args(&[
-            Arg::key("source", 0),
-            Arg::key("destination", 1),
-            Arg::one_of("wherefrom", ENDS),
-            Arg::one_of("whereto", ENDS),
-            TIMEOUT,
-            MOVE_BATCH,
-        ]),
+        .syntax(
+            "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
+             timeout:double \
+             [how-many: (selector: COUNT count:int | EXACTLY exactly:int) (ordering: OBO | BULK)]",
+        ),
     Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, false))
         .doc("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()
-        .args(&[
-            TIMEOUT,
-            Arg::integer("numkeys"),
-            KEY.multiple(),
-            Arg::one_of("where", ENDS),
-            Arg::integer("count").after("COUNT").optional(),
-        ]),
+        .syntax("timeout:double numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]"),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: ListCommand<'a>) -> Decoded<'a> {

@@ -4,7 +4,7 @@
 use crate::command::flags::{
     ALLOW_BUSY, ANYTIME, DENYOOM, FAST, NO_AUTH, NOSCRIPT, READONLY, WRITE,
 };
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::{Command, CommandError, Decoded};
 use crate::memcached::{self, Expiry, KeyRequest, binary};
 use crate::resp::Args;
@@ -47,43 +47,41 @@ pub enum MemcachedCommand<'a> {
 /// The supported arguments of `stats`.
 const STATS: [&[u8]; 7] = [b"", b"settings", b"items", b"slabs", b"sizes", b"conns", b"reset"];
 
-const REQUEST_TOKENS: Arg = Arg::string("request").multiple();
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("mcget", -3, READONLY.and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached get, gets, mg and me")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, REQUEST_TOKENS]),
+        .syntax("key request..."),
     Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, true))
         .doc("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, Arg::string("value"), REQUEST_TOKENS]),
+        .syntax("key value request..."),
     Spec::new("mctouch", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, REQUEST_TOKENS]),
+        .syntax("key request..."),
     Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached incr, decr and ma")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, REQUEST_TOKENS]),
+        .syntax("key request..."),
     Spec::new("mcdelete", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached delete and md")
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .args(&[KEY, REQUEST_TOKENS]),
+        .syntax("key request..."),
     Spec::new("mcflush", -2, WRITE, flush)
         .doc("7.2.4", "Internal: memcached flush_all")
         .complexity("O(1)")
         .categories(&["keyspace", "dangerous"])
-        .args(&[REQUEST_TOKENS]),
+        .syntax("request..."),
     Spec::new("mcstats", -2, ANYTIME, stats)
         .doc("7.2.4", "Internal: memcached stats")
-        .args(&[REQUEST_TOKENS]),
+        .syntax("request..."),
     Spec::new("mcself", -2, ANYTIME.and(FAST), decode_control)
         .doc("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
-        .args(&[REQUEST_TOKENS]),
+        .syntax("request..."),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
         .doc("7.2.4", "Internal: memcached authentication")
-        .args(&[REQUEST_TOKENS]),
+        .syntax("request..."),
 ];
 
 #[inline(always)]

@@ -2,7 +2,7 @@
 //! commands.
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_f64};
@@ -66,23 +66,6 @@ pub enum MergeReply {
 }
 
 const SYNTAX: &str = "ERR syntax error";
-const WITH_SCORES: Arg = Arg::pure_token("WITHSCORES").optional();
-const WEIGHTS: Arg = Arg::integer("weight").after("WEIGHTS").optional().multiple();
-const AGGREGATE: Arg = Arg::one_of(
-    "aggregate",
-    &[
-        Arg::pure_token("SUM"),
-        Arg::pure_token("MIN"),
-        Arg::pure_token("MAX"),
-        Arg::pure_token("COUNT").since("8.8.0"),
-    ],
-)
-.after("AGGREGATE")
-.optional();
-const DESTINATION: Arg = Arg::key("destination", 0);
-const SOURCES: Arg = Arg::key("key", 1).multiple();
-const NUMKEYS: Arg = Arg::integer("numkeys");
-const LIMIT: Arg = Arg::integer("limit").after("LIMIT").optional();
 const READS: &[KeySpec] = &[KeySpec::to_end(1, 1, &["RO", "access"])];
 const STORES: &[KeySpec] =
     &[KeySpec::one(1, &["OW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])];
@@ -99,37 +82,37 @@ pub(super) const SETS: &[Spec] = &[
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
-        .args(&[KEY.multiple()]),
+        .syntax("key..."),
     Spec::new("sinterstore", -3, WRITE.and(DENYOOM), |args| {
         decode_set_merge(args, SetOperation::Inter, true)
     })
     .doc("1.0.0", "Stores the intersection of sets")
     .complexity(LINEAR_COST)
     .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
-    .args(&[DESTINATION, SOURCES]),
+    .syntax("destination:key key..."),
     Spec::new("sintercard", -3, READONLY, |args| count(args, SetOperation::Inter, false))
         .doc("7.0.0", "Returns the cardinality of the intersection of sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
+        .syntax("numkeys:int key... [LIMIT limit:int]"),
     Spec::new("sunion", -2, READONLY, |args| decode_set_merge(args, SetOperation::Union, false))
         .doc("1.0.0", "Returns the union of sets")
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
-        .args(&[KEY.multiple()]),
+        .syntax("key..."),
     Spec::new("sunionstore", -3, WRITE.and(DENYOOM), |args| {
         decode_set_merge(args, SetOperation::Union, true)
     })
     .doc("1.0.0", "Stores the union of sets")
     .complexity(LINEAR_COST)
     .keys(STORES)
-    .args(&[DESTINATION, SOURCES]),
+    .syntax("destination:key key..."),
     Spec::new("sunioncard", -3, READONLY, |args| count(args, SetOperation::Union, false))
         .doc("8.10.0", "Returns the cardinality of the union of sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), Arg::pure_token("APPROX").optional(), LIMIT]),
+        .syntax("numkeys:int key... [APPROX] [LIMIT limit:int]"),
     Spec::new("sdiffcard", -3, READONLY, |args| count(args, SetOperation::Diff, false))
         .doc(
             "8.10.0",
@@ -137,20 +120,20 @@ pub(super) const SETS: &[Spec] = &[
         )
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
+        .syntax("numkeys:int key... [LIMIT limit:int]"),
     Spec::new("sdiff", -2, READONLY, |args| decode_set_merge(args, SetOperation::Diff, false))
         .doc("1.0.0", "Returns the difference between the first set and the others")
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
-        .args(&[KEY.multiple()]),
+        .syntax("key..."),
     Spec::new("sdiffstore", -3, WRITE.and(DENYOOM), |args| {
         decode_set_merge(args, SetOperation::Diff, true)
     })
     .doc("1.0.0", "Stores the difference between the first set and the others")
     .complexity(LINEAR_COST)
     .keys(STORES)
-    .args(&[DESTINATION, SOURCES]),
+    .syntax("destination:key key..."),
 ];
 
 pub(super) const SORTED: &[Spec] = &[
@@ -160,45 +143,57 @@ pub(super) const SORTED: &[Spec] = &[
     .doc("6.2.0", "Returns the intersection of sorted sets")
     .complexity(SORTED_COST)
     .keys(COUNTED)
-    .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
+    .syntax(
+        "numkeys:int key... [WEIGHTS weight:int...] \
+         [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)] [WITHSCORES]",
+    ),
     Spec::new("zinterstore", -4, WRITE.and(DENYOOM), |args| {
         decode_sorted_merge(args, SetOperation::Inter, "zinterstore")
     })
     .doc("2.0.0", "Stores the intersection of sorted sets")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
-    .args(&[DESTINATION, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
+    .syntax(
+        "destination:key numkeys:int key... [WEIGHTS weight:int...] \
+         [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)]",
+    ),
     Spec::new("zintercard", -3, READONLY, |args| count(args, SetOperation::Inter, true))
         .doc("7.0.0", "Returns the cardinality of the intersection of sorted sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
+        .syntax("numkeys:int key... [LIMIT limit:int]"),
     Spec::new("zunion", -3, READONLY, |args| {
         decode_sorted_merge(args, SetOperation::Union, "zunion")
     })
     .doc("6.2.0", "Returns the union of sorted sets")
     .complexity(SORTED_COST)
     .keys(COUNTED)
-    .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
+    .syntax(
+        "numkeys:int key... [WEIGHTS weight:int...] \
+         [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)] [WITHSCORES]",
+    ),
     Spec::new("zunionstore", -4, WRITE.and(DENYOOM), |args| {
         decode_sorted_merge(args, SetOperation::Union, "zunionstore")
     })
     .doc("2.0.0", "Stores the union of sorted sets")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
-    .args(&[DESTINATION, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
+    .syntax(
+        "destination:key numkeys:int key... [WEIGHTS weight:int...] \
+         [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)]",
+    ),
     Spec::new("zdiff", -3, READONLY, |args| decode_sorted_merge(args, SetOperation::Diff, "zdiff"))
         .doc("6.2.0", "Returns the difference between the first sorted set and the others")
         .complexity(SORTED_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), WITH_SCORES]),
+        .syntax("numkeys:int key... [WITHSCORES]"),
     Spec::new("zdiffstore", -4, WRITE.and(DENYOOM), |args| {
         decode_sorted_merge(args, SetOperation::Diff, "zdiffstore")
     })
     .doc("6.2.0", "Stores the difference between the first sorted set and the others")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
-    .args(&[DESTINATION, NUMKEYS, SOURCES]),
+    .syntax("destination:key numkeys:int key..."),
 ];
 
 /// A union, intersection or difference of plain sets, with the default options.

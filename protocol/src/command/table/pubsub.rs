@@ -1,7 +1,7 @@
 //! Pub/sub commands.
 
 use crate::command::flags::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
-use crate::command::spec::{Arg, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::{Command, CommandError, Decoded, Flags};
 use crate::resp::Args;
 
@@ -36,41 +36,41 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("subscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Channel, args))
         .doc("2.0.0", "Subscribes to pub/sub channels")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::string("channel").multiple()]),
+        .syntax("channel..."),
     Spec::new("unsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Channel, args))
         .doc("2.0.0", "Unsubscribes from the given channels, or from all")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::string("channel").optional().multiple()]),
+        .syntax("[channel...]"),
     Spec::new("psubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Pattern, args))
         .doc("2.0.0", "Subscribes to the channels that match glob patterns")
         .complexity("O(N) with N the number of patterns")
-        .args(&[Arg::pattern("pattern").multiple()]),
+        .syntax("pattern..."),
     Spec::new("punsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Pattern, args))
         .doc("2.0.0", "Unsubscribes from the given patterns, or from all")
         .complexity("O(N) with N the number of patterns")
-        .args(&[Arg::pattern("pattern").optional().multiple()]),
+        .syntax("[pattern...]"),
     Spec::new("ssubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::ShardChannel, args))
         .doc("7.0.0", "Subscribes to shard channels")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
-        .args(&[Arg::string("shardchannel").multiple()]),
+        .syntax("shardchannel..."),
     Spec::new("sunsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::ShardChannel, args))
         .doc("7.0.0", "Unsubscribes from the given shard channels, or from all")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
-        .args(&[Arg::string("shardchannel").optional().multiple()]),
+        .syntax("[shardchannel...]"),
     Spec::new("publish", 3, PUBLISH_FLAGS, |args| publish(Topic::Channel, args))
         .doc("2.0.0", "Publishes a message to a channel")
         .complexity("O(N+M) with N the channel's subscribers and M the number of all patterns")
-        .args(&[Arg::string("channel"), Arg::string("message")]),
+        .syntax("channel message"),
     Spec::new("spublish", 3, PUBLISH_FLAGS, |args| publish(Topic::ShardChannel, args))
         .doc("7.0.0", "Publishes a message to a shard channel")
         .complexity("O(N) with N the channel's subscribers")
         .keys(&[KeySpec::one(1, &["not_key"])])
         .not_routed_by_key()
-        .args(&[Arg::string("shardchannel"), Arg::string("message")]),
+        .syntax("shardchannel message"),
     Spec::container("pubsub", "2.8.0", "Inspects the pub/sub state", PUBSUB_COMMANDS),
 ];
 
@@ -78,21 +78,21 @@ const PUBSUB_COMMANDS: &[Spec] = &[
     Spec::new("pubsub|channels", -2, ANYTIME, |args| channels(Topic::Channel, args))
         .doc("2.8.0", "Lists the channels that have subscribers")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::pattern("pattern").optional()]),
+        .syntax("[pattern]"),
     Spec::new("pubsub|numsub", -2, ANYTIME, |args| numsub(Topic::Channel, args))
         .doc("2.8.0", "Returns the subscriber count of channels, excluding pattern subscribers")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::string("channel").optional().multiple()]),
+        .syntax("[channel...]"),
     Spec::new("pubsub|numpat", 2, ANYTIME, |_| Ok(Command::PubSub(PubSubCommand::NumPat)))
         .doc("2.8.0", "Returns the number of patterns that have subscribers"),
     Spec::new("pubsub|shardchannels", -2, ANYTIME, |args| channels(Topic::ShardChannel, args))
         .doc("7.0.0", "Lists the shard channels that have subscribers")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::pattern("pattern").optional()]),
+        .syntax("[pattern]"),
     Spec::new("pubsub|shardnumsub", -2, ANYTIME, |args| numsub(Topic::ShardChannel, args))
         .doc("7.0.0", "Returns the subscriber count of shard channels")
         .complexity("O(N) with N the number of channels")
-        .args(&[Arg::string("shardchannel").optional().multiple()]),
+        .syntax("[shardchannel...]"),
     Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "pubsub" }))
         .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];

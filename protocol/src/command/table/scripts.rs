@@ -4,7 +4,7 @@ use crate::command::flags::{
     ADMIN, ALLOW_BUSY, Flags, LOADING, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT,
     SKIP_MONITOR, STALE, WRITE,
 };
-use crate::command::spec::{Arg, Decode, KEY, KeySpec, Spec};
+use crate::command::spec::{Decode, KeySpec, Spec};
 use crate::command::tokens::integer;
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -33,16 +33,6 @@ pub enum ScriptCommand<'a> {
 const EVAL_FLAGS: Flags =
     RUNS_SCRIPT.and(NOSCRIPT).and(STALE).and(SKIP_MONITOR).and(NO_MANDATORY_KEYS);
 
-const EVAL_ARGS: &[Arg] = &arguments(Arg::string("script"));
-const EVALSHA_ARGS: &[Arg] = &arguments(Arg::string("sha1"));
-const FCALL_ARGS: &[Arg] = &arguments(Arg::string("function"));
-
-/// The arguments of a command that runs a script.
-const fn arguments(script: Arg) -> [Arg; 4] {
-    let (keys, args) = (KEY.optional().multiple(), Arg::string("arg").optional().multiple());
-    [script, Arg::integer("numkeys"), keys, args]
-}
-
 /// Identifies the script or function to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptRef<'a> {
@@ -57,22 +47,22 @@ pub enum ScriptRef<'a> {
 pub(super) const SPECS: &[Spec] = &[
     read_write_spec("eval", |args| eval(args, ScriptRef::Text, false))
         .doc("2.6.0", "Runs a Lua script")
-        .args(EVAL_ARGS),
+        .syntax("script numkeys:int [key...] [arg...]"),
     read_write_spec("evalsha", |args| eval(args, ScriptRef::Sha1, false))
         .doc("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
-        .args(EVALSHA_ARGS),
+        .syntax("sha1 numkeys:int [key...] [arg...]"),
     read_write_spec("fcall", |args| eval(args, ScriptRef::Function, false))
         .doc("7.0.0", "Calls a library function")
-        .args(FCALL_ARGS),
+        .syntax("function numkeys:int [key...] [arg...]"),
     read_only_spec("eval_ro", |args| eval(args, ScriptRef::Text, true))
         .doc("7.0.0", "Runs a read-only Lua script")
-        .args(EVAL_ARGS),
+        .syntax("script numkeys:int [key...] [arg...]"),
     read_only_spec("evalsha_ro", |args| eval(args, ScriptRef::Sha1, true))
         .doc("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest")
-        .args(EVALSHA_ARGS),
+        .syntax("sha1 numkeys:int [key...] [arg...]"),
     read_only_spec("fcall_ro", |args| eval(args, ScriptRef::Function, true))
         .doc("7.0.0", "Calls a read-only library function")
-        .args(FCALL_ARGS),
+        .syntax("function numkeys:int [key...] [arg...]"),
     Spec::container("script", "2.6.0", "Manages the Lua script cache", SCRIPT),
     Spec::container("function", "7.0.0", "Manages function libraries", functions::SUBCOMMANDS),
 ];
@@ -101,19 +91,19 @@ const SCRIPT: &[Spec] = &[
     .doc("2.6.0", "Adds a script to the script cache and returns its SHA-1 digest")
     .complexity("O(N) with N the script's length")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-    .args(&[Arg::string("script")]),
+    .syntax("script"),
     Spec::new("script|show", 3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Show { sha1: args.get(2) }))
     })
     .doc("8.0.0", "Returns the source of a cached script")
-    .args(&[Arg::string("sha1")]),
+    .syntax("sha1"),
     Spec::new("script|exists", -3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Exists { sha1s: args.slice(2) }))
     })
     .doc("2.6.0", "Checks whether scripts are in the script cache")
     .complexity("O(N) with N the number of scripts")
     .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
-    .args(&[Arg::string("sha1").multiple()]),
+    .syntax("sha1..."),
     Spec::new("script|dump", 2, NOSCRIPT.and(ADMIN), |_| Ok(Command::Script(ScriptCommand::Dump)))
         .doc("7.4.0", "Returns the sources of the scripts that were loaded with SCRIPT LOAD")
         .complexity("O(N) with N the length of the scripts")
@@ -121,9 +111,7 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|flush", -2, NOSCRIPT, flush)
         .doc("2.6.0", "Empties the script cache")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .args(&[Arg::one_of("async", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
-            .optional()
-            .since("6.2.0")]),
+        .syntax("[async: ASYNC | SYNC]@6.2.0"),
     Spec::new("script|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Script(ScriptCommand::Kill))
     })

@@ -2,7 +2,7 @@
 //! search crate parses them.
 
 use crate::command::flags::{DENYOOM, Flags, NO_MULTI, NOSCRIPT, READONLY, WRITE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -26,63 +26,38 @@ pub enum SearchCommand<'a> {
 /// A search is no point in time, and a definition cannot be rolled back.
 const FLAGS: Flags = NOSCRIPT.and(NO_MULTI);
 
-const INDEX: Arg = Arg::string("index");
-const DIRECTION: Arg =
-    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional();
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("ft.create", -2, FLAGS.and(WRITE).and(DENYOOM), |args| {
         Ok(Command::Search(SearchCommand::Create { index: args.get(1), definition: args.slice(2) }))
     })
     .doc("8.0.0", "Creates a search index over hashes or JSON documents")
     .complexity("O(1); the existing keys are indexed in the background")
-    .args(&[
-        INDEX,
-        Arg::one_of("type", &[Arg::pure_token("HASH"), Arg::pure_token("JSON")])
-            .after("ON")
-            .optional(),
-        Arg::block("prefixes", &[Arg::integer("count"), Arg::string("prefix").multiple()])
-            .after("PREFIX")
-            .optional(),
-        Arg::double("score").after("SCORE").optional(),
-        Arg::block("stopwords", &[Arg::integer("count"), Arg::string("word").multiple()])
-            .after("STOPWORDS")
-            .optional(),
-        Arg::string("field").after("SCHEMA").multiple(),
-    ]),
+    .syntax(
+        "index [ON (type: HASH | JSON)] [PREFIX (prefixes: count:int prefix...)] \
+         [SCORE score:double] [STOPWORDS (stopwords: count:int word...)] SCHEMA field...",
+    ),
     Spec::new("ft.search", -3, FLAGS.and(READONLY), |args| {
         Ok(Command::Search(SearchCommand::Search { index: args.get(1), query: args.slice(2) }))
     })
     .doc("8.0.0", "Returns the documents that pass a filter, or the nearest neighbours of a vector")
     .complexity("O(N) with N the number of documents, or of those that have the required tags")
-    .args(&[
-        INDEX,
-        Arg::string("query"),
-        Arg::pure_token("NOCONTENT").optional(),
-        Arg::block("fields", &[Arg::integer("count"), Arg::string("field").multiple()])
-            .after("RETURN")
-            .optional(),
-        Arg::block("sortby", &[Arg::string("field"), DIRECTION]).after("SORTBY").optional(),
-        Arg::block("limit", &[Arg::integer("offset"), Arg::integer("num")])
-            .after("LIMIT")
-            .optional(),
-        Arg::integer("milliseconds").after("TIMEOUT").optional(),
-        Arg::block("params", &[Arg::integer("count"), Arg::string("name-value").multiple()])
-            .after("PARAMS")
-            .optional(),
-        Arg::integer("dialect").after("DIALECT").optional(),
-    ]),
+    .syntax(
+        "index query [NOCONTENT] [RETURN (fields: count:int field...)] \
+         [SORTBY (sortby: field [order: ASC | DESC])] [LIMIT (limit: offset:int num:int)] \
+         [TIMEOUT milliseconds:int] [PARAMS (params: count:int name-value...)] \
+         [DIALECT dialect:int]",
+    ),
     Spec::new("ft.info", 2, FLAGS.and(READONLY), |args| {
         Ok(Command::Search(SearchCommand::Info { index: args.get(1) }))
     })
     .doc("8.0.0", "Returns the definition and the size of a search index")
     .complexity("O(N) with N the number of documents")
-    .args(&[INDEX]),
+    .syntax("index"),
     Spec::new("ft.dropindex", -2, FLAGS.and(WRITE), drop_index)
         .doc("8.0.0", "Deletes a search index, and with DD its documents")
         .complexity("O(1), or O(N) with N the number of deleted documents")
         .categories(&["search", "dangerous"])
-        .args(&[INDEX, Arg::pure_token("DD").optional()]),
+        .syntax("index [DD]"),
     Spec::new("ft._list", 1, FLAGS.and(READONLY), |_| Ok(Command::Search(SearchCommand::List)))
         .doc("8.0.0", "Returns the names of all search indexes"),
 ];

@@ -1,7 +1,7 @@
 //! SENTINEL, for clients that use it for service discovery.
 
 use crate::command::flags::{ADMIN, Flags, LOADING, STALE};
-use crate::command::spec::{Arg, Spec};
+use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -63,49 +63,50 @@ pub(super) const SPECS: &[Spec] = &[Spec::container(
 
 const QUERY: Flags = LOADING.and(STALE);
 const CHANGE: Flags = ADMIN.and(QUERY);
-const NAME: &[Arg] = &[Arg::string("master-name")];
 
 const SENTINEL: &[Spec] = &[
     Spec::new("sentinel|get-master-addr-by-name", 3, QUERY, address)
         .doc("2.8.4", "Returns the address of the master")
-        .args(NAME),
+        .syntax("master-name"),
     Spec::new("sentinel|get-primary-addr-by-name", 3, QUERY, address)
         .doc("8.0.0", "Valkey's name for SENTINEL GET-MASTER-ADDR-BY-NAME")
-        .args(NAME),
+        .syntax("master-name"),
     Spec::new("sentinel|masters", 2, QUERY, masters).doc("2.8.4", "Lists the only master"),
     Spec::new("sentinel|primaries", 2, QUERY, masters)
         .doc("8.0.0", "Valkey's name for SENTINEL MASTERS"),
-    Spec::new("sentinel|master", 3, QUERY, master).doc("2.8.4", "Describes the master").args(NAME),
+    Spec::new("sentinel|master", 3, QUERY, master)
+        .doc("2.8.4", "Describes the master")
+        .syntax("master-name"),
     Spec::new("sentinel|primary", 3, QUERY, master)
         .doc("8.0.0", "Valkey's name for SENTINEL MASTER")
-        .args(NAME),
+        .syntax("master-name"),
     Spec::new("sentinel|sentinels", 3, QUERY, |args| {
         Ok(Command::Sentinel(SentinelCommand::Sentinels { name: args.get(2) }))
     })
     .doc("2.8.4", "Lists the other nodes as Sentinels")
-    .args(NAME),
+    .syntax("master-name"),
     Spec::new("sentinel|replicas", 3, QUERY, replicas)
         .doc("5.0.0", "Lists all nodes but the master as its replicas")
-        .args(NAME),
+        .syntax("master-name"),
     Spec::new("sentinel|slaves", 3, QUERY, replicas)
         .doc("2.8.0", "Alias of SENTINEL REPLICAS")
         .deprecated("5.0.0", "`SENTINEL REPLICAS`")
-        .args(NAME),
+        .syntax("master-name"),
     Spec::new("sentinel|ckquorum", 3, QUERY, |args| {
         Ok(Command::Sentinel(SentinelCommand::Quorum { name: args.get(2) }))
     })
     .doc("2.8.4", "Checks that enough nodes are reachable for a failover")
-    .args(NAME),
+    .syntax("master-name"),
     Spec::new("sentinel|myid", 2, QUERY, |_| Ok(Command::Sentinel(SentinelCommand::MyId)))
         .doc("6.2.0", "Returns the ID of this node"),
     Spec::new("sentinel|failover", -3, CHANGE, failover)
         .doc("2.8.4", "Makes another node the master, without losing writes")
-        .args(&[Arg::string("master-name"), Arg::pure_token("COORDINATED").optional()]),
+        .syntax("master-name [COORDINATED]"),
     Spec::new("sentinel|reset", 3, CHANGE, |args| {
         Ok(Command::Sentinel(SentinelCommand::Reset { pattern: args.get(2) }))
     })
     .doc("2.8.4", "Counts the masters that match; there is no discovered state to reset")
-    .args(&[Arg::string("pattern")]),
+    .syntax("pattern:string"),
     Spec::new("sentinel|flushconfig", 2, CHANGE, |_| {
         Ok(Command::Sentinel(SentinelCommand::FlushConfig))
     })

@@ -4,7 +4,7 @@ use crate::command::flags::{
     ADMIN, ALLOW_BUSY, ANYTIME, FAST, Flags, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT,
     READONLY, STALE, WRITE,
 };
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, database, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -91,12 +91,6 @@ pub enum LatencyCommand<'a> {
     Commands,
 }
 
-const FLUSH_MODE: &[Arg] = &[Arg::one_of(
-    "async",
-    &[Arg::pure_token("ASYNC").since("4.0.0"), Arg::pure_token("SYNC").since("6.2.0")],
-)
-.optional()];
-const COUNT: &[Arg] = &[Arg::integer("count").after("COUNT").optional()];
 pub(super) const RANKING_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
@@ -110,7 +104,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-    .args(FLUSH_MODE),
+    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]"),
     Spec::new("flushall", -1, WRITE, |args| {
         Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
     })
@@ -118,12 +112,12 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-    .args(FLUSH_MODE),
+    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]"),
     Spec::new("swapdb", 3, WRITE.and(FAST), swapdb)
         .doc("4.0.0", "Swaps the contents of two databases")
         .complexity("O(N) with N the watched keys of both databases")
         .categories(&["keyspace", "dangerous"])
-        .args(&[Arg::integer("index1"), Arg::integer("index2")]),
+        .syntax("index1:int index2:int"),
     Spec::new("monitor", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Monitor))
         .doc("1.0.0", "Streams every command that the server executes"),
     Spec::new("dbsize", 1, READONLY.and(FAST), |_| Ok(Command::DbSize))
@@ -134,7 +128,7 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("1.0.0", "Returns server information and statistics, by section")
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .args(&[Arg::string("section").optional().multiple()]),
+        .syntax("[section...]"),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
         .doc("7.2.4", "Returns the latest metrics of each shard, and the alerts, as JSON")
         .complexity("O(N) with N the number of shards")
@@ -150,7 +144,7 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N) with N the number of keys"),
     Spec::new("bgsave", -1, SAVE_FLAGS, bgsave)
         .doc("1.0.0", "Writes a snapshot in the background")
-        .args(&[Arg::pure_token("SCHEDULE").optional().since("3.2.2")]),
+        .syntax("[SCHEDULE]@3.2.2"),
     Spec::new("bgrewriteaof", 1, SAVE_FLAGS, |_| Ok(Command::BgRewriteAof))
         .doc("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
     Spec::new("sync", 1, SAVE_FLAGS.and(NO_MULTI), |_| Ok(Command::Sync))
@@ -158,22 +152,14 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N) with N the number of keys"),
     Spec::new("replconf", -1, ANYTIME.and(ADMIN).and(ALLOW_BUSY), replica_config)
         .doc("3.0.0", "Prepares the connection for SYNC")
-        .args(&[Arg::block("setting", &[Arg::string("option"), Arg::string("value")])
-            .optional()
-            .multiple()]),
+        .syntax("[setting: option value]..."),
     Spec::new("lastsave", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::LastSave))
         .doc("1.0.0", "Returns the Unix time of the last snapshot")
         .categories(&["admin", "dangerous"])
         .tips(&["nondeterministic_output"]),
     Spec::new("shutdown", -1, ANYTIME.and(ADMIN).and(NO_MULTI).and(ALLOW_BUSY), shutdown)
         .doc("1.0.0", "Shuts down the server")
-        .args(&[
-            Arg::one_of("nosave_save", &[Arg::pure_token("NOSAVE"), Arg::pure_token("SAVE")])
-                .optional(),
-            Arg::pure_token("NOW").optional().since("7.0.0"),
-            Arg::pure_token("FORCE").optional().since("7.0.0"),
-            Arg::pure_token("ABORT").optional().since("7.0.0"),
-        ]),
+        .syntax("[nosave_save: NOSAVE | SAVE] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0"),
     Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
     Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
     Spec::container("memory", "4.0.0", "Inspects memory usage", MEMORY),
@@ -198,13 +184,13 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("7.4.0", "Lists the lists and streams in use, with their backlog and consumers, as JSON")
     .complexity("O(N) with N the number of shards")
     .tips(RANKING_TIPS)
-    .args(&[Arg::pure_token("LOCAL").optional()]),
+    .syntax("[LOCAL]"),
     Spec::new("bigkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::BigKeys { count: count(args)? })
     })
     .doc("7.2.4", "Lists the keys that use the most memory")
     .tips(RANKING_TIPS)
-    .args(COUNT),
+    .syntax("[COUNT count:int]"),
 ];
 
 const CONFIG: &[Spec] = &[
@@ -213,13 +199,12 @@ const CONFIG: &[Spec] = &[
     })
     .doc("2.0.0", "Returns the configuration parameters that match glob patterns")
     .complexity("O(N) with N the number of settings")
-    .args(&[Arg::block("parameter", &[Arg::string("parameter")]).multiple()]),
+    .syntax("(parameter: parameter)..."),
     Spec::new("config|set", -4, ANYTIME.and(ADMIN), config_set)
         .doc("2.0.0", "Sets configuration parameters at runtime")
         .complexity("O(N) with N the number of settings")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .args(&[Arg::block("parameter_value", &[Arg::string("parameter"), Arg::string("value")])
-            .multiple()]),
+        .syntax("(parameter_value: parameter value)..."),
     Spec::new("config|resetstat", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::ResetStat))
     })
@@ -236,7 +221,7 @@ const MEMORY: &[Spec] = &[
     Spec::new("memory|usage", -3, READONLY, memory_usage)
         .doc("4.0.0", "Returns the memory used by a key and its value, in bytes")
         .keys(&[KeySpec::one(2, &["RO"])])
-        .args(&[KEY, Arg::integer("count").after("SAMPLES").optional()]),
+        .syntax("key [SAMPLES count:int]"),
     Spec::new("memory|stats", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Stats)))
         .doc("4.0.0", "Returns a breakdown of memory usage")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
@@ -285,13 +270,13 @@ const LATENCY: &[Spec] = &[
     })
     .doc("2.8.13", "Returns the recorded latency spikes of an event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-    .args(&[Arg::string("event")]),
+    .syntax("event"),
     Spec::new("latency|graph", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Graph { event: args.get(2) }))
     })
     .doc("2.8.13", "Draws the recorded latency spikes of an event as text")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-    .args(&[Arg::string("event")]),
+    .syntax("event"),
     Spec::new("latency|doctor", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Doctor))
     })
@@ -302,14 +287,14 @@ const LATENCY: &[Spec] = &[
     })
     .doc("2.8.13", "Clears the latency spikes of the given events, or of all")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-    .args(&[Arg::string("event").optional().multiple()]),
+    .syntax("[event...]"),
     Spec::new("latency|histogram", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Histogram { commands: args.slice(2) }))
     })
     .doc("7.0.0", "Returns the latency histograms of commands")
     .complexity("O(N) with N the number of commands")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-    .args(&[Arg::string("command").optional().multiple()]),
+    .syntax("[command...]"),
     Spec::new("latency|commands", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Commands))
     })

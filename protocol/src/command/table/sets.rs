@@ -2,7 +2,7 @@
 //! `merges.rs`.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -47,14 +47,6 @@ pub struct MemberScan<'a> {
     pub count: u64,
 }
 
-const MEMBER: Arg = Arg::string("member");
-const SCAN_ARGS: &[Arg] = &[
-    KEY,
-    Arg::integer("cursor"),
-    Arg::pattern("pattern").after("MATCH").optional(),
-    Arg::integer("count").after("COUNT").optional(),
-];
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("sadd", -3, WRITE.and(DENYOOM).and(FAST), |args| {
         with_key(args, SetCommand::Add { members: args.slice(2) })
@@ -62,45 +54,45 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Adds members to a set")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .args(&[KEY, MEMBER.multiple()]),
+    .syntax("key member..."),
     Spec::new("srem", -3, WRITE.and(FAST), |args| {
         with_key(args, SetCommand::Remove { members: args.slice(2) })
     })
     .doc("1.0.0", "Removes members from a set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, MEMBER.multiple()]),
+    .syntax("key member..."),
     Spec::new("smove", 4, WRITE.and(FAST), |args| {
         Ok(Command::SetMove { keys: Keys::plain(args.range(1..3)), member: args.get(3) })
     })
     .doc("1.0.0", "Moves a member from one set to another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .args(&[Arg::key("source", 0), Arg::key("destination", 1), MEMBER]),
+    .syntax("source:key destination:key member"),
     Spec::new("sismember", 3, READONLY.and(FAST), |args| {
         with_key(args, SetCommand::IsMember { member: args.get(2) })
     })
     .doc("1.0.0", "Checks whether a value is a member of a set")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
-    .args(&[KEY, MEMBER]),
+    .syntax("key member"),
     Spec::new("smismember", -3, READONLY.and(FAST), |args| {
         with_key(args, SetCommand::AreMembers { members: args.slice(2) })
     })
     .doc("6.2.0", "Checks whether each of several values is a member of a set")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, MEMBER.multiple()]),
+    .syntax("key member..."),
     Spec::new("scard", 2, READONLY.and(FAST), |args| with_key(args, SetCommand::Len))
         .doc("1.0.0", "Returns the cardinality of a set")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("smembers", 2, READONLY, |args| with_key(args, SetCommand::All))
         .doc("1.0.0", "Returns all members of a set")
         .complexity("O(N) with N the members of the set")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("spop", -2, WRITE.and(FAST), |args| {
         with_key(args, SetCommand::Pop { count: optional_count(args)? })
     })
@@ -108,7 +100,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-    .args(&[KEY, Arg::integer("count").optional().since("3.2.0")]),
+    .syntax("key [count:int]@3.2.0"),
     Spec::new("srandmember", -2, READONLY, |args| {
         with_key(args, SetCommand::Random { count: optional_signed_count(args)? })
     })
@@ -116,7 +108,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(&[KEY, Arg::integer("count").optional().since("2.6.0")]),
+    .syntax("key [count:int]@2.6.0"),
     Spec::new("sscan", -3, READONLY, |args| {
         with_key(args, SetCommand::Scan(member_scan(args, None)?))
     })
@@ -124,7 +116,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
-    .args(SCAN_ARGS),
+    .syntax("key cursor:int [MATCH pattern] [COUNT count:int]"),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: SetCommand<'a>) -> Decoded<'a> {

@@ -1,7 +1,7 @@
 //! SORT and SORT_RO.
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
@@ -62,15 +62,6 @@ const COSTS: &str = "O(N + M log M) with N elements, M of which are returned";
 const READS: KeySpec = KeySpec::one(1, &["RO", "access"]);
 const PATTERNS: KeySpec =
     KeySpec::after_keyword(2, &["BY", "GET"], &["RO", "access", "incomplete"]);
-const OPTIONS: &[Arg] = &[
-    KEY,
-    Arg::pattern("by-pattern").after("BY").optional(),
-    Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).after("LIMIT").optional(),
-    Arg::pattern("get-pattern").after("GET").optional().multiple().multiple_token(),
-    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional(),
-    Arg::pure_token("ALPHA").optional(),
-    Arg::key("destination", 2).after("STORE").optional(),
-];
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("sort", -2, WRITE.and(DENYOOM), |args| sort(args, true))
@@ -82,13 +73,19 @@ pub(super) const SPECS: &[Spec] = &[
             PATTERNS,
             KeySpec::after_keyword(2, &["STORE"], &["OW", "update", "incomplete"]),
         ])
-        .args(OPTIONS),
+        .syntax(
+            "key [BY by-pattern:pattern] [LIMIT (limit: offset:int count:int)] \
+             [GET get-pattern:pattern]... [order: ASC | DESC] [ALPHA] [STORE destination:key]",
+        ),
     Spec::new("sort_ro", -2, READONLY, |args| sort(args, false))
         .doc("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
         .complexity(COSTS)
         .categories(CATEGORIES)
         .keys(&[READS, PATTERNS])
-        .args(all_but_last(OPTIONS)),
+        .syntax(
+            "key [BY by-pattern:pattern] [LIMIT (limit: offset:int count:int)] \
+             [GET get-pattern:pattern]... [order: ASC | DESC] [ALPHA]",
+        ),
 ];
 
 const CATEGORIES: &[&str] = &["set", "sortedset", "list", "dangerous"];

@@ -2,12 +2,12 @@
 //! `merges.rs`.
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_f64_saturating};
 
-use super::lists::{BLOCKING_POP_KEYS, End, TIMEOUT, blocking_pop, multi_pop, optional_count};
+use super::lists::{BLOCKING_POP_KEYS, End, blocking_pop, multi_pop, optional_count};
 use super::sets::{MemberScan, member_scan, optional_signed_count};
 
 /// A command on a sorted set.
@@ -167,14 +167,6 @@ impl<'a> SortedRange<'a> {
     }
 }
 
-const MEMBER: Arg = Arg::string("member");
-const MIN_MAX: &[Arg] = &[KEY, Arg::string("min"), Arg::string("max")];
-const WITH_SCORES: Arg = Arg::pure_token("WITHSCORES").optional();
-const LIMIT: Arg =
-    Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).after("LIMIT").optional();
-const SORTBY: Arg = Arg::one_of("sortby", &[Arg::pure_token("BYSCORE"), Arg::pure_token("BYLEX")])
-    .optional()
-    .since("6.2.0");
 const READS: &[KeySpec] = &[KeySpec::one(1, &["RO", "access"])];
 const DELETES: &[KeySpec] = &[KeySpec::one(1, &["RW", "delete"])];
 const POPS: &[KeySpec] = &[KeySpec::one(1, &["RW", "access", "delete"])];
@@ -185,89 +177,76 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("1.2.0", "Adds members to a sorted set, or updates their scores")
         .complexity("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::one_of("condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")])
-                .optional()
-                .since("3.0.2"),
-            Arg::one_of("comparison", &[Arg::pure_token("GT"), Arg::pure_token("LT")])
-                .optional()
-                .since("6.2.0"),
-            Arg::pure_token("CH").optional().since("3.0.2"),
-            Arg::pure_token("INCR").optional().since("3.0.2"),
-            Arg::block("data", &[Arg::double("score"), MEMBER]).multiple(),
-        ]),
+        .syntax(
+            "key [condition: NX | XX]@3.0.2 [comparison: GT | LT]@6.2.0 [CH]@3.0.2 [INCR]@3.0.2 \
+             (data: score:double member)...",
+        ),
     Spec::new("zincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         add(args, AddOptions { increments: true, ..AddOptions::default() })
     })
     .doc("1.2.0", "Increments the score of a sorted set member")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, Arg::integer("increment"), MEMBER]),
+    .syntax("key increment:int member"),
     Spec::new("zrem", -3, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Remove { members: args.slice(2) })
     })
     .doc("1.2.0", "Removes members from a sorted set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(DELETES)
-    .args(&[KEY, MEMBER.multiple()]),
+    .syntax("key member..."),
     Spec::new("zscore", 3, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Score { member: args.get(2) })
     })
     .doc("1.2.0", "Returns the score of a sorted set member")
     .complexity("O(log N)")
     .keys(READS)
-    .args(&[KEY, MEMBER]),
+    .syntax("key member"),
     Spec::new("zmscore", -3, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Scores { members: args.slice(2) })
     })
     .doc("6.2.0", "Returns the scores of one or more sorted set members")
     .complexity("O(log N) for each member")
     .keys(READS)
-    .args(&[KEY, MEMBER.multiple()]),
+    .syntax("key member..."),
     Spec::new("zcard", 2, READONLY.and(FAST), |args| with_key(args, SortedSetCommand::Len))
         .doc("1.2.0", "Returns the cardinality of a sorted set")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("zrank", -3, READONLY.and(FAST), |args| rank(args, false))
         .doc("2.0.0", "Returns a member's rank, by ascending score")
         .complexity("O(log N)")
         .keys(READS)
-        .args(&[KEY, MEMBER, Arg::pure_token("WITHSCORE").optional().since("7.2.0")]),
+        .syntax("key member [WITHSCORE]@7.2.0"),
     Spec::new("zrevrank", -3, READONLY.and(FAST), |args| rank(args, true))
         .doc("2.0.0", "Returns a member's rank, by descending score")
         .complexity("O(log N)")
         .keys(READS)
-        .args(&[KEY, MEMBER, Arg::pure_token("WITHSCORE").optional().since("7.2.0")]),
+        .syntax("key member [WITHSCORE]@7.2.0"),
     Spec::new("zcount", 4, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Count(plain_range(args, RangeBy::Score)))
     })
     .doc("2.0.0", "Counts the sorted set members in a score range")
     .complexity("O(log N)")
     .keys(READS)
-    .args(MIN_MAX),
+    .syntax("key min max"),
     Spec::new("zlexcount", 4, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Count(plain_range(args, RangeBy::Lex)))
     })
     .doc("2.8.9", "Counts the sorted set members in a lexicographic range")
     .complexity("O(log N)")
     .keys(READS)
-    .args(MIN_MAX),
+    .syntax("key min max"),
     Spec::new("zrange", -4, READONLY, |args| {
         with_key(args, SortedSetCommand::Range(range(args, 2, true)?))
     })
     .doc("1.2.0", "Returns the sorted set members in a rank, score or lexicographic range")
     .complexity(RANGE_COSTS)
     .keys(READS)
-    .args(&[
-        KEY,
-        Arg::string("start"),
-        Arg::string("stop"),
-        SORTBY,
-        Arg::pure_token("REV").optional().since("6.2.0"),
-        LIMIT.since("6.2.0"),
-        WITH_SCORES,
-    ]),
+    .syntax(
+        "key start stop [sortby: BYSCORE | BYLEX]@6.2.0 [REV]@6.2.0 \
+         [LIMIT (limit: offset:int count:int)]@6.2.0 [WITHSCORES]",
+    ),
     Spec::new("zrangestore", -5, WRITE.and(DENYOOM), |args| {
         let range = range(args, 3, false)?;
         Ok(Command::RangeStore { keys: Keys::plain(args.range(1..3)), range })
@@ -275,90 +254,82 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("6.2.0", "Stores a range of a sorted set in another key")
     .complexity("O(log N + M) with M the members stored")
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
-    .args(&[
-        Arg::key("dst", 0),
-        Arg::key("src", 1),
-        Arg::string("min"),
-        Arg::string("max"),
-        SORTBY,
-        Arg::pure_token("REV").optional(),
-        LIMIT,
-    ]),
+    .syntax(
+        "dst:key src:key min max [sortby: BYSCORE | BYLEX]@6.2.0 [REV] \
+         [LIMIT (limit: offset:int count:int)]",
+    ),
     Spec::new("zrevrange", -4, READONLY, |args| legacy_range(args, RangeBy::Rank, true))
         .doc("1.2.0", "Returns the sorted set members in a rank range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
         .keys(READS)
-        .args(&[KEY, Arg::integer("start"), Arg::integer("stop"), WITH_SCORES]),
+        .syntax("key start:int stop:int [WITHSCORES]"),
     Spec::new("zrangebyscore", -4, READONLY, |args| legacy_range(args, RangeBy::Score, false))
         .doc("1.0.5", "Returns the sorted set members in a score range")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
         .keys(READS)
-        .args(&[KEY, Arg::double("min"), Arg::double("max"), WITH_SCORES.since("2.0.0"), LIMIT]),
+        .syntax(
+            "key min:double max:double [WITHSCORES]@2.0.0 [LIMIT (limit: offset:int count:int)]",
+        ),
     Spec::new("zrevrangebyscore", -4, READONLY, |args| legacy_range(args, RangeBy::Score, true))
         .doc("2.2.0", "Returns the sorted set members in a score range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
         .keys(READS)
-        .args(&[KEY, Arg::double("max"), Arg::double("min"), WITH_SCORES, LIMIT]),
+        .syntax("key max:double min:double [WITHSCORES] [LIMIT (limit: offset:int count:int)]"),
     Spec::new("zrangebylex", -4, READONLY, |args| legacy_range(args, RangeBy::Lex, false))
         .doc("2.8.9", "Returns the sorted set members in a lexicographic range")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
         .keys(READS)
-        .args(&[KEY, Arg::string("min"), Arg::string("max"), LIMIT]),
+        .syntax("key min max [LIMIT (limit: offset:int count:int)]"),
     Spec::new("zrevrangebylex", -4, READONLY, |args| legacy_range(args, RangeBy::Lex, true))
         .doc("2.8.9", "Returns the members in a lexicographic range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
         .keys(READS)
-        .args(&[KEY, Arg::string("max"), Arg::string("min"), LIMIT]),
+        .syntax("key max min [LIMIT (limit: offset:int count:int)]"),
     Spec::new("zremrangebyrank", 4, WRITE, |args| {
         with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Rank)))
     })
     .doc("2.0.0", "Removes the sorted set members in a rank range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
+    .syntax("key start:int stop:int"),
     Spec::new("zremrangebyscore", 4, WRITE, |args| {
         with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Score)))
     })
     .doc("1.2.0", "Removes the sorted set members in a score range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .args(MIN_MAX),
+    .syntax("key min max"),
     Spec::new("zremrangebylex", 4, WRITE, |args| {
         with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Lex)))
     })
     .doc("2.8.9", "Removes the sorted set members in a lexicographic range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .args(MIN_MAX),
+    .syntax("key min max"),
     Spec::new("zpopmin", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::First, count: optional_count(args)? })
     })
     .doc("5.0.0", "Removes and returns the members with the lowest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
-    .args(&[KEY, Arg::integer("count").optional()]),
+    .syntax("key [count:int]"),
     Spec::new("zpopmax", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::Last, count: optional_count(args)? })
     })
     .doc("5.0.0", "Removes and returns the members with the highest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
-    .args(&[KEY, Arg::integer("count").optional()]),
+    .syntax("key [count:int]"),
     Spec::new("zmpop", -4, WRITE, |args| multi_pop(args, 1, true))
         .doc("7.0.0", "Pops members from the first non-empty sorted set")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
-        .args(&[
-            Arg::integer("numkeys"),
-            KEY.multiple(),
-            Arg::one_of("where", &[Arg::pure_token("MIN"), Arg::pure_token("MAX")]),
-            Arg::integer("count").after("COUNT").optional(),
-        ]),
+        .syntax("numkeys:int key... (where: MIN | MAX) [COUNT count:int]"),
     Spec::new("bzpopmin", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::First, true)
     })
@@ -366,7 +337,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
-    .args(&[KEY.multiple(), TIMEOUT]),
+    .syntax("key... timeout:double"),
     Spec::new("bzpopmax", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::Last, true)
     })
@@ -374,25 +345,19 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
-    .args(&[KEY.multiple(), TIMEOUT]),
+    .syntax("key... timeout:double"),
     Spec::new("bzmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, true))
         .doc("7.0.0", "Pops members from the first non-empty sorted set, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()
-        .args(&[
-            TIMEOUT,
-            Arg::integer("numkeys"),
-            KEY.multiple(),
-            Arg::one_of("where", &[Arg::pure_token("MIN"), Arg::pure_token("MAX")]),
-            Arg::integer("count").after("COUNT").optional(),
-        ]),
+        .syntax("timeout:double numkeys:int key... (where: MIN | MAX) [COUNT count:int]"),
     Spec::new("zrandmember", -2, READONLY, random)
         .doc("6.2.0", "Returns random members of a sorted set")
         .complexity("O(log N) for each member")
         .tips(&["nondeterministic_output"])
         .keys(READS)
-        .args(&[KEY, Arg::block("options", &[Arg::integer("count"), WITH_SCORES]).optional()]),
+        .syntax("key [options: count:int [WITHSCORES]]"),
     Spec::new("zscan", -3, READONLY, |args| {
         with_key(args, SortedSetCommand::Scan(member_scan(args, Some("NOSCORES"))?))
     })
@@ -400,13 +365,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(READS)
-    .args(&[
-        KEY,
-        Arg::integer("cursor"),
-        Arg::pattern("pattern").after("MATCH").optional(),
-        Arg::integer("count").after("COUNT").optional(),
-        Arg::pure_token("NOSCORES").optional().since("8.0.0"),
-    ]),
+    .syntax("key cursor:int [MATCH pattern] [COUNT count:int] [NOSCORES]@8.0.0"),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: SortedSetCommand<'a>) -> Decoded<'a> {

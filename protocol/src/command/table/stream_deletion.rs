@@ -2,7 +2,7 @@
 //! and XNACK.
 
 use crate::command::flags::{FAST, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
@@ -42,14 +42,6 @@ pub enum DeliveryCount {
     Set(u64),
 }
 
-pub(super) const REFERENCES: Arg = Arg::one_of(
-    "condition",
-    &[Arg::pure_token("KEEPREF"), Arg::pure_token("DELREF"), Arg::pure_token("ACKED")],
-)
-.optional()
-.since("8.2.0");
-const IDS: Arg =
-    Arg::block("ids", &[Arg::integer("numids"), Arg::string("id").multiple()]).after("IDS");
 const COST: &str = "O(G log N) for each entry, with G the number of consumer groups";
 
 pub(super) const SPECS: &[Spec] = &[
@@ -60,27 +52,22 @@ pub(super) const SPECS: &[Spec] = &[
         )
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .args(&[KEY, REFERENCES, IDS]),
+        .syntax("key [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)"),
     Spec::new("xackdel", -6, WRITE.and(FAST), |args| delete(args, Some(args.get(2))))
         .doc("8.2.0", "Acknowledges pending entries of a consumer group and deletes them")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update", "delete"])])
-        .args(&[KEY, Arg::string("group"), REFERENCES, IDS]),
+        .syntax(
+            "key group [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)",
+        ),
     Spec::new("xnack", -7, WRITE.and(FAST), release)
         .doc("8.8.0", "Releases pending entries, so that any consumer can claim them at once")
         .complexity("O(log N) for each entry")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::string("group"),
-            Arg::one_of(
-                "mode",
-                &[Arg::pure_token("SILENT"), Arg::pure_token("FAIL"), Arg::pure_token("FATAL")],
-            ),
-            IDS,
-            Arg::integer("count").after("RETRYCOUNT").optional(),
-            Arg::pure_token("FORCE").optional(),
-        ]),
+        .syntax(
+            "key group (mode: SILENT | FAIL | FATAL) IDS (ids: numids:int id...) \
+             [RETRYCOUNT count:int] [FORCE]",
+        ),
 ];
 
 /// Decodes XDELEX or, with a consumer group, XACKDEL.

@@ -1,7 +1,7 @@
 //! Idempotent stream producers: the IDMP options of XADD, XCFGSET and XIDMPRECORD.
 
 use crate::command::flags::{DENYOOM, FAST, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, is};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
@@ -38,26 +38,12 @@ impl<'a> MessageId<'a> {
     }
 }
 
-pub(super) const MESSAGE_ID: Arg = Arg::one_of(
-    "idmp",
-    &[
-        Arg::string("pid").after("IDMPAUTO"),
-        Arg::block("idmp-with-id", &[Arg::string("pid"), Arg::string("iid")]).after("IDMP"),
-    ],
-)
-.optional()
-.since("8.6.0");
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("xcfgset", -2, WRITE.and(FAST), configure)
         .doc("8.6.0", "Sets how long, and how many per producer, a stream remembers idempotent IDs")
         .complexity("O(N) with N the remembered IDs, which a change discards")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::integer("seconds").after("IDMP-DURATION").optional(),
-            Arg::integer("count").after("IDMP-MAXSIZE").optional(),
-        ]),
+        .syntax("key [IDMP-DURATION seconds:int] [IDMP-MAXSIZE count:int]"),
     Spec::new("xidmprecord", 5, WRITE.and(DENYOOM).and(FAST), |args| {
         let (producer, message, id) = (args.get(2), args.get(3), StreamId::parse(args.get(4), 0)?);
         Ok(Command::Stream {
@@ -68,7 +54,7 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("8.6.2", "Gives an existing stream entry an idempotent ID")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .args(&[KEY, Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")]),
+    .syntax("key pid iid stream-id"),
 ];
 
 /// Decodes XCFGSET.

@@ -3,13 +3,13 @@
 use std::num::NonZeroU32;
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
-use super::stream_deletion::{DeliveryCount, REFERENCES, References};
-use super::stream_producers::{MESSAGE_ID, MessageId};
+use super::stream_deletion::{DeliveryCount, References};
+use super::stream_producers::MessageId;
 
 /// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,20 +258,6 @@ impl<'a> StreamRead<'a> {
     }
 }
 
-const MAXCOUNT: Arg = Arg::integer("maxcount").after("MAXCOUNT").optional().since("8.10.0");
-const MAXSIZE: Arg = Arg::integer("maxsize").after("MAXSIZE").optional().since("8.10.0");
-const COUNT: Arg = Arg::integer("count").after("COUNT").optional();
-const ID: Arg = Arg::string("id");
-const GROUP: Arg = Arg::string("group");
-const CONSUMER: Arg = Arg::string("consumer");
-const STREAMS: Arg =
-    Arg::block("streams", &[Arg::key("key", 0).multiple(), ID.multiple()]).after("STREAMS");
-const TRIM: &[Arg] = &[
-    Arg::one_of("strategy", &[Arg::pure_token("MAXLEN"), Arg::pure_token("MINID")]),
-    Arg::one_of("operator", &[Arg::pure_token("="), Arg::pure_token("~")]).optional(),
-    Arg::string("threshold"),
-    Arg::integer("count").after("LIMIT").optional(),
-];
 const RANGE_COST: &str = "O(log N + M) with M the entries read";
 const READS: &[KeySpec] = &[KeySpec::one(1, &["RO", "access"])];
 const UPDATES: &[KeySpec] = &[KeySpec::one(1, &["RW", "update"])];
@@ -282,37 +268,34 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(log N), and O(M) for M entries that are trimmed")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[
-            KEY,
-            Arg::pure_token("NOMKSTREAM").optional().since("6.2.0"),
-            REFERENCES,
-            MESSAGE_ID,
-            Arg::block("trim", TRIM).optional(),
-            Arg::one_of("id-selector", &[Arg::pure_token("*"), ID]),
-            Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
-        ]),
+        .syntax(
+            "key [NOMKSTREAM]@6.2.0 [condition: KEEPREF | DELREF | ACKED]@8.2.0 \
+             [idmp: IDMPAUTO pid | IDMP (idmp-with-id: pid iid)]@8.6.0 \
+             [trim: (strategy: MAXLEN | MINID) [operator: = | ~] threshold [LIMIT count:int]] \
+             (id-selector: * | id) (data: field value)...",
+        ),
     Spec::new("xlen", 2, READONLY.and(FAST), |args| with_key(args, 1, StreamCommand::Len))
         .doc("5.0.0", "Returns the number of entries in a stream")
         .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("xrange", -4, READONLY, |args| range(args, false))
         .doc("5.0.0", "Returns the stream entries in an ID range")
         .complexity(RANGE_COST)
         .keys(READS)
-        .args(&[KEY, Arg::string("start"), Arg::string("end"), COUNT]),
+        .syntax("key start end [COUNT count:int]"),
     Spec::new("xrevrange", -4, READONLY, |args| range(args, true))
         .doc("5.0.0", "Returns the stream entries in an ID range, newest first")
         .complexity(RANGE_COST)
         .keys(READS)
-        .args(&[KEY, Arg::string("end"), Arg::string("start"), COUNT]),
+        .syntax("key end start [COUNT count:int]"),
     Spec::new("xdel", -3, WRITE.and(FAST), |args| {
         with_key(args, 1, StreamCommand::Delete { ids: args.slice(2) })
     })
     .doc("5.0.0", "Deletes stream entries by ID")
     .complexity("O(log N) for each entry")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, ID.multiple()]),
+    .syntax("key id..."),
     Spec::new("xtrim", -4, WRITE, |args| {
         let (mut options, mut tokens) = (TrimOptions::default(), Tokens::new(args, 2));
         while let Some(token) = tokens.next() {
@@ -326,28 +309,26 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N + M) with M the entries deleted")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, Arg::block("trim", TRIM), REFERENCES]),
+    .syntax(
+        "key (trim: (strategy: MAXLEN | MINID) [operator: = | ~] threshold [LIMIT count:int]) \
+         [condition: KEEPREF | DELREF | ACKED]@8.2.0",
+    ),
     Spec::new("xsetid", -3, WRITE.and(DENYOOM).and(FAST), set_id)
         .doc("5.0.0", "Sets the last generated ID of a stream")
         .keys(UPDATES)
-        .args(&[
-            KEY,
-            Arg::string("last-id"),
-            Arg::integer("entries-added").after("ENTRIESADDED").optional().since("7.0.0"),
-            Arg::string("max-deleted-id").after("MAXDELETEDID").optional().since("7.0.0"),
-        ]),
+        .syntax(
+            "key last-id [ENTRIESADDED entries-added:int]@7.0.0 \
+             [MAXDELETEDID max-deleted-id]@7.0.0",
+        ),
     Spec::new("xread", -4, READONLY.and(BLOCKING), |args| read(args, 1, None))
         .doc("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
         .complexity(RANGE_COST)
         .keys(&[KeySpec::streams(1, &["RO", "access"])])
         .not_routed_by_key()
-        .args(&[
-            COUNT,
-            MAXCOUNT,
-            MAXSIZE,
-            Arg::integer("milliseconds").after("BLOCK").optional(),
-            STREAMS,
-        ]),
+        .syntax(
+            "[COUNT count:int] [MAXCOUNT maxcount:int]@8.10.0 [MAXSIZE maxsize:int]@8.10.0 \
+             [BLOCK milliseconds:int] STREAMS (streams: key... id...)",
+        ),
     Spec::new("xreadgroup", -7, WRITE.and(BLOCKING), |args| {
         if !is(args.get(1), "GROUP") {
             return Err(CommandError::Static("ERR Missing GROUP option for XREADGROUP"));
@@ -358,82 +339,45 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity(RANGE_COST)
     .keys(&[KeySpec::streams(4, &["RO", "access"])])
     .not_routed_by_key()
-    .args(&[
-        Arg::block("group-block", &[GROUP, CONSUMER]).after("GROUP"),
-        COUNT,
-        MAXCOUNT,
-        MAXSIZE,
-        Arg::integer("milliseconds").after("BLOCK").optional(),
-        Arg::integer("min-idle-time").after("CLAIM").optional().since("8.4.0"),
-        Arg::pure_token("NOACK").optional(),
-        STREAMS,
-    ]),
+    .syntax(
+        "GROUP (group-block: group consumer) [COUNT count:int] [MAXCOUNT maxcount:int]@8.10.0 \
+         [MAXSIZE maxsize:int]@8.10.0 [BLOCK milliseconds:int] [CLAIM min-idle-time:int]@8.4.0 \
+         [NOACK] STREAMS (streams: key... id...)",
+    ),
     Spec::new("xack", -4, WRITE.and(FAST), |args| {
         with_key(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
     })
     .doc("5.0.0", "Acknowledges pending entries of a consumer group")
     .complexity("O(log N) for each entry")
     .keys(UPDATES)
-    .args(&[KEY, GROUP, ID.multiple()]),
+    .syntax("key group id..."),
     Spec::new("xpending", -3, READONLY, pending)
         .doc("5.0.0", "Returns the pending entries of a consumer group, or a summary")
         .complexity("O(N) with N the entries listed")
         .tips(&["nondeterministic_output"])
         .keys(READS)
-        .args(&[
-            KEY,
-            GROUP,
-            Arg::block(
-                "filters",
-                &[
-                    Arg::integer("min-idle-time").after("IDLE").optional().since("6.2.0"),
-                    Arg::string("start"),
-                    Arg::string("end"),
-                    Arg::integer("count"),
-                    CONSUMER.optional(),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax(
+            "key group [filters: [IDLE min-idle-time:int]@6.2.0 start end count:int [consumer]]",
+        ),
     Spec::new("xclaim", -6, WRITE.and(FAST), claim)
         .doc("5.0.0", "Transfers pending entries to another consumer")
         .complexity("O(log N) for each entry")
         .tips(&["nondeterministic_output"])
         .keys(UPDATES)
-        .args(&[
-            KEY,
-            GROUP,
-            CONSUMER,
-            Arg::string("min-idle-time"),
-            ID.multiple(),
-            Arg::integer("ms").after("IDLE").optional(),
-            Arg::unix_time("unix-time-milliseconds").after("TIME").optional(),
-            Arg::integer("count").after("RETRYCOUNT").optional(),
-            Arg::pure_token("FORCE").optional(),
-            Arg::pure_token("JUSTID").optional(),
-            Arg::string("lastid").after("LASTID").optional(),
-        ]),
+        .syntax(
+            "key group consumer min-idle-time id... [IDLE ms:int] \
+             [TIME unix-time-milliseconds:time] [RETRYCOUNT count:int] [FORCE] [JUSTID] \
+             [LASTID lastid]",
+        ),
     Spec::new("xautoclaim", -6, WRITE.and(FAST), auto_claim)
         .doc("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
         .complexity("O(N) with N the entries scanned")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .args(&[
-            KEY,
-            GROUP,
-            CONSUMER,
-            Arg::string("min-idle-time"),
-            Arg::string("start"),
-            COUNT,
-            Arg::pure_token("JUSTID").optional(),
-        ]),
+        .syntax("key group consumer min-idle-time start [COUNT count:int] [JUSTID]"),
     Spec::container("xgroup", "5.0.0", "Manages consumer groups", XGROUP),
     Spec::container("xinfo", "5.0.0", "Inspects streams, consumer groups and consumers", XINFO),
 ];
-
-const ID_OR_LAST: Arg = Arg::one_of("id-selector", &[ID, Arg::pure_token("$")]);
-const ENTRIES_READ: Arg =
-    Arg::integer("entries-read").after("ENTRIESREAD").optional().since("7.0.0");
 
 const XGROUP: &[Spec] = &[
     Spec::new("xgroup|create", -5, WRITE.and(DENYOOM), |args| {
@@ -451,7 +395,7 @@ const XGROUP: &[Spec] = &[
     })
     .doc("5.0.0", "Creates a consumer group on a stream")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
-    .args(&[KEY, GROUP, ID_OR_LAST, Arg::pure_token("MKSTREAM").optional(), ENTRIES_READ]),
+    .syntax("key group (id-selector: id | $) [MKSTREAM] [ENTRIESREAD entries-read:int]@7.0.0"),
     Spec::new("xgroup|setid", -5, WRITE, |args| {
         let (mut entries_read, mut tokens) = (None, Tokens::new(args, 5));
         while let Some(token) = tokens.next() {
@@ -470,28 +414,28 @@ const XGROUP: &[Spec] = &[
     })
     .doc("5.0.0", "Sets a consumer group's last delivered ID")
     .keys(&[KeySpec::one(2, &["RW", "update"])])
-    .args(&[KEY, GROUP, ID_OR_LAST, ENTRIES_READ]),
+    .syntax("key group (id-selector: id | $) [ENTRIESREAD entries-read:int]@7.0.0"),
     Spec::new("xgroup|destroy", 4, WRITE, |args| {
         with_key(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
     })
     .doc("5.0.0", "Deletes a consumer group")
     .complexity("O(N) with N the group's pending entries")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
-    .args(&[KEY, GROUP]),
+    .syntax("key group"),
     Spec::new("xgroup|createconsumer", 5, WRITE.and(DENYOOM), |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::CreateConsumer { group, consumer })
     })
     .doc("6.2.0", "Adds a consumer to a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
-    .args(&[KEY, GROUP, CONSUMER]),
+    .syntax("key group consumer"),
     Spec::new("xgroup|delconsumer", 5, WRITE, |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::DeleteConsumer { group, consumer })
     })
     .doc("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
-    .args(&[KEY, GROUP, CONSUMER]),
+    .syntax("key group consumer"),
     Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xgroup" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
@@ -514,18 +458,18 @@ const XINFO: &[Spec] = &[
     })
     .doc("5.0.0", "Returns the metadata of a stream")
     .keys(&[KeySpec::one(2, &["RO", "access"])])
-    .args(&[KEY, Arg::block("full-block", &[Arg::pure_token("FULL"), COUNT]).optional()]),
+    .syntax("key [full-block: FULL [COUNT count:int]]"),
     Spec::new("xinfo|groups", 3, READONLY, |args| with_key(args, 2, StreamCommand::InfoGroups))
         .doc("5.0.0", "Lists the consumer groups of a stream")
         .keys(&[KeySpec::one(2, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("xinfo|consumers", 4, READONLY, |args| {
         with_key(args, 2, StreamCommand::InfoConsumers { group: args.get(3) })
     })
     .doc("5.0.0", "Lists the consumers in a consumer group")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO", "access"])])
-    .args(&[KEY, GROUP]),
+    .syntax("key group"),
     Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xinfo" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];

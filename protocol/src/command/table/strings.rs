@@ -1,7 +1,7 @@
 //! Strings: GET, SET and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is};
 use crate::command::{Command, CommandError, Decoded, Expiry, Keys};
 use crate::resp::Args;
@@ -91,62 +91,34 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.0.0", "Appends to a string, creating the key if it does not exist")
     .complexity("O(N) with N the bytes appended")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .args(&[KEY, Arg::string("value")]),
+    .syntax("key value"),
     Spec::new("strlen", 2, READONLY.and(FAST), |args| Ok(Command::StrLen { key: args.get(1) }))
         .doc("2.2.0", "Returns the length of a string in bytes")
         .keys(&[KeySpec::one(1, &["RO"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("get", 2, READONLY.and(FAST), |args| Ok(Command::Get { key: args.get(1) }))
         .doc("1.0.0", "Returns the string stored at a key")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("set", -3, WRITE.and(DENYOOM), set)
         .doc("1.0.0", "Sets a key to a string, with an optional condition and TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
-        .args(&[
-            KEY,
-            Arg::string("value"),
-            Arg::one_of(
-                "condition",
-                &[
-                    Arg::pure_token("NX"),
-                    Arg::pure_token("XX"),
-                    IFEQ.since("8.1.0"),
-                    IFNE.since("8.4.0"),
-                    IFDEQ.since("8.4.0"),
-                    IFDNE.since("8.4.0"),
-                    VERSION,
-                ],
-            )
-            .optional()
-            .since("2.6.12"),
-            Arg::one_of(
-                "answer",
-                &[Arg::pure_token("GET").since("6.2.0"), Arg::pure_token("WITHVERSION")],
-            )
-            .optional(),
-            Arg::integer("client-flags").after("FLAGS").optional(),
-            Arg::one_of(
-                "expiration",
-                &[
-                    Arg::integer("seconds").after("EX").since("2.6.12"),
-                    Arg::integer("milliseconds").after("PX").since("2.6.12"),
-                    Arg::unix_time("unix-time-seconds").after("EXAT").since("6.2.0"),
-                    Arg::unix_time("unix-time-milliseconds").after("PXAT").since("6.2.0"),
-                    Arg::pure_token("KEEPTTL").since("6.0.0"),
-                    Arg::pure_token("NOTTL"),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax(
+            "key value [condition: NX | XX | IFEQ ifeq-value@8.1.0 | IFNE ifne-value@8.4.0 | \
+             IFDEQ ifdeq-digest@8.4.0 | IFDNE ifdne-digest@8.4.0 | IFVERSION version:int]@2.6.12 \
+             [answer: GET@6.2.0 | WITHVERSION] [FLAGS client-flags:int] \
+             [expiration: EX seconds:int@2.6.12 | PX milliseconds:int@2.6.12 | \
+             EXAT unix-time-seconds:time@6.2.0 | PXAT unix-time-milliseconds:time@6.2.0 | \
+             KEEPTTL@6.0.0 | NOTTL]",
+        ),
     Spec::new("setex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Ex, "setex"))
         .doc("2.0.0", "Sets a key to a string with a TTL in seconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
-        .args(&[KEY, Arg::integer("seconds"), Arg::string("value")]),
+        .syntax("key seconds:int value"),
     Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Px, "psetex"))
         .doc("2.6.0", "Sets a key to a string with a TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
-        .args(&[KEY, Arg::integer("milliseconds"), Arg::string("value")]),
+        .syntax("key milliseconds:int value"),
     Spec::new("setnx", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set {
             condition: SetCondition::Nx,
@@ -156,35 +128,25 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("1.0.0", "Sets a key to a string only if the key does not exist")
     .keys(&[KeySpec::one(1, &["OW", "insert"])])
-    .args(&[KEY, Arg::string("value")]),
+    .syntax("key value"),
     Spec::new("getset", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set { reply: SetReply::OldValue, ..plain_set(args.get(1), args.get(2)) }))
     })
     .doc("1.0.0", "Sets a key to a string and returns the old value")
     .deprecated("6.2.0", "`SET` with `GET`")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, Arg::string("value")]),
+    .syntax("key value"),
     Spec::new("getex", -2, WRITE.and(FAST), getex)
         .doc("6.2.0", "Returns a string and optionally changes its TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[
-            KEY,
-            Arg::one_of(
-                "expiration",
-                &[
-                    Arg::integer("seconds").after("EX"),
-                    Arg::integer("milliseconds").after("PX"),
-                    Arg::unix_time("unix-time-seconds").after("EXAT"),
-                    Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-                    Arg::pure_token("PERSIST"),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax(
+            "key [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
+             PXAT unix-time-milliseconds:time | PERSIST]",
+        ),
     Spec::new("getdel", 2, WRITE.and(FAST), |args| Ok(Command::GetDel { key: args.get(1) }))
         .doc("6.2.0", "Returns a string and deletes its key")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("mget", -2, READONLY.and(FAST), |args| {
         Ok(Command::MGet { keys: Keys::plain(args.slice(1)) })
     })
@@ -192,7 +154,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard"])
     .keys(&[KeySpec::to_end(1, 1, &["RO", "access"])])
-    .args(&[KEY.multiple()]),
+    .syntax("key..."),
     Spec::new("mset", -3, WRITE.and(DENYOOM), |args| {
         Ok(Command::MSet { pairs: pairs(args, "mset")? })
     })
@@ -200,7 +162,7 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "update"])])
-    .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
+    .syntax("(key_value: key value)..."),
     Spec::new("msetnx", -3, WRITE.and(DENYOOM), |args| {
         let (expiry, condition) = (Expiry::None, SetCondition::Nx);
         Ok(Command::MSetEx { pairs: pairs(args, "msetnx")?, expiry, condition })
@@ -209,111 +171,89 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "insert"])])
-    .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
+    .syntax("(key_value: key value)..."),
     Spec::new("msetex", -4, WRITE.and(DENYOOM), msetex)
         .doc("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
         .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .keys(&[KeySpec::counted(1, 2, &["OW", "update"])])
-        .args(&[
-            Arg::integer("numkeys"),
-            Arg::block("data", &[KEY, Arg::string("value")]).multiple(),
-            Arg::one_of("condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")]).optional(),
-            Arg::one_of(
-                "expiration",
-                &[
-                    Arg::integer("seconds").after("EX"),
-                    Arg::integer("milliseconds").after("PX"),
-                    Arg::unix_time("unix-time-seconds").after("EXAT"),
-                    Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-                    Arg::pure_token("KEEPTTL"),
-                ],
-            )
-            .optional(),
-        ]),
+        .syntax(
+            "numkeys:int (data: key value)... [condition: NX | XX] [expiration: EX seconds:int | \
+             PX milliseconds:int | EXAT unix-time-seconds:time | \
+             PXAT unix-time-milliseconds:time | KEEPTTL]",
+        ),
     Spec::new("incr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: 1 })
     })
     .doc("1.0.0", "Increments an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("decr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: -1 })
     })
     .doc("1.0.0", "Decrements an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY]),
+    .syntax("key"),
     Spec::new("incrby", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: integer(args.get(2))? })
     })
     .doc("1.0.0", "Increments an integer value by the given amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, Arg::integer("increment")]),
+    .syntax("key increment:int"),
     Spec::new("decrby", 3, WRITE.and(DENYOOM).and(FAST), decrby)
         .doc("1.0.0", "Decrements an integer value by the given amount")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, Arg::integer("decrement")]),
+        .syntax("key decrement:int"),
     Spec::new("incrbyfloat", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrByFloat { key: args.get(1), delta: args.get(2) })
     })
     .doc("2.6.0", "Increments a numeric value by a floating-point amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .args(&[KEY, Arg::double("increment")]),
+    .syntax("key increment:double"),
     Spec::new("setrange", 4, WRITE.and(DENYOOM), setrange)
         .doc("2.2.0", "Overwrites part of a string, starting at an offset")
         .complexity("O(N) with N the bytes written")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .args(&[KEY, Arg::integer("offset"), Arg::string("value")]),
+        .syntax("key offset:int value"),
     Spec::new("getrange", 4, READONLY, getrange)
         .doc("2.4.0", "Returns a substring by byte offsets")
         .complexity("O(N) with N the bytes read")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
+        .syntax("key start:int end:int"),
     Spec::new("substr", 4, READONLY, getrange)
         .doc("1.0.0", "Returns a substring by byte offsets; alias of GETRANGE")
         .complexity("O(N) with N the bytes read")
         .deprecated("2.0.0", "`GETRANGE`")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
+        .syntax("key start:int end:int"),
     Spec::new("lcs", -3, READONLY, lcs)
         .doc("7.0.0", "Returns the longest common subsequence of two strings")
         .complexity("O(N*M) with N and M the strings' lengths")
         .keys(&[KeySpec::two(1, &["RO", "access"])])
-        .args(&[
-            Arg::key("key1", 0),
-            Arg::key("key2", 0),
-            Arg::pure_token("LEN").optional(),
-            Arg::pure_token("IDX").optional(),
-            Arg::integer("len").after("MINMATCHLEN").optional(),
-            Arg::pure_token("WITHMATCHLEN").optional(),
-        ]),
+        .syntax("key1:key key2:key [LEN] [IDX] [MINMATCHLEN len:int] [WITHMATCHLEN]"),
     Spec::new("delifeq", 3, WRITE.and(FAST), |args| {
         Ok(Command::DelEx { key: args.get(1), condition: SetCondition::IfEq(args.get(2)) })
     })
     .doc("9.0.0", "Deletes a key only if it has the given value")
     .keys(&[KeySpec::one(1, &["RM", "delete"])])
-    .args(&[KEY, Arg::string("value")]),
+    .syntax("key value"),
     Spec::new("delex", -2, WRITE.and(FAST), delex)
         .doc("8.4.0", "Deletes a key, optionally only if its value, digest or version matches")
         .keys(&[KeySpec::one(1, &["RW", "delete", "variable_flags"])])
-        .args(&[KEY, Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE, VERSION]).optional()]),
+        .syntax(
+            "key [condition: IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | \
+             IFDNE ifdne-digest | IFVERSION version:int]",
+        ),
     Spec::new("digest", 2, READONLY.and(FAST), |args| Ok(Command::Digest { key: args.get(1) }))
         .doc("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
         .complexity("O(N) with N the string's length")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
     Spec::new("getitem", 2, READONLY.and(FAST), |args| Ok(Command::GetItem { key: args.get(1) }))
         .doc("7.2.4", "Returns a value with its version, TTL and client flags")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY]),
+        .syntax("key"),
 ];
-
-const IFEQ: Arg = Arg::string("ifeq-value").after("IFEQ");
-const IFNE: Arg = Arg::string("ifne-value").after("IFNE");
-const IFDEQ: Arg = Arg::string("ifdeq-digest").after("IFDEQ");
-const IFDNE: Arg = Arg::string("ifdne-digest").after("IFDNE");
-/// The compare-and-set condition on an item's version.
-const VERSION: Arg = Arg::integer("version").after("IFVERSION");
 
 fn set(args: Args<'_>) -> Decoded<'_> {
     if args.len() == 3 {
