@@ -34,9 +34,10 @@ fn syntax(arg: &Arg) -> String {
     let single = match arg.token {
         Some(token) if value.is_empty() => token.to_owned(),
         Some(token) => format!("{token} {value}"),
-        None => value,
+        None => value.clone(),
     };
-    let whole = if arg.multiple { format!("{single} [{single} ...]") } else { single };
+    let repeated = if arg.multiple_token { &single } else { &value };
+    let whole = if arg.multiple { format!("{single} [{repeated} ...]") } else { single };
     if arg.optional { format!("[{whole}]") } else { whole }
 }
 
@@ -53,6 +54,12 @@ mod tests {
             ("mset", "key value [key value ...]"),
             ("client|reply", "ON|OFF|SKIP"),
             ("expire", "key seconds [NX|XX|GT|LT]"),
+            ("bitfield_ro", "key [GET encoding offset [GET encoding offset ...]]"),
+            (
+                "zunionstore",
+                "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] \
+                 [AGGREGATE SUM|MIN|MAX|COUNT]",
+            ),
         ];
         for (name, want) in cases {
             let spec = find_full(name.as_bytes()).expect(name);
