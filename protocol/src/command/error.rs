@@ -72,6 +72,12 @@ impl CommandError {
         Self::with_argument(&text, name)
     }
 
+    /// The error for a subcommand of `container` with arguments that it does not take.
+    pub(super) fn subcommand_syntax(container: &str, subcommand: &[u8]) -> Self {
+        let text = "ERR unknown subcommand or wrong number of arguments for '{}'.";
+        Self::with_argument(&format!("{text} Try {container} HELP."), subcommand)
+    }
+
     /// The error for an unknown subcommand of `container`.
     pub(super) fn unknown_subcommand(container: &str, argument: &[u8]) -> Self {
         let help = container.to_ascii_uppercase();

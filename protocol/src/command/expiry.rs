@@ -20,6 +20,11 @@ pub enum Expiry {
     PxAt(i64),
 }
 
+/// The options that take a number, by keyword.
+pub(super) const TIMED_OPTIONS: [(&str, TimedOption); 4] =
+    [("EX", Expiry::Ex), ("PX", Expiry::Px), ("EXAT", Expiry::ExAt), ("PXAT", Expiry::PxAt)];
+pub(super) type TimedOption = fn(i64) -> Expiry;
+
 impl Expiry {
     /// The expiry time in Unix milliseconds, if the option sets one. It may be in the past, or
     /// negative. `wall_ms` is the current time.

@@ -311,7 +311,7 @@ pub enum Command<'a> {
     /// `SLOWLOG …` and `COMMANDLOG …`
     Slowlog(CommandLog, SlowlogCommand),
     /// The `HELP` of a container that needs nothing else in common, such as `XINFO`.
-    Help { container: &'static str },
+    Help { container: &'a [u8] },
     /// `LATENCY …`
     Latency(LatencyCommand<'a>),
 

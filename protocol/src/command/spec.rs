@@ -3,7 +3,8 @@
 use crate::resp::Args;
 
 use super::flags::{
-    ADMIN, BLOCKING, FAST, Flags, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, WRITE,
+    ADMIN, BLOCKING, FAST, Flags, LOADING, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, STALE,
+    WRITE,
 };
 use super::{Arg, Command, CommandError, Decoded, name, syntax};
 
@@ -92,6 +93,13 @@ impl Spec {
             .doc(since, summary)
             .complexity("Depends on the subcommand")
             .subcommands(subcommands)
+    }
+
+    /// The HELP subcommand of a container.
+    pub(super) const fn help(full_name: &'static str, since: &'static str) -> Self {
+        let decode: Decode = |args| Ok(Command::Help { container: args.get(0) });
+        Self::new(full_name, 2, LOADING.and(STALE), decode)
+            .doc(since, "Lists the subcommands with their syntax")
     }
 
     /// Sets the `since` version and the summary for COMMAND DOCS.

@@ -31,6 +31,11 @@ impl<'a> Tokens<'a> {
         integer(self.value()?)
     }
 
+    /// The same for an integer that must not be negative; `error` is the reply if it is.
+    pub(super) fn unsigned(&mut self, error: &'static str) -> Result<u64, CommandError> {
+        u64::try_from(self.integer()?).map_err(|_| CommandError::Static(error))
+    }
+
     /// Consumes the value of a COUNT option, which must be at least 1.
     pub(super) fn count(&mut self) -> Result<u64, CommandError> {
         let count = u64::try_from(self.integer()?).unwrap_or(0);
@@ -62,6 +67,20 @@ pub(super) fn is(token: &[u8], name: &str) -> bool {
 pub(super) fn choice<T: Copy>(token: &[u8], choices: &[(&str, T)]) -> Result<T, CommandError> {
     let chosen = choices.iter().find(|(name, _)| is(token, name));
     chosen.map(|(_, value)| *value).ok_or(CommandError::Syntax)
+}
+
+/// Whether the request ends with the optional keyword `name` at index `at`. Anything else from there
+/// on is a syntax error.
+pub(super) fn ends_with_option(
+    args: Args<'_>,
+    at: usize,
+    name: &str,
+) -> Result<bool, CommandError> {
+    match args.try_get(at) {
+        None => Ok(false),
+        Some(token) if is(token, name) && args.len() == at + 1 => Ok(true),
+        Some(_) => Err(CommandError::Syntax),
+    }
 }
 
 /// Parses an integer argument.

@@ -225,7 +225,7 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Script(ScriptCommand::Dump) => {
             out.bulks(node_state.scripts.loaded(&node_state.script_store).values())
         }
-        Command::Help { container } => container_help(container.as_bytes(), out),
+        Command::Help { container } => container_help(container, out),
         Command::Modules => hello::write_modules(out),
         Command::Script(ScriptCommand::Show { sha1 }) => match script(sha1) {
             Some(source) => out.bulk(&source),

@@ -1,6 +1,6 @@
 //! ACL commands: users and their permissions.
 
-use crate::command::flags::{ADMIN, ANYTIME, Flags, LOADING, STALE};
+use crate::command::flags::{ADMIN, ANYTIME, Flags};
 use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
@@ -98,28 +98,20 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
     .syntax("username"),
-    Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "acl" }))
-        .doc("6.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("acl|help", "6.0.0"),
 ];
-
-fn too_many_args(token: &[u8]) -> CommandError {
-    CommandError::with_argument(
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
-        token,
-    )
-}
 
 /// Decodes ACL CAT.
 fn cat(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many_args(args.get(1)));
+        return Err(CommandError::subcommand_syntax("ACL", args.get(1)));
     }
     Ok(Command::Acl(AclCommand::Cat { category: args.try_get(2) }))
 }
 
 fn genpass(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many_args(args.get(1)));
+        return Err(CommandError::subcommand_syntax("ACL", args.get(1)));
     }
     let bits = args.try_get(2).map_or(Some(256), parse_i64).ok_or(CommandError::NotInteger)?;
     if !(1..=BITS_MAX).contains(&bits) {
@@ -134,7 +126,7 @@ fn genpass(args: Args<'_>) -> Decoded<'_> {
 /// Decodes ACL LOG.
 fn log(args: Args<'_>) -> Decoded<'_> {
     let command = match args.try_get(2) {
-        _ if args.len() > 3 => return Err(too_many_args(args.get(1))),
+        _ if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", args.get(1))),
         None => AclCommand::Log { count: LOG_COUNT_DEFAULT },
         Some(token) if is(token, "RESET") => AclCommand::ResetLog,
         Some(token) => {

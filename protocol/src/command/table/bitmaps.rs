@@ -200,13 +200,9 @@ fn offset_of(token: &[u8], step: i64) -> Result<u64, CommandError> {
     offset.map(i64::unsigned_abs).ok_or(BAD_OFFSET)
 }
 
-fn bit_offset(token: &[u8]) -> Result<u64, CommandError> {
-    offset_of(token, 1)
-}
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("getbit", 3, READONLY.and(FAST), |args| {
-        Ok(Command::GetBit { key: args.get(1), offset: bit_offset(args.get(2))? })
+        Ok(Command::GetBit { key: args.get(1), offset: offset_of(args.get(2), 1)? })
     })
     .doc("2.2.0", "Returns the bit at an offset in a string")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -255,7 +251,7 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 fn setbit(args: Args<'_>) -> Decoded<'_> {
-    let offset = bit_offset(args.get(2))?;
+    let offset = offset_of(args.get(2), 1)?;
     let on = match integer(args.get(3)) {
         Ok(bit @ 0..=1) => bit == 1,
         _ => return Err(CommandError::Static("ERR bit is not an integer or out of range")),

@@ -1,6 +1,6 @@
 //! CLIENT.
 
-use crate::command::flags::{ADMIN, ANYTIME, LOADING, STALE};
+use crate::command::flags::{ADMIN, ANYTIME};
 use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
 use crate::command::{Command, CommandError, Decoded};
@@ -242,8 +242,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .syntax("(mode: YES | NO)"),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
         .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations"),
-    Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "client" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("client|help", "5.0.0"),
 ];
 
 fn setinfo(args: Args<'_>) -> Decoded<'_> {

@@ -2,7 +2,7 @@
 
 use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::spec::Spec;
-use crate::command::tokens::{integer, is};
+use crate::command::tokens::{choice, ends_with_option, integer};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
@@ -161,11 +161,7 @@ const CLUSTER: &[Spec] = &[
     .doc("3.0.0", "Fails over the groups that a node is primary for to other nodes")
     .syntax("node"),
     Spec::new("cluster|leave", -3, ADMIN.and(STALE), |args| {
-        let dry_run = match args.try_get(3) {
-            None => false,
-            Some(token) if is(token, "DRYRUN") && args.len() == 4 => true,
-            Some(_) => return Err(CommandError::Syntax),
-        };
+        let dry_run = ends_with_option(args, 3, "DRYRUN")?;
         Ok(Command::Cluster(ClusterCommand::Leave { node: args.get(2), dry_run }))
     })
     .doc("7.2.0", "Migrates all data off a node and removes it from the cluster")
@@ -181,10 +177,7 @@ const CLUSTER: &[Spec] = &[
     .doc("3.0.0", "Removes a failed node from the cluster")
     .syntax("node"),
     Spec::new("cluster|primaries", 3, ADMIN.and(STALE), |args| {
-        let together = is(args.get(2), "TOGETHER");
-        if !together && !is(args.get(2), "SPREAD") {
-            return Err(CommandError::Syntax);
-        }
+        let together = choice(args.get(2), &[("TOGETHER", true), ("SPREAD", false)])?;
         Ok(Command::Cluster(ClusterCommand::Primaries { together }))
     })
     .doc("7.4.0", "Places all primaries on one node, or spreads them over all nodes")
@@ -206,11 +199,7 @@ const CLUSTER: &[Spec] = &[
     .doc("7.4.0", "Removes a cluster-wide setting, so that each node's own value applies again")
     .syntax("parameter"),
     Spec::new("cluster|join", -3, ADMIN.and(STALE), |args| {
-        let is_member = match args.try_get(3) {
-            None => false,
-            Some(token) if is(token, "REJOIN") && args.len() == 4 => true,
-            Some(_) => return Err(CommandError::Syntax),
-        };
+        let is_member = ends_with_option(args, 3, "REJOIN")?;
         Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2), is_member }))
     })
     .doc("7.2.4", "Restarts this empty standalone node as a member of a cluster")

@@ -61,10 +61,7 @@ const SLOWLOG: &[Spec] = &[
     })
     .doc("2.2.12", "Clears the slow log")
     .tips(RESET_TIPS),
-    Spec::new("slowlog|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Help { container: "slowlog" })
-    })
-    .doc("6.2.0", "Lists the subcommands with their syntax"),
+    Spec::help("slowlog|help", "6.2.0"),
 ];
 
 const COMMANDLOG: &[Spec] = &[
@@ -81,10 +78,7 @@ const COMMANDLOG: &[Spec] = &[
         .doc("8.1.0", "Clears a command log")
         .tips(RESET_TIPS)
         .syntax("(type: SLOW | LARGE-REQUEST | LARGE-REPLY)"),
-    Spec::new("commandlog|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Help { container: "commandlog" })
-    })
-    .doc("8.1.0", "Lists the subcommands with their syntax"),
+    Spec::help("commandlog|help", "8.1.0"),
 ];
 
 /// The default count of SLOWLOG GET.

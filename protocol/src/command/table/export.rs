@@ -1,6 +1,6 @@
 //! EXPORT (Velodrome extension): what `velodrome cluster backup` needs besides SCAN and DUMPITEM.
 
-use crate::command::flags::{ADMIN, Flags, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::command::flags::{ADMIN, Flags, NO_MULTI, NOSCRIPT};
 use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded};
@@ -56,8 +56,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("export|report", -3, FLAGS, report)
         .doc("7.4.0", "Records the outcome of a backup, for INFO, the metrics and the alert")
         .syntax("[COMPLETE] [ERROR message] [MAXAGE seconds:int]"),
-    Spec::new("export|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "export" }))
-        .doc("7.4.0", "Lists the subcommands with their syntax"),
+    Spec::help("export|help", "7.4.0"),
 ];
 
 fn report(args: Args<'_>) -> Decoded<'_> {

@@ -1,6 +1,6 @@
 //! FUNCTION: function libraries.
 
-use crate::command::flags::{ALLOW_BUSY, DENYOOM, LOADING, NOSCRIPT, STALE, WRITE};
+use crate::command::flags::{ALLOW_BUSY, DENYOOM, NOSCRIPT, WRITE};
 use crate::command::spec::Spec;
 use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
@@ -86,10 +86,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("7.0.0", "Terminates the running function")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Spec::new("function|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Help { container: "function" })
-    })
-    .doc("7.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("function|help", "7.0.0"),
 ];
 
 /// Decodes FUNCTION LOAD.
@@ -103,7 +100,7 @@ fn load(args: Args<'_>) -> Decoded<'_> {
 
 fn flush(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many_args(args));
+        return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
     }
     let error = CommandError::Static("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     flush_mode(args.slice(2)).ok_or(error)?;
@@ -127,16 +124,12 @@ fn list(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Function(FunctionCommand::List { pattern, with_code }))
 }
 
-fn too_many_args(args: Args<'_>) -> CommandError {
-    const TEXT: &str =
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.";
-    CommandError::with_argument(TEXT, args.get(1))
-}
-
 /// Decodes FUNCTION RESTORE.
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let policy = match args.slice(3).iter().next() {
-        _ if args.len() > 4 => return Err(too_many_args(args)),
+        _ if args.len() > 4 => {
+            return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
+        }
         None => RestorePolicy::Append,
         Some(token) if is(token, "APPEND") => RestorePolicy::Append,
         Some(token) if is(token, "REPLACE") => RestorePolicy::Replace,

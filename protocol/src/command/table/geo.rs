@@ -237,7 +237,6 @@ fn with_key<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {
     Ok(Command::Geo { key: args.get(1), command })
 }
 
-/// Parses a distance unit (M, KM, FT or MI), and returns its length in metres.
 fn store<'a>(keys: Keys<'a>, mut search: GeoSearch<'a>, distances: bool) -> Command<'a> {
     search.with.distance = distances;
     Command::GeoSearchStore { keys, search }

@@ -1,5 +1,6 @@
 //! Hash field expiry: HEXPIRE, HGETEX and related commands.
 
+use crate::command::expiry::TIMED_OPTIONS;
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{choice, integer, is};
@@ -223,10 +224,7 @@ fn read_expiry(
     no_expiry: (&str, Expiry),
     duplicate_error: &'static str,
 ) -> Result<usize, CommandError> {
-    let from_seconds: fn(i64) -> Expiry = Expiry::Ex;
-    let times =
-        [("EX", from_seconds), ("PX", Expiry::Px), ("EXAT", Expiry::ExAt), ("PXAT", Expiry::PxAt)];
-    let constructor = choice(token, &times).ok();
+    let constructor = choice(token, &TIMED_OPTIONS).ok();
     if constructor.is_none() && !is(token, no_expiry.0) {
         return Ok(0);
     }

@@ -2,7 +2,7 @@
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::tokens::{integer, is};
+use crate::command::tokens::{ends_with_option, integer};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
@@ -163,11 +163,7 @@ pub(super) const SPECS: &[Spec] = &[
     .keys(&[KeySpec::one(1, &["RO"])])
     .syntax("key field"),
     Spec::new("hrandfield", -2, READONLY, |args| {
-        let with_values = match args.try_get(3) {
-            None => false,
-            Some(token) if is(token, "WITHVALUES") && args.len() == 4 => true,
-            Some(_) => return Err(CommandError::Syntax),
-        };
+        let with_values = ends_with_option(args, 3, "WITHVALUES")?;
         let count = optional_signed_count(args.range(0..args.len().min(3)))?;
         read(args, HashRead::Random { count, with_values })
     })

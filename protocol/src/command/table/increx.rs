@@ -1,5 +1,6 @@
 //! INCREX: a counter with bounds and a TTL, as rate limiters need it.
 
+use crate::command::expiry::TIMED_OPTIONS;
 use crate::command::flags::{DENYOOM, FAST, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
@@ -40,9 +41,6 @@ pub(super) const SPECS: &[Spec] = &[Spec::new("increx", -2, WRITE.and(DENYOOM).a
 fn decode(args: Args<'_>) -> Decoded<'_> {
     let (mut delta, mut is_float, mut lower, mut upper) = (None, false, None, None);
     let (mut saturates, mut expiry, mut keeps_ttl) = (false, Expiry::None, false);
-    let from_seconds: fn(i64) -> Expiry = Expiry::Ex;
-    let times =
-        [("EX", from_seconds), ("PX", Expiry::Px), ("EXAT", Expiry::ExAt), ("PXAT", Expiry::PxAt)];
     let mut tokens = Tokens::new(args, 2);
     while let Some(token) = tokens.next() {
         match () {
@@ -55,7 +53,7 @@ fn decode(args: Args<'_>) -> Decoded<'_> {
             () if is(token, "ENX") && !keeps_ttl => keeps_ttl = true,
             () if expiry != Expiry::None => return Err(CommandError::Syntax),
             () if is(token, "PERSIST") => expiry = Expiry::Persist,
-            () => expiry = choice(token, &times)?(tokens.integer()?),
+            () => expiry = choice(token, &TIMED_OPTIONS)?(tokens.integer()?),
         }
     }
     match expiry {

@@ -1,8 +1,7 @@
 //! JSON documents: `JSON.*`.
 
 use super::packed::packed;
-use crate::command::Command;
-use crate::command::flags::{DENYOOM, Flags, LOADING, READONLY, STALE, WRITE};
+use crate::command::flags::{DENYOOM, Flags, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 
 const TAG: u8 = 9;
@@ -140,8 +139,5 @@ const DEBUG: &[Spec] = &[
         .complexity(SCANS)
         .keys(&[KeySpec::one(2, &["RO"])])
         .syntax("key [path]"),
-    Spec::new("json.debug|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Help { container: "json.debug" })
-    })
-    .doc("8.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("json.debug|help", "8.0.0"),
 ];

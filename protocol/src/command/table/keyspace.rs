@@ -1,8 +1,8 @@
 //! Generic commands on keys of any type, and transactions.
 
 use crate::command::flags::{
-    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, BLOCKING, DENYOOM, FAST, Flags, LOADING, READONLY,
-    SKIP_SLOWLOG, STALE, WRITE,
+    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, BLOCKING, DENYOOM, FAST, Flags, READONLY, SKIP_SLOWLOG,
+    WRITE,
 };
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::table::cluster;
@@ -312,8 +312,7 @@ const OBJECT: &[Spec] = &[
     .doc("7.2.4", "Returns a key's version, which increases with every write")
     .keys(&[KeySpec::one(2, &["RO"])])
     .syntax("key"),
-    Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "object" }))
-        .doc("6.2.0", "Lists the subcommands with their syntax"),
+    Spec::help("object|help", "6.2.0"),
 ];
 
 /// The transaction commands.
@@ -393,8 +392,7 @@ fn restore(args: Args<'_>) -> Decoded<'_> {
             () if is(token, "ABSTTL") => is_absolute = true,
             () if is(token, "APPEND") => append = true,
             () if is(token, "IDLETIME") => {
-                let invalid = CommandError::Static("ERR Invalid IDLETIME value, must be >= 0");
-                idle_s = Some(integer(tokens.value()?)?.try_into().map_err(|_| invalid)?);
+                idle_s = Some(tokens.unsigned("ERR Invalid IDLETIME value, must be >= 0")?);
             }
             () if is(token, "FREQ") => {
                 let invalid =

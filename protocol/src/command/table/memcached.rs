@@ -70,7 +70,6 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax("key request..."),
     Spec::new("mcflush", -2, WRITE, flush)
         .doc("7.2.4", "Internal: memcached flush_all")
-        .complexity("O(1)")
         .categories(&["keyspace", "dangerous"])
         .syntax("request..."),
     Spec::new("mcstats", -2, ANYTIME, stats)

@@ -93,8 +93,7 @@ const PUBSUB_COMMANDS: &[Spec] = &[
         .doc("7.0.0", "Returns the subscriber count of shard channels")
         .complexity("O(N) with N the number of channels")
         .syntax("[shardchannel...]"),
-    Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "pubsub" }))
-        .doc("6.2.0", "Lists the subcommands with their syntax"),
+    Spec::help("pubsub|help", "6.2.0"),
 ];
 
 /// The channels that a request subscribes or publishes to, and whether they are patterns.
@@ -123,8 +122,7 @@ fn publish(topic: Topic, args: Args<'_>) -> Decoded<'_> {
 /// Decodes PUBSUB CHANNELS and SHARDCHANNELS.
 fn channels(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        let text = "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.";
-        return Err(CommandError::with_argument(text, args.get(1)));
+        return Err(CommandError::subcommand_syntax("PUBSUB", args.get(1)));
     }
     Ok(Command::PubSub(PubSubCommand::Channels { topic, pattern: args.try_get(2) }))
 }

@@ -1,8 +1,8 @@
 //! Scripting commands.
 
 use crate::command::flags::{
-    ADMIN, ALLOW_BUSY, Flags, LOADING, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT,
-    SKIP_MONITOR, STALE, WRITE,
+    ADMIN, ALLOW_BUSY, Flags, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT, SKIP_MONITOR,
+    STALE, WRITE,
 };
 use crate::command::spec::{Decode, KeySpec, Spec};
 use crate::command::tokens::integer;
@@ -117,8 +117,7 @@ const SCRIPT: &[Spec] = &[
     })
     .doc("2.6.0", "Terminates the running script")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Spec::new("script|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "script" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("script|help", "5.0.0"),
 ];
 
 /// Decodes `command script numkeys key… arg…`.

@@ -3,8 +3,8 @@
 
 use crate::command::flags::{DENYOOM, Flags, NO_MULTI, NOSCRIPT, READONLY, WRITE};
 use crate::command::spec::Spec;
-use crate::command::tokens::is;
-use crate::command::{Command, CommandError, Decoded};
+use crate::command::tokens::ends_with_option;
+use crate::command::{Command, Decoded};
 use crate::resp::Args;
 
 /// `FT.…`
@@ -63,10 +63,6 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 fn drop_index(args: Args<'_>) -> Decoded<'_> {
-    let deletes_documents = match args.len() {
-        2 => false,
-        3 if is(args.get(2), "DD") => true,
-        _ => return Err(CommandError::Syntax),
-    };
+    let deletes_documents = ends_with_option(args, 2, "DD")?;
     Ok(Command::Search(SearchCommand::Drop { index: args.get(1), deletes_documents }))
 }

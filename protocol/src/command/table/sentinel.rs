@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ADMIN, Flags, LOADING, STALE};
 use crate::command::spec::Spec;
-use crate::command::tokens::is;
-use crate::command::{Command, CommandError, Decoded};
+use crate::command::tokens::ends_with_option;
+use crate::command::{Command, Decoded};
 use crate::resp::Args;
 
 /// `SENTINEL …`
@@ -143,9 +143,7 @@ fn replicas(args: Args<'_>) -> Decoded<'_> {
 
 /// Every failover on request is coordinated with the master.
 fn failover(args: Args<'_>) -> Decoded<'_> {
-    if args.len() > 4 || args.try_get(3).is_some_and(|token| !is(token, "COORDINATED")) {
-        return Err(CommandError::Syntax);
-    }
+    ends_with_option(args, 3, "COORDINATED")?;
     Ok(Command::Sentinel(SentinelCommand::Failover { name: args.get(2) }))
 }
 

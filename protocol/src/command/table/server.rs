@@ -5,7 +5,7 @@ use crate::command::flags::{
     READONLY, STALE, WRITE,
 };
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::tokens::{Tokens, database, integer, is};
+use crate::command::tokens::{Tokens, database, ends_with_option, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
@@ -176,10 +176,8 @@ pub(super) const SPECS: &[Spec] = &[
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
         .subcommands(introspection::SUBCOMMANDS),
-    Spec::new("queues", -1, ADMIN.and(READONLY), |args| match args.len() {
-        1 => Ok(Command::Queues { is_local: false }),
-        2 if is(args.get(1), "LOCAL") => Ok(Command::Queues { is_local: true }),
-        _ => Err(CommandError::Syntax),
+    Spec::new("queues", -1, ADMIN.and(READONLY), |args| {
+        Ok(Command::Queues { is_local: ends_with_option(args, 1, "LOCAL")? })
     })
     .doc("7.4.0", "Lists the lists and streams in use, with their backlog and consumers, as JSON")
     .complexity("O(N) with N the number of shards")
@@ -213,8 +211,7 @@ const CONFIG: &[Spec] = &[
         Ok(Command::Config(ConfigCommand::Rewrite))
     })
     .doc("2.8.0", "Saves the current settings to the configuration file"),
-    Spec::new("config|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "config" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("config|help", "5.0.0"),
 ];
 
 const MEMORY: &[Spec] = &[
@@ -247,16 +244,14 @@ const MEMORY: &[Spec] = &[
     Spec::new("memory|purge", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Purge)))
         .doc("4.0.0", "Releases a bounded amount of unused memory")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::new("memory|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "memory" }))
-        .doc("4.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("memory|help", "4.0.0"),
 ];
 
 const MODULE: &[Spec] = &[
     Spec::new("module|list", 2, ADMIN.and(NOSCRIPT), |_| Ok(Command::Modules))
         .doc("4.0.0", "Returns the Redis modules whose commands are built in")
         .tips(&["nondeterministic_output_order"]),
-    Spec::new("module|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "module" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("module|help", "5.0.0"),
 ];
 
 const LATENCY: &[Spec] = &[
@@ -300,10 +295,7 @@ const LATENCY: &[Spec] = &[
     })
     .doc("7.0.0", "Returns each command's queueing and execution time, as JSON")
     .tips(&["nondeterministic_output"]),
-    Spec::new("latency|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Help { container: "latency" })
-    })
-    .doc("2.8.13", "Lists the subcommands with their syntax"),
+    Spec::help("latency|help", "2.8.13"),
 ];
 
 fn swapdb(args: Args<'_>) -> Decoded<'_> {
@@ -342,11 +334,7 @@ fn replica_config(args: Args<'_>) -> Decoded<'_> {
 }
 
 fn bgsave(args: Args<'_>) -> Decoded<'_> {
-    match args.len() {
-        1 => Ok(Command::BgSave),
-        2 if is(args.get(1), "SCHEDULE") => Ok(Command::BgSave),
-        _ => Err(CommandError::Syntax),
-    }
+    ends_with_option(args, 1, "SCHEDULE").map(|_| Command::BgSave)
 }
 
 fn shutdown(args: Args<'_>) -> Decoded<'_> {

@@ -3,7 +3,7 @@
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::tokens::{Tokens, integer, is};
+use crate::command::tokens::{Tokens, ends_with_option, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_f64_saturating};
 
@@ -410,11 +410,7 @@ fn add(args: Args<'_>, mut options: AddOptions) -> Decoded<'_> {
 
 /// Decodes ZRANK and ZREVRANK.
 fn rank(args: Args<'_>, reversed: bool) -> Decoded<'_> {
-    let with_score = match args.try_get(3) {
-        None => false,
-        Some(token) if is(token, "WITHSCORE") && args.len() == 4 => true,
-        Some(_) => return Err(CommandError::Syntax),
-    };
+    let with_score = ends_with_option(args, 3, "WITHSCORE")?;
     with_key(args, SortedSetCommand::Rank { member: args.get(2), reversed, with_score })
 }
 
@@ -488,11 +484,7 @@ fn validate_range(
 
 /// Decodes ZRANDMEMBER.
 fn random(args: Args<'_>) -> Decoded<'_> {
-    let with_scores = match args.try_get(3) {
-        None => false,
-        Some(token) if is(token, "WITHSCORES") && args.len() == 4 => true,
-        Some(_) => return Err(CommandError::Syntax),
-    };
+    let with_scores = ends_with_option(args, 3, "WITHSCORES")?;
     let count = optional_signed_count(args.range(0..args.len().min(3)))?;
     with_key(args, SortedSetCommand::Random { count, with_scores })
 }

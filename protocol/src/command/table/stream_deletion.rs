@@ -115,8 +115,8 @@ fn release(args: Args<'_>) -> Decoded<'_> {
             }
             () if is(token, "FORCE") => force = true,
             () if is(token, "RETRYCOUNT") && tokens.remaining() > 0 => {
-                let negative = CommandError::Static("ERR Invalid RETRYCOUNT value, must be >= 0");
-                count = DeliveryCount::Set(u64::try_from(tokens.integer()?).map_err(|_| negative)?);
+                let negative = "ERR Invalid RETRYCOUNT value, must be >= 0";
+                count = DeliveryCount::Set(tokens.unsigned(negative)?);
             }
             () => {
                 return Err(CommandError::with_argument(

@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
-use crate::command::flags::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
+use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::tokens::{Tokens, integer, is};
+use crate::command::tokens::{Tokens, integer, is, timeout_ms};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
@@ -387,7 +387,7 @@ const XGROUP: &[Spec] = &[
             match () {
                 () if is(token, "MKSTREAM") => mkstream = true,
                 () if is(token, "ENTRIESREAD") => entries_read = Some(read_count(&mut tokens)?),
-                () => return unknown_group_command("CREATE"),
+                () => return Err(CommandError::subcommand_syntax("XGROUP", b"CREATE")),
             }
         }
         let (group, id) = (args.get(3), id_or_last(args.get(4))?);
@@ -401,7 +401,7 @@ const XGROUP: &[Spec] = &[
         while let Some(token) = tokens.next() {
             match is(token, "ENTRIESREAD") {
                 true => entries_read = Some(read_count(&mut tokens)?),
-                false => return unknown_group_command("SETID"),
+                false => return Err(CommandError::subcommand_syntax("XGROUP", b"SETID")),
             }
         }
         let id = match args.get(4) {
@@ -436,8 +436,7 @@ const XGROUP: &[Spec] = &[
     .doc("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .syntax("key group consumer"),
-    Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xgroup" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("xgroup|help", "5.0.0"),
 ];
 
 const XINFO: &[Spec] = &[
@@ -470,19 +469,11 @@ const XINFO: &[Spec] = &[
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .syntax("key group"),
-    Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xinfo" }))
-        .doc("5.0.0", "Lists the subcommands with their syntax"),
+    Spec::help("xinfo|help", "5.0.0"),
 ];
 
 fn with_key<'a>(args: Args<'a>, key: usize, command: StreamCommand<'a>) -> Decoded<'a> {
     Ok(Command::Stream { key: args.get(key), command })
-}
-
-fn unknown_group_command<'a>(name: &str) -> Decoded<'a> {
-    let text = format!(
-        "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XGROUP HELP."
-    );
-    Err(CommandError::Formatted(text.into()))
 }
 
 /// Parses the value of ENTRIESREAD for XGROUP CREATE and SETID.
@@ -566,8 +557,7 @@ impl TrimOptions {
         if let (None, Some(references)) = (self.references, References::parse(token)) {
             self.references = Some(references);
         } else if is(token, "LIMIT") {
-            let negative = CommandError::Static("ERR The LIMIT argument must be >= 0.");
-            self.limit = Some(u64::try_from(tokens.integer()?).map_err(|_| negative)?);
+            self.limit = Some(tokens.unsigned("ERR The LIMIT argument must be >= 0.")?);
         } else if is(token, "MAXLEN") || is(token, "MINID") {
             if self.to.is_some() {
                 let text = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
@@ -655,8 +645,7 @@ fn set_id(args: Args<'_>) -> Decoded<'_> {
     let mut tokens = Tokens::new(args, 3);
     while let Some(token) = tokens.next() {
         if is(token, "ENTRIESADDED") {
-            let error = CommandError::Static("ERR entries_added must be positive");
-            entries_added = Some(u64::try_from(tokens.integer()?).map_err(|_| error)?);
+            entries_added = Some(tokens.unsigned("ERR entries_added must be positive")?);
         } else if is(token, "MAXDELETEDID") {
             max_deleted = Some(StreamId::parse(tokens.value()?, 0)?);
         } else {
@@ -780,12 +769,7 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
             () if is(token, "MAXSIZE") => {
                 size_max = limit(&mut tokens, "ERR MAXSIZE must be a positive integer")?;
             }
-            () if is(token, "BLOCK") => {
-                let error = CommandError::Static("ERR timeout is not an integer or out of range");
-                let ms = integer(tokens.value()?).map_err(|_| error)?;
-                let negative = CommandError::Static("ERR timeout is negative");
-                block_ms = Some(u64::try_from(ms).map_err(|_| negative)?);
-            }
+            () if is(token, "BLOCK") => block_ms = Some(timeout_ms(tokens.value()?)?),
             () if is(token, "NOACK") && group.is_some() => no_ack = true,
             () if is(token, "CLAIM") && group.is_some() => {
                 let invalid =
@@ -796,46 +780,14 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
             }
             () if is(token, "TELLLAST") && group.is_none() => returns_last_ids = true,
             () if is(token, "STREAMS") => {
-                let (first, left) = (args.len() - tokens.remaining(), tokens.remaining());
-                if left == 0 || !left.is_multiple_of(2) {
-                    let name = if group.is_some() { "xreadgroup" } else { "xread" };
-                    return Err(CommandError::Formatted(
-                        format!(
-                            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{}' must \
-                             be specified.",
-                            if group.is_some() { ">" } else { "$" }
-                        )
-                        .into(),
-                    ));
-                }
-                let ids = args.slice(first + left / 2);
-                for id in ids.iter() {
-                    match id {
-                        b"$" | b"+" if group.is_none() => {}
-                        b">" if group.is_some() => {}
-                        b"$" | b"+" => {
-                            let id = char::from(id[0]);
-                            return Err(CommandError::Formatted(format!(
-                                "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the \
-                                 history of this consumer by specifying a proper ID, or use the > ID to get new \
-                                 messages. The {id} ID would just return an empty result set."
-                            ).into()));
-                        }
-                        b">" => {
-                            return Err(CommandError::Static(
-                                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
-                             <group> <consumer> option.",
-                            ));
-                        }
-                        id => drop(StreamId::parse(id, 0)?),
-                    }
-                }
+                let streams = args.slice(args.len() - tokens.remaining());
+                check_streams(streams, group.is_some())?;
                 if (1..count).contains(&total_count_max) {
                     let text = "ERR MAXCOUNT must be greater than or equal to COUNT";
                     return Err(CommandError::Static(text));
                 }
                 return Ok(Command::ReadStreams(StreamRead {
-                    streams: args.slice(first),
+                    streams,
                     count,
                     total_count_max: total_count_max.try_into().unwrap_or(0),
                     size_max: size_max.try_into().unwrap_or(0),
@@ -850,4 +802,30 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
         }
     }
     Err(CommandError::Syntax)
+}
+
+/// Validates the keys and IDs after `STREAMS`.
+fn check_streams(streams: Args<'_>, has_group: bool) -> Result<(), CommandError> {
+    let error = |text: String| Err(CommandError::Formatted(text.into()));
+    if streams.is_empty() || !streams.len().is_multiple_of(2) {
+        let (name, new) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
+        return error(format!(
+            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{new}' must be \
+             specified."
+        ));
+    }
+    streams.slice(streams.len() / 2).iter().try_for_each(|id| match (id, has_group) {
+        (b"$" | b"+", false) | (b">", true) => Ok(()),
+        (b"$" | b"+", true) => error(format!(
+            "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the \
+             history of this consumer by specifying a proper ID, or use the > ID to get new \
+             messages. The {id} ID would just return an empty result set.",
+            id = char::from(id[0])
+        )),
+        (b">", false) => Err(CommandError::Static(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
+             <consumer> option.",
+        )),
+        _ => StreamId::parse(id, 0).map(drop),
+    })
 }

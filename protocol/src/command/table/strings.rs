@@ -1,5 +1,6 @@
 //! Strings: GET, SET and related commands.
 
+use crate::command::expiry::{TIMED_OPTIONS, TimedOption};
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is};
@@ -384,8 +385,7 @@ fn set_exclusive<T: Default + PartialEq>(option: &mut T, requested: T) -> Result
 
 /// An expiry's number and constructor. The number is parsed last, because conflicting options are
 /// reported before an invalid number.
-type UnparsedExpiry<'a> = (&'a [u8], ExpiryConstructor);
-type ExpiryConstructor = fn(i64) -> Expiry;
+type UnparsedExpiry<'a> = (&'a [u8], TimedOption);
 
 /// Consumes `EX`, `PX`, `EXAT` or `PXAT` and its number.
 fn parse_expiry_option<'a>(
@@ -393,9 +393,7 @@ fn parse_expiry_option<'a>(
     token: &[u8],
     tokens: &mut Tokens<'a>,
 ) -> Result<UnparsedExpiry<'a>, CommandError> {
-    const KINDS: [(&str, ExpiryConstructor); 4] =
-        [("EX", Expiry::Ex), ("PX", Expiry::Px), ("EXAT", Expiry::ExAt), ("PXAT", Expiry::PxAt)];
-    let kind = choice(token, &KINDS)?;
+    let kind = choice(token, &TIMED_OPTIONS)?;
     let text = tokens.value()?;
     set_exclusive(expiry, kind(0))?;
     Ok((text, kind))
