@@ -66,7 +66,7 @@ impl EpollDriver {
         socket: OwnedFd,
         listener_id: u16,
     ) -> io::Result<()> {
-        sockets::set_nonblocking(&socket, true)?;
+        sockets::set_nonblocking(&socket)?;
         let slot = hub.listeners.insert(socket, listener_id)?;
         self.watch_listener(hub, slot)
     }
@@ -98,7 +98,7 @@ impl EpollDriver {
     }
 
     pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
-        sockets::set_nonblocking(&socket, true)?;
+        sockets::set_nonblocking(&socket)?;
         sockets::prepare(&socket, hub.limits.keepalive_s)?;
         let conn = hub.insert(socket, Phase::Open)?;
         self.update_interest(hub, conn);
@@ -107,7 +107,7 @@ impl EpollDriver {
 
     pub(crate) fn connect(&mut self, hub: &mut Hub, to: SockAddr) -> io::Result<ConnId> {
         let socket = sockets::open_for(&to)?;
-        sockets::set_nonblocking(&socket, true)?;
+        sockets::set_nonblocking(&socket)?;
         let started = SockRef::from(&socket).connect(&to);
         let conn = hub.insert(socket, Phase::Connecting)?;
         match started {

@@ -4,7 +4,6 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::limits::KEEPALIVE_PROBES_MAX;
@@ -28,17 +27,10 @@ pub(crate) fn prepare(socket: impl AsFd, keepalive_s: u16) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// Sets or clears non-blocking mode. Returns the previous mode. Open connections are non-blocking
-/// with both drivers, because io_uring ignores `O_NONBLOCK` for sends and receives. It needs
-/// blocking sockets only to accept and connect.
-pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Result<bool> {
-    let flags = fcntl_getfl(&socket)?;
-    let mut new_flags = flags;
-    new_flags.set(OFlags::NONBLOCK, nonblocking);
-    if new_flags != flags {
-        fcntl_setfl(&socket, new_flags)?;
-    }
-    Ok(flags.contains(OFlags::NONBLOCK))
+/// Sets non-blocking mode. Open connections are non-blocking with both drivers, because io_uring
+/// ignores `O_NONBLOCK` for sends and receives. It needs a blocking socket only to connect.
+pub(crate) fn set_nonblocking(socket: impl AsFd) -> io::Result<()> {
+    SockRef::from(&socket).set_nonblocking(true)
 }
 
 /// A socket that can connect to `address`.
@@ -48,10 +40,7 @@ pub(crate) fn open_for(address: &SockAddr) -> io::Result<OwnedFd> {
 
 /// The pending error of a socket after a connect.
 pub(crate) fn take_error(socket: impl AsFd) -> io::Result<()> {
-    match SockRef::from(&socket).take_error()? {
-        Some(error) => Err(error),
-        None => Ok(()),
-    }
+    SockRef::from(&socket).take_error()?.map_or(Ok(()), Err)
 }
 
 /// Keeps the last segment back until the socket is closed, so that it carries the FIN. A pool then
@@ -91,11 +80,12 @@ mod tests {
     }
 
     #[test]
-    fn set_nonblocking_returns_the_previous_mode() {
+    fn set_nonblocking_may_be_repeated() {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        assert!(!set_nonblocking(&socket, true).unwrap());
-        assert!(set_nonblocking(&socket, true).unwrap());
-        assert!(set_nonblocking(&socket, false).unwrap());
-        assert!(!set_nonblocking(&socket, false).unwrap());
+        assert!(!socket.nonblocking().unwrap());
+        for _ in 0..2 {
+            set_nonblocking(&socket).unwrap();
+            assert!(socket.nonblocking().unwrap());
+        }
     }
 }

@@ -106,7 +106,7 @@ impl UringDriver {
         socket: OwnedFd,
         listener_id: u16,
     ) -> io::Result<()> {
-        sockets::set_nonblocking(&socket, true)?;
+        sockets::set_nonblocking(&socket)?;
         let slot = hub.listeners.insert(socket, listener_id)?;
         self.arm_accept(hub, slot);
         Ok(())
@@ -118,7 +118,7 @@ impl UringDriver {
             && !listener.armed
         {
             listener.armed = true;
-            self.ring.await_connection(listener.socket.as_raw_fd(), Token::Accept(slot as u32));
+            self.ring.await_readable(listener.socket.as_raw_fd(), Token::Accept(slot as u32));
         }
     }
 
@@ -136,7 +136,7 @@ impl UringDriver {
     }
 
     pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
-        sockets::set_nonblocking(&socket, true)?;
+        sockets::set_nonblocking(&socket)?;
         sockets::prepare(&socket, hub.limits.keepalive_s)?;
         let conn = hub.insert(socket, Phase::Open)?;
         self.arm_receive(hub, conn);
@@ -486,7 +486,7 @@ impl UringDriver {
             return hub.connect_failed(conn, io::Error::from_raw_os_error(-result));
         }
         let socket = connection.socket.as_ref().expect("the socket is open");
-        if let Err(error) = sockets::set_nonblocking(socket, true) {
+        if let Err(error) = sockets::set_nonblocking(socket) {
             return hub.connect_failed(conn, error);
         }
         // Ignore errors: a socket without these options still works.

@@ -12,7 +12,6 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, RawFd};
 use std::ptr::NonNull;
-use std::time::Duration;
 
 use io_uring::squeue::Flags;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
@@ -173,11 +172,6 @@ impl Ring {
         self.outstanding
     }
 
-    pub(crate) fn await_connection(&mut self, listener: RawFd, token: Token) {
-        let entry = opcode::PollAdd::new(Fd(listener), libc::POLLIN as u32).build();
-        self.queue(entry, token);
-    }
-
     /// Receives into blocks of `group` until it is cancelled, the stream ends, or no block is free.
     pub(crate) fn receive(&mut self, socket: RawFd, group: u16, token: Token) {
         self.queue(opcode::RecvMulti::new(Fd(socket), group).build(), token);
@@ -292,7 +286,7 @@ impl Ring {
             Sleep::Never => 0,
             Sleep::Forever => min_completions,
             Sleep::For(duration) => {
-                timeout = timespec(duration);
+                timeout = Timespec::from(duration);
                 args = args.timespec(&timeout);
                 min_completions
             }
@@ -342,10 +336,6 @@ impl Drop for Ring {
             drop(Box::from_raw(self.ring.as_ptr()));
         }
     }
-}
-
-fn timespec(duration: Duration) -> Timespec {
-    Timespec::new().sec(duration.as_secs()).nsec(duration.subsec_nanos())
 }
 
 #[cfg(test)]
