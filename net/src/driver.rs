@@ -9,12 +9,13 @@ use std::os::fd::OwnedFd;
 use socket2::SockAddr;
 
 use crate::config::{Address, DriverChoice, DriverConfig, DriverError, DriverKind};
-use crate::connections::ConnId;
+use crate::connections::{ConnId, Phase};
 use crate::epoll::EpollDriver;
 use crate::event::Event;
 use crate::hub::{Hub, Wait};
 use crate::limits::{HEADS_PER_LONG_INPUT, OUTPUT_CORK_US_MAX};
 use crate::output::SharedBytes;
+use crate::sockets;
 use crate::timers::Due;
 use crate::uring::UringDriver;
 use crate::waker::Waker;
@@ -93,7 +94,13 @@ impl Driver {
 
     /// Accepts connections from a listening socket. Events refer to it as `listener`.
     pub fn listen(&mut self, socket: OwnedFd, listener: u16) -> io::Result<()> {
-        dispatch!(self.listen(socket, listener))
+        sockets::set_nonblocking(&socket)?;
+        let slot = self.hub.listeners.insert(socket, listener)?;
+        match &mut self.backend {
+            Backend::Uring(uring) => uring.arm_accept(&mut self.hub, slot),
+            Backend::Epoll(epoll) => epoll.watch_listener(&mut self.hub, slot)?,
+        }
+        Ok(())
     }
 
     /// Stops accepting and closes all listening sockets.
@@ -105,7 +112,11 @@ impl Driver {
     /// Takes ownership of an accepted socket, sets its options and starts receiving. Fails, closing
     /// the socket, if the connection limit is reached or an option cannot be set.
     pub fn adopt(&mut self, socket: OwnedFd) -> io::Result<ConnId> {
-        dispatch!(self.adopt(socket))
+        sockets::set_nonblocking(&socket)?;
+        sockets::prepare(&socket, self.hub.limits.keepalive_s)?;
+        let conn = self.hub.insert(socket, Phase::Open)?;
+        self.resume(conn);
+        Ok(conn)
     }
 
     /// Like [`Driver::adopt`], but with TLS. A `session` in mid-handshake continues from there.
@@ -282,7 +293,13 @@ impl Driver {
 
     /// Resumes receiving.
     pub fn resume(&mut self, conn: ConnId) {
-        dispatch!(self.resume(conn))
+        let connection = self.hub.connections.get_mut(conn);
+        let Some(connection) = connection.filter(|it| it.phase == Phase::Open) else { return };
+        connection.wants_receive = true;
+        match &mut self.backend {
+            Backend::Uring(uring) => uring.arm_receive(&mut self.hub, conn),
+            Backend::Epoll(epoll) => epoll.update_interest(&mut self.hub, conn),
+        }
     }
 
     /// Closes the connection after all queued output has been written, or after

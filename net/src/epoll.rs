@@ -60,18 +60,7 @@ impl EpollDriver {
         })
     }
 
-    pub(crate) fn listen(
-        &mut self,
-        hub: &mut Hub,
-        socket: OwnedFd,
-        listener_id: u16,
-    ) -> io::Result<()> {
-        sockets::set_nonblocking(&socket)?;
-        let slot = hub.listeners.insert(socket, listener_id)?;
-        self.watch_listener(hub, slot)
-    }
-
-    fn watch_listener(&mut self, hub: &mut Hub, slot: usize) -> io::Result<()> {
+    pub(crate) fn watch_listener(&mut self, hub: &mut Hub, slot: usize) -> io::Result<()> {
         let Some(listener) = hub.listeners.get_mut(slot) else { return Ok(()) };
         if !listener.armed {
             let data = EventData::new_u64(LISTENER | slot as u64);
@@ -97,14 +86,6 @@ impl EpollDriver {
         }
     }
 
-    pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
-        sockets::set_nonblocking(&socket)?;
-        sockets::prepare(&socket, hub.limits.keepalive_s)?;
-        let conn = hub.insert(socket, Phase::Open)?;
-        self.update_interest(hub, conn);
-        Ok(conn)
-    }
-
     pub(crate) fn connect(&mut self, hub: &mut Hub, to: SockAddr) -> io::Result<ConnId> {
         let socket = sockets::open_for(&to)?;
         sockets::set_nonblocking(&socket)?;
@@ -123,15 +104,6 @@ impl EpollDriver {
     pub(crate) fn pause(&mut self, hub: &mut Hub, conn: ConnId) {
         if let Some(connection) = hub.connections.get_mut(conn) {
             connection.wants_receive = false;
-            self.update_interest(hub, conn);
-        }
-    }
-
-    pub(crate) fn resume(&mut self, hub: &mut Hub, conn: ConnId) {
-        if let Some(connection) = hub.connections.get_mut(conn)
-            && connection.phase == Phase::Open
-        {
-            connection.wants_receive = true;
             self.update_interest(hub, conn);
         }
     }
@@ -205,7 +177,7 @@ impl EpollDriver {
     }
 
     /// Updates a connection's epoll interest set if it has changed.
-    fn update_interest(&mut self, hub: &mut Hub, conn: ConnId) {
+    pub(crate) fn update_interest(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         let interest = interest_of(connection);
         let registered = EventFlags::from_bits_retain(connection.interest);
@@ -269,14 +241,8 @@ impl EpollDriver {
     }
 
     fn connected(&mut self, hub: &mut Hub, conn: ConnId) {
-        let connection = hub.connections.get_mut(conn).expect("checked by the caller");
-        let socket = connection.socket.as_ref().expect("open until finished");
-        // Ignore errors: a socket without these options still works.
-        let _ = sockets::prepare(socket, hub.limits.keepalive_s);
-        connection.phase = Phase::Open;
-        hub.events.push_back(Event::Connected { conn });
+        hub.connected(conn);
         self.update_interest(hub, conn);
-        hub.mark_dirty(conn);
     }
 
     /// Reads from a socket until it is drained or the turn's receive budget is spent.

@@ -98,6 +98,17 @@ impl Hub {
         })
     }
 
+    /// Opens an outbound connection that has been established, and reports it.
+    pub(crate) fn connected(&mut self, conn: ConnId) {
+        let connection = self.connections.get_mut(conn).expect("checked by the caller");
+        let socket = connection.socket.as_ref().expect("open until finished");
+        // Ignore errors: a socket without these options still works.
+        let _ = sockets::prepare(socket, self.limits.keepalive_s);
+        connection.phase = Phase::Open;
+        self.events.push_back(Event::Connected { conn });
+        self.mark_dirty(conn);
+    }
+
     /// The connection, if it accepts output. It is then marked for the next flush.
     #[inline]
     pub(crate) fn writable(&mut self, conn: ConnId) -> Option<&mut Connection> {

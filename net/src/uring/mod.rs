@@ -9,7 +9,7 @@ mod requests;
 mod ring;
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use io_uring::types::{Napi, Timespec};
@@ -100,20 +100,8 @@ impl UringDriver {
             .map_err(|error| io::Error::new(error.kind(), format!("it needs Linux 6.9: {error}")))
     }
 
-    pub(crate) fn listen(
-        &mut self,
-        hub: &mut Hub,
-        socket: OwnedFd,
-        listener_id: u16,
-    ) -> io::Result<()> {
-        sockets::set_nonblocking(&socket)?;
-        let slot = hub.listeners.insert(socket, listener_id)?;
-        self.arm_accept(hub, slot);
-        Ok(())
-    }
-
     /// Waits for a connection on a listener, unless it does already. A multishot accept would take a whole burst.
-    fn arm_accept(&mut self, hub: &mut Hub, slot: usize) {
+    pub(crate) fn arm_accept(&mut self, hub: &mut Hub, slot: usize) {
         if let Some(listener) = hub.listeners.get_mut(slot)
             && !listener.armed
         {
@@ -135,14 +123,6 @@ impl UringDriver {
         }
     }
 
-    pub(crate) fn adopt(&mut self, hub: &mut Hub, socket: OwnedFd) -> io::Result<ConnId> {
-        sockets::set_nonblocking(&socket)?;
-        sockets::prepare(&socket, hub.limits.keepalive_s)?;
-        let conn = hub.insert(socket, Phase::Open)?;
-        self.arm_receive(hub, conn);
-        Ok(conn)
-    }
-
     pub(crate) fn connect(&mut self, hub: &mut Hub, to: SockAddr) -> io::Result<ConnId> {
         let socket = sockets::open_for(&to)?;
         let fd = socket.as_raw_fd();
@@ -153,7 +133,7 @@ impl UringDriver {
     }
 
     /// Starts to receive, unless a receive is already armed, or the connection is paused or ended.
-    fn arm_receive(&mut self, hub: &mut Hub, conn: ConnId) {
+    pub(crate) fn arm_receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         if !connection.is_receivable() || connection.receiving || connection.reads_directly {
             return;
@@ -184,14 +164,6 @@ impl UringDriver {
             self.ring.cancel(Token::Receive(conn));
         }
         (connection.wants_receive, connection.throttled) = (false, true);
-    }
-
-    pub(crate) fn resume(&mut self, hub: &mut Hub, conn: ConnId) {
-        let Some(connection) = hub.connections.get_mut(conn) else { return };
-        if connection.phase == Phase::Open {
-            connection.wants_receive = true;
-            self.arm_receive(hub, conn);
-        }
     }
 
     /// Ends a connection and cancels its in-flight requests.
@@ -489,12 +461,8 @@ impl UringDriver {
         if let Err(error) = sockets::set_nonblocking(socket) {
             return hub.connect_failed(conn, error);
         }
-        // Ignore errors: a socket without these options still works.
-        let _ = sockets::prepare(socket, hub.limits.keepalive_s);
-        connection.phase = Phase::Open;
-        hub.events.push_back(Event::Connected { conn });
+        hub.connected(conn);
         self.arm_receive(hub, conn);
-        hub.mark_dirty(conn);
     }
 
     /// Takes the connections of a listener that has become readable, and waits for more.
