@@ -122,7 +122,7 @@ impl EpollDriver {
         if !hub.direct_reads.is_empty() {
             hub.direct_reads.advance(&mut hub.connections, &mut hub.events);
         }
-        self.flush(hub);
+        hub.flush(|hub, conn| self.send(hub, conn));
         let mut sleep = hub.sleep(wait);
         if sleep != Sleep::Never && !hub.waker.park() {
             sleep = Sleep::Never;
@@ -162,18 +162,6 @@ impl EpollDriver {
             EVENTFD => hub.waker.drain(),
             _ => self.ready(hub, ConnId::new(data as u32, (data >> 32) as u32), flags),
         }
-    }
-
-    fn flush(&mut self, hub: &mut Hub) {
-        let sendable = hub.take_sendable();
-        for &conn in &sendable {
-            let Some(connection) = hub.connections.get_mut(conn) else { continue };
-            if connection.phase != Phase::Connecting && !connection.sending {
-                self.send(hub, conn);
-            }
-            hub.update_backlog(conn);
-        }
-        hub.recycle_sendable(sendable);
     }
 
     /// Updates a connection's epoll interest set if it has changed.

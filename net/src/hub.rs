@@ -57,7 +57,7 @@ pub(crate) struct Hub {
     pub(crate) timers: Timers,
     pub(crate) events: VecDeque<Event>,
     /// Connections with output that was not yet passed to the kernel.
-    pub(crate) dirty: Vec<ConnId>,
+    dirty: Vec<ConnId>,
     /// The earliest time at which corked output must be sent.
     corked_until_ns: Option<u64>,
     pub(crate) direct_reads: DirectReads,
@@ -152,9 +152,24 @@ impl Hub {
         }
     }
 
-    /// The connections to flush now. Corked ones stay dirty for a later turn. Return the list with
-    /// `recycle_sendable`.
-    pub(crate) fn take_sendable(&mut self) -> Vec<ConnId> {
+    /// Calls `send` for each uncorked connection that has output and no send in flight.
+    pub(crate) fn flush(&mut self, mut send: impl FnMut(&mut Hub, ConnId)) {
+        let mut sendable = self.take_sendable();
+        for &conn in &sendable {
+            let Some(connection) = self.connections.get(conn) else { continue };
+            if connection.phase != Phase::Connecting && !connection.sending {
+                send(self, conn);
+            }
+            self.update_backlog(conn);
+        }
+        // The next turn reuses the allocation.
+        sendable.clear();
+        sendable.append(&mut self.dirty);
+        self.dirty = sendable;
+    }
+
+    /// The connections to flush now. Corked ones stay dirty for a later turn.
+    fn take_sendable(&mut self) -> Vec<ConnId> {
         let Self { connections, dirty, corked_until_ns, .. } = self;
         let (mut now_ns, mut first_ns) = (None, u64::MAX);
         let mut corked = Vec::new();
@@ -176,13 +191,6 @@ impl Hub {
         });
         *corked_until_ns = (first_ns != u64::MAX).then_some(first_ns);
         std::mem::replace(dirty, corked)
-    }
-
-    /// Takes back the list from `take_sendable`, so that the next turn reuses its allocation.
-    pub(crate) fn recycle_sendable(&mut self, mut list: Vec<ConnId>) {
-        list.clear();
-        list.append(&mut self.dirty);
-        self.dirty = list;
     }
 
     /// Reports received bytes. They are dropped if the server has closed the connection or a send

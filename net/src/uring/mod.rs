@@ -206,7 +206,7 @@ impl UringDriver {
             }
         }
         self.send_deferred = false;
-        self.flush(hub);
+        hub.flush(|hub, conn| self.send(hub, conn, SendMode::NonBlocking));
         let mut sleep =
             if self.send_deferred { Sleep::Never } else { self.cap_after_sends(hub.sleep(wait)) };
         if sleep != Sleep::Never && !hub.waker.park() {
@@ -245,19 +245,6 @@ impl UringDriver {
                 self.arm_receive(hub, conn);
             }
         }
-    }
-
-    /// Queues a send for each uncorked connection that has output and no send in flight.
-    fn flush(&mut self, hub: &mut Hub) {
-        let sendable = hub.take_sendable();
-        for &conn in &sendable {
-            let Some(connection) = hub.connections.get_mut(conn) else { continue };
-            if connection.phase != Phase::Connecting && !connection.sending {
-                self.send(hub, conn, SendMode::NonBlocking);
-            }
-            hub.update_backlog(conn);
-        }
-        hub.recycle_sendable(sendable);
     }
 
     /// Sends a connection's output. Ends a connection that is closing once everything is sent.
