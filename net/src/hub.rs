@@ -30,23 +30,12 @@ pub enum Wait {
     Until(Option<u64>),
 }
 
-/// How long a driver may sleep in the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How long a driver may sleep in the kernel. A shorter sleep compares as less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub(crate) enum Sleep {
     Never,
     For(Duration),
     Forever,
-}
-
-impl Sleep {
-    /// This sleep, capped at `max`.
-    pub(crate) fn at_most(self, max: Duration) -> Self {
-        match self {
-            Self::Forever if max < Duration::MAX => Self::For(max),
-            Self::For(duration) => Self::For(duration.min(max)),
-            other => other,
-        }
-    }
 }
 
 /// State shared by the drivers.

@@ -282,7 +282,7 @@ impl UringDriver {
     /// wait, even if it was partial and the rest must still be sent.
     fn cap_after_sends(&mut self, sleep: Sleep) -> Sleep {
         let alarm = usize::from(self.longest_send_bytes > SEND_TINY_BYTES_MAX);
-        if self.sends == 0 || sleep.at_most(Duration::from_micros(ALARMS_US[alarm])) == sleep {
+        if self.sends == 0 || sleep <= Sleep::For(Duration::from_micros(ALARMS_US[alarm])) {
             return sleep;
         }
         // One timer serves many sleeps. One for each takes 4 % of a request at light load.
