@@ -3,14 +3,14 @@
 //! A slot is freed only after the server has taken its last event, so the server never sees two
 //! connections with one index.
 
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
-use crate::limits::{SEND_PIECES_MAX, SEND_TINY_BYTES_MAX};
+use crate::limits::{CONNECTIONS_MAX, SEND_PIECES_MAX, SEND_TINY_BYTES_MAX};
 use crate::output::{Output, Staged};
 
 /// Identifies a connection of one driver: `generation:32 | index:32`.
@@ -161,22 +161,19 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new(connections_max: u32) -> Connections {
-        let connections_max = connections_max.min(crate::limits::CONNECTIONS_MAX);
         Connections { slots: Vec::new(), free: Vec::new(), connections_max }
     }
 
-    /// Adds a connection in `phase`. Hands the socket back if the connection limit is reached.
-    pub(crate) fn insert(&mut self, socket: OwnedFd, phase: Phase) -> Result<ConnId, OwnedFd> {
-        if self.len() >= self.connections_max as usize {
-            return Err(socket);
+    /// Adds a connection in `phase`. Fails, closing the socket, if the connection limit is reached.
+    pub(crate) fn insert(&mut self, socket: OwnedFd, phase: Phase) -> io::Result<ConnId> {
+        if self.len() >= self.connections_max.min(CONNECTIONS_MAX) as usize {
+            let message = format!("at most {} connections", self.connections_max);
+            return Err(io::Error::new(io::ErrorKind::QuotaExceeded, message));
         }
-        let index = match self.free.pop() {
-            Some(index) => index,
-            None => {
-                self.slots.push(Connection { generation: 1, ..Connection::default() });
-                (self.slots.len() - 1) as u32
-            }
-        };
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(Connection { generation: 1, ..Connection::default() });
+            (self.slots.len() - 1) as u32
+        });
         let slot = &mut self.slots[index as usize];
         assert!(slot.phase == Phase::Free);
         slot.phase = phase;

@@ -9,14 +9,14 @@ use std::os::fd::OwnedFd;
 use socket2::SockAddr;
 
 use crate::config::{Address, DriverChoice, DriverConfig, DriverError, DriverKind};
-use crate::connections::{ConnId, Phase};
+use crate::connections::{ConnId, Connections, Phase};
 use crate::epoll::EpollDriver;
 use crate::event::Event;
 use crate::hub::{Hub, Wait};
-use crate::limits::{HEADS_PER_LONG_INPUT, OUTPUT_CORK_US_MAX};
+use crate::limits::{HEADS_PER_LONG_INPUT, OUTPUT_CORK_BYTES_MAX, OUTPUT_CORK_US_MAX};
 use crate::output::SharedBytes;
 use crate::sockets;
-use crate::timers::Due;
+use crate::timers::{Due, mono_ns};
 use crate::uring::UringDriver;
 use crate::waker::Waker;
 
@@ -114,7 +114,7 @@ impl Driver {
     pub fn adopt(&mut self, socket: OwnedFd) -> io::Result<ConnId> {
         sockets::set_nonblocking(&socket)?;
         sockets::prepare(&socket, self.hub.limits.keepalive_s)?;
-        let conn = self.hub.insert(socket, Phase::Open)?;
+        let conn = self.hub.connections.insert(socket, Phase::Open)?;
         self.resume(conn);
         Ok(conn)
     }
@@ -199,12 +199,20 @@ impl Driver {
 
     /// Like `cork`, with another time limit.
     pub fn cork_for(&mut self, conn: ConnId, us_max: u64) {
-        self.hub.cork(conn, us_max);
+        if let Some(connection) = self.hub.connections.get_mut(conn)
+            && connection.corked_until_ns == 0
+            && connection.phase == Phase::Open
+            && connection.output.unsent_bytes() <= OUTPUT_CORK_BYTES_MAX
+        {
+            connection.corked_until_ns = mono_ns() + us_max * 1000;
+        }
     }
 
     /// Ends `cork`: the next poll sends the queued output.
     pub fn uncork(&mut self, conn: ConnId) {
-        self.hub.uncork(conn);
+        if let Some(connection) = self.hub.connections.get_mut(conn) {
+            connection.corked_until_ns = 0;
+        }
     }
 
     /// Queues shared bytes without a copy, in order with `output`. Returns false if the connection
@@ -367,7 +375,7 @@ impl Drop for Driver {
             && !uring.quiesce(&mut self.hub)
         {
             // The kernel may still use these buffers, so leaking them is the only safe choice.
-            self.hub.leak();
+            std::mem::forget(std::mem::replace(&mut self.hub.connections, Connections::new(0)));
         }
     }
 }

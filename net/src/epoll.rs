@@ -90,7 +90,7 @@ impl EpollDriver {
         let socket = sockets::open_for(&to)?;
         sockets::set_nonblocking(&socket)?;
         let started = SockRef::from(&socket).connect(&to);
-        let conn = hub.insert(socket, Phase::Connecting)?;
+        let conn = hub.connections.insert(socket, Phase::Connecting)?;
         match started {
             Ok(()) => self.connected(hub, conn),
             Err(error) if error.raw_os_error() == Some(Errno::INPROGRESS.raw_os_error()) => {

@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -16,8 +15,7 @@ use crate::event::{CloseReason, Event};
 use crate::limits::{ACCEPT_PAUSE_MS, ACCEPTS_PER_TURN_MAX, Limits, OUTPUT_CORK_BYTES_MAX};
 use crate::listeners::{Listeners, is_out_of_descriptors, is_transient};
 use crate::sockets;
-use crate::timers::mono_ns;
-use crate::timers::{Due, Timers};
+use crate::timers::{Due, Timers, mono_ns};
 use crate::tls::{Handshakes, Tls};
 use crate::waker::Waker;
 
@@ -79,14 +77,6 @@ impl Hub {
         })
     }
 
-    /// Adds a socket as a new connection.
-    pub(crate) fn insert(&mut self, socket: OwnedFd, phase: Phase) -> io::Result<ConnId> {
-        self.connections.insert(socket, phase).map_err(|_| {
-            let max = self.limits.connections_max;
-            io::Error::new(io::ErrorKind::QuotaExceeded, format!("at most {max} connections"))
-        })
-    }
-
     /// Opens an outbound connection that has been established, and reports it.
     pub(crate) fn connected(&mut self, conn: ConnId) {
         let connection = self.connections.get_mut(conn).expect("checked by the caller");
@@ -119,25 +109,6 @@ impl Hub {
         {
             connection.dirty = true;
             self.dirty.push(conn);
-        }
-    }
-
-    /// Delays a connection's output to coalesce sends, like `TCP_CORK`, for at most `us_max` from
-    /// the first call.
-    pub(crate) fn cork(&mut self, conn: ConnId, us_max: u64) {
-        let Some(connection) = self.connections.get_mut(conn) else { return };
-        if connection.corked_until_ns == 0
-            && connection.phase == Phase::Open
-            && connection.output.unsent_bytes() <= OUTPUT_CORK_BYTES_MAX
-        {
-            connection.corked_until_ns = mono_ns() + us_max * 1000;
-        }
-    }
-
-    /// Uncorks a connection's output.
-    pub(crate) fn uncork(&mut self, conn: ConnId) {
-        if let Some(connection) = self.connections.get_mut(conn) {
-            connection.corked_until_ns = 0;
         }
     }
 
@@ -283,9 +254,7 @@ impl Hub {
     /// Records that `count` bytes of a connection's output were written.
     #[inline]
     pub(crate) fn record_sent(&mut self, conn: ConnId, count: usize) {
-        let Some(connection) = self.connections.get_mut(conn) else {
-            return;
-        };
+        let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.output.advance(count);
         self.update_backlog(conn);
     }
@@ -294,9 +263,7 @@ impl Hub {
     /// the low-water mark.
     #[inline]
     pub(crate) fn update_backlog(&mut self, conn: ConnId) {
-        let Some(connection) = self.connections.get_mut(conn) else {
-            return;
-        };
+        let Some(connection) = self.connections.get_mut(conn) else { return };
         let output = &mut connection.output;
         output.limit_growth();
         let memory = output.memory_bytes();
@@ -316,9 +283,7 @@ impl Hub {
     /// Reports, once, that the peer ended the stream or the connection broke. Returns whether the
     /// driver should end the connection now.
     pub(crate) fn peer_closed(&mut self, conn: ConnId, reason: CloseReason) -> bool {
-        let Some(connection) = self.connections.get_mut(conn) else {
-            return false;
-        };
+        let Some(connection) = self.connections.get_mut(conn) else { return false };
         if matches!(reason, CloseReason::Failed(_)) {
             connection.broken = true;
         }
@@ -326,15 +291,13 @@ impl Hub {
             connection.peer_closed = true;
             self.events.push_back(Event::PeerClosed { conn, reason });
         }
-        self.connections.get(conn).is_some_and(|c| c.phase == Phase::Closing && c.broken)
+        connection.phase == Phase::Closing && connection.broken
     }
 
     /// Begins `close`: ignores further input and lets the output drain. Returns true if there is
     /// nothing to drain.
     pub(crate) fn begin_close(&mut self, conn: ConnId) -> bool {
-        let Some(connection) = self.connections.get_mut(conn) else {
-            return false;
-        };
+        let Some(connection) = self.connections.get_mut(conn) else { return false };
         match connection.phase {
             Phase::Connecting => return true,
             Phase::Open => {}
@@ -429,9 +392,7 @@ impl Hub {
 
     /// How long the driver may sleep, given pending events and the next timer.
     pub(crate) fn sleep(&self, wait: Wait) -> Sleep {
-        let Wait::Until(until_mono_ns) = wait else {
-            return Sleep::Never;
-        };
+        let Wait::Until(until_mono_ns) = wait else { return Sleep::Never };
         if !self.events.is_empty() {
             return Sleep::Never;
         }
@@ -456,11 +417,5 @@ impl Hub {
                 due => return Some(due),
             }
         }
-    }
-
-    /// Leaks everything that an in-flight kernel request may reference.
-    pub(crate) fn leak(&mut self) {
-        let none = Connections::new(0);
-        std::mem::forget(std::mem::replace(&mut self.connections, none));
     }
 }

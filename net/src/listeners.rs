@@ -154,14 +154,8 @@ impl Listeners {
     }
 
     fn shed_one(&self, slot: usize) -> bool {
-        let Some(Some(listener)) = self.slots.get(slot) else {
-            return false;
-        };
-
-        let accepted = accept_with(&listener.socket, SocketFlags::CLOEXEC);
-        let Ok(socket) = accepted else {
-            return false;
-        };
+        let Some(Some(listener)) = self.slots.get(slot) else { return false };
+        let Ok(socket) = accept_with(&listener.socket, SocketFlags::CLOEXEC) else { return false };
         // Ignore errors: the peer may be gone or its buffer full, and it is dropped anyway.
         let _ = send(&socket, &self.shed_reply, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
         true

@@ -126,7 +126,7 @@ impl UringDriver {
     pub(crate) fn connect(&mut self, hub: &mut Hub, to: SockAddr) -> io::Result<ConnId> {
         let socket = sockets::open_for(&to)?;
         let fd = socket.as_raw_fd();
-        let conn = hub.insert(socket, Phase::Connecting)?;
+        let conn = hub.connections.insert(socket, Phase::Connecting)?;
         self.headers.connect(&mut self.ring, Token::Connect(conn), fd, to);
         hub.connections.get_mut(conn).expect("just inserted").requests += 1;
         Ok(conn)
@@ -227,7 +227,9 @@ impl UringDriver {
         if !self.headers.is_empty() && self.ring.is_drained() {
             self.headers.clear();
         }
-        self.reap(hub);
+        while let Some(completion) = self.ring.next_completion() {
+            self.complete(hub, completion);
+        }
         self.fire_timers(hub);
         Ok(())
     }
@@ -290,13 +292,6 @@ impl UringDriver {
             self.ring.alarm(&ALARMS[alarm], Token::Alarm(alarm as u32));
         }
         Sleep::Forever
-    }
-
-    /// Drains and handles the completion queue.
-    fn reap(&mut self, hub: &mut Hub) {
-        while let Some(completion) = self.ring.next_completion() {
-            self.complete(hub, completion);
-        }
     }
 
     fn fire_timers(&mut self, hub: &mut Hub) {
