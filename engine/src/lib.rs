@@ -41,7 +41,7 @@ mod tag;
 mod top_keys;
 
 pub use change::{
-    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, SpliceList, Splices,
+    Cause, Change, Effect, Effects, Patch, SavedItem, SavedValues, SpliceList, Splices,
     ValueBuilder, ValueSlices, Version, export_position, export_slot, shifted,
 };
 pub use colocated::is_database_slot;
@@ -59,8 +59,8 @@ pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{
-    HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, is_job_tag, prefetch,
-    prefetch_whole, trim_spare_mappings,
+    HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, LongValue, SegmentUse, is_job_tag,
+    prefetch, prefetch_whole, trim_spare_mappings,
 };
 pub use ops::{
     CANDIDATE_UNITS, Condition, Cursor, ExpiryUpdate, Item, Lookups, Search, Stored, ValueRef,

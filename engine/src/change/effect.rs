@@ -6,9 +6,10 @@
 
 use core::num::NonZeroU64;
 
-use crate::change::{LongValue, SpliceList, Version};
+use crate::change::{SpliceList, Version};
 use crate::eviction::JobUsage;
 use crate::key::Key;
+use crate::memory::LongValue;
 use crate::ops::{Item, ValueRef};
 
 /// Receives every change of an engine, in order.

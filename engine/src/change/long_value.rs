@@ -4,24 +4,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use velodrome_collections::{Builder, Collection, Kind, Slices};
+use velodrome_collections::{Builder, Kind, Slices};
 
 use crate::change::{Cause, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{FRAME_BYTES_MAX, STEP_BYTES_MAX};
-use crate::memory::{Address, LargeValue, Meta};
+use crate::memory::{Address, LargeValue, LongValue, Meta};
 use crate::ops::{Item, ValueRef};
-
-/// An immutable reference to a value that is stored out of line. Any thread may read it.
-#[derive(Clone, Debug)]
-pub enum LongValue {
-    /// A string.
-    String(Arc<LargeValue>),
-    /// A collection.
-    Collection(Arc<Collection>),
-}
 
 impl LongValue {
     /// References `value` if it is stored out of line and has at least `len_min` bytes.
@@ -38,6 +29,7 @@ impl LongValue {
     }
 
     /// The value, as an item or an effect has it.
+    #[inline]
     #[must_use]
     pub fn as_value(&self) -> ValueRef<'_> {
         match self {

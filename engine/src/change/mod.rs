@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 pub use effect::{Cause, Change, Effect, Effects, Patch, shifted};
 pub(crate) use loaded::LoadedExpiries;
-pub use long_value::{LongValue, ValueBuilder, ValueSlices};
+pub use long_value::{ValueBuilder, ValueSlices};
 pub use replay::{export_position, export_slot};
 pub use restore::{SavedItem, SavedValues};
 pub use splice_list::{SpliceList, Splices};
@@ -38,7 +38,7 @@ use crate::expiry::WheelEntry;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX};
 use crate::memory::{
-    Address, COMPRESSED_REF_LEN, Header, LARGE_NUMBER_LEN, LargeValue, Meta, OutOfLine,
+    Address, COMPRESSED_REF_LEN, Header, LARGE_NUMBER_LEN, LargeValue, LongValue, Meta,
     ScheduledExpiry, Shape,
 };
 use crate::ops::ValueRef;
@@ -180,13 +180,13 @@ impl<E: Effects> Engine<E> {
         let (value, number) = match &item.value {
             Source::Inline(bytes) => (*bytes, None),
             Source::Large(value) => {
-                let number = self.large.insert(hash.store, OutOfLine::Value(Arc::clone(value)));
+                let number = self.large.insert(hash.store, LongValue::String(Arc::clone(value)));
                 value_ref = large_ref(number, COMPRESSED.then_some(value));
                 (&value_ref[if COMPRESSED { 0 } else { COMPRESSED_LENS_LEN }..], Some(number))
             }
             Source::Collection(collection) => {
                 let number =
-                    self.large.insert(hash.store, OutOfLine::Collection(Arc::clone(collection)));
+                    self.large.insert(hash.store, LongValue::Collection(Arc::clone(collection)));
                 value_ref = large_ref(number, None);
                 (&value_ref[COMPRESSED_LENS_LEN..], Some(number))
             }

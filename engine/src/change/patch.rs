@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{GROWTH_SHARE, PATCHED_VALUE_BYTES_MIN};
-use crate::memory::{Address, LargeValue, Meta, OutOfLine, RECORD_ALIGN};
+use crate::memory::{Address, LargeValue, LongValue, Meta, RECORD_ALIGN};
 use crate::ops::ValueRef;
 
 /// One patch of one item.
@@ -220,7 +220,7 @@ impl<E: Effects> Engine<E> {
         } else {
             let record = self.segments.record(at);
             let value = match record.large_number().map(|number| self.large.get(number)) {
-                Some(OutOfLine::Value(value)) => ValueRef::Large(value),
+                Some(LongValue::String(value)) => ValueRef::Large(value),
                 _ => ValueRef::Inline(record.value()),
             };
             let Meta { expires_at_ms, client_flags, tag } = meta;

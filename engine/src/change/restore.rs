@@ -10,7 +10,7 @@ use crate::compression::Compressed;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
-use crate::memory::{Meta, OutOfLine};
+use crate::memory::{LongValue, Meta};
 use crate::ops::{Item, ValueRef};
 
 /// An item as it was when [`Engine::save_item`] was called. It owns nothing, so any number of them
@@ -34,7 +34,7 @@ enum SavedValue {
 #[derive(Debug, Default)]
 pub struct SavedValues {
     inline: Vec<u8>,
-    shared: Vec<OutOfLine>,
+    shared: Vec<LongValue>,
 }
 
 impl SavedValues {
@@ -53,10 +53,7 @@ impl SavedValues {
     fn get(&self, saved: &SavedItem) -> ValueRef<'_> {
         match &saved.value {
             SavedValue::Inline(range) => ValueRef::Inline(&self.inline[range.clone()]),
-            SavedValue::Shared(index) => match &self.shared[*index] {
-                OutOfLine::Value(value) => ValueRef::Large(value),
-                OutOfLine::Collection(collection) => ValueRef::Collection(collection),
-            },
+            SavedValue::Shared(index) => self.shared[*index].as_value(),
         }
     }
 }
@@ -80,10 +77,10 @@ impl<E: Effects> Engine<E> {
             }
             Some(large) => {
                 values.shared.push(match large {
-                    OutOfLine::Value(_) => large.clone(),
+                    LongValue::String(_) => large.clone(),
                     // A root of its own: a collection whose handle is shared is not freed lazily.
-                    OutOfLine::Collection(it) => {
-                        OutOfLine::Collection(Arc::new(Collection::clone(it)))
+                    LongValue::Collection(it) => {
+                        LongValue::Collection(Arc::new(Collection::clone(it)))
                     }
                 });
                 SavedValue::Shared(values.shared.len() - 1)
@@ -107,7 +104,7 @@ impl<E: Effects> Engine<E> {
     /// Drops the shared values. Large collections are freed in steps, by [`Engine::maintain`].
     pub fn discard_saved(&mut self, values: &mut SavedValues) {
         for value in values.shared.drain(..) {
-            if let OutOfLine::Collection(collection) = value {
+            if let LongValue::Collection(collection) = value {
                 self.large.discard(collection);
             }
         }

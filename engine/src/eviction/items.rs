@@ -15,7 +15,7 @@ use crate::error::EngineError;
 use crate::index::{Directory, Index};
 use crate::key::KeyHash;
 use crate::limits::{EVICTION_POOL_MAX, EVICTION_SAMPLES, EXACT_ITEMS_MAX, STEP_ITEMS_MAX};
-use crate::memory::{Address, OutOfLine};
+use crate::memory::{Address, LongValue};
 use crate::stats::Work;
 
 /// Maximum evictions per insertion after the item limit was lowered.
@@ -256,7 +256,7 @@ impl<E: Effects> Engine<E> {
     pub(super) fn evict_large(
         &mut self,
         score_max: u64,
-        qualifies: fn(&OutOfLine) -> bool,
+        qualifies: fn(&LongValue) -> bool,
         now_ms: u64,
     ) -> bool {
         let mut lowest_scored: Option<(u64, Address)> = None;

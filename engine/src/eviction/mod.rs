@@ -59,7 +59,7 @@ use crate::eviction::victim::SurvivalRule;
 use crate::index::Directory;
 use crate::limits::{RECLAIM_PACE, RESERVE_SHARE, SEGMENT_SHARE, STEP_BYTES_MAX};
 use crate::memory::{
-    Address, OutOfLine, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, State, mapping_slack_max,
+    Address, LongValue, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, State, mapping_slack_max,
     pages,
 };
 use crate::stats::Work;
@@ -446,7 +446,7 @@ impl<E: Effects> Engine<E> {
         self.release_idle(mapped_len);
         while self.large.mappings() >= self.limits.large_values_max {
             // Collections have no mapping, but they may be all that the samples find.
-            if !self.evict_large(u64::MAX, |value| matches!(value, OutOfLine::Value(_)), now_ms)
+            if !self.evict_large(u64::MAX, |value| matches!(value, LongValue::String(_)), now_ms)
                 && !self.evict_large(u64::MAX, |_| true, now_ms)
                 && !(self.is_sparing() && (self.evict_one(now_ms) || self.evict_spared(now_ms)))
             {

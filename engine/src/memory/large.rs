@@ -307,18 +307,20 @@ pub(crate) fn is_value_of(bytes: &[u8], large_request: &LargeValue) -> bool {
     core::ptr::eq::<[u8]>(bytes, &**large_request) && is_tight
 }
 
-/// A value that is stored outside its record.
+/// An immutable reference to a value that is stored out of line. Any thread may read it.
 #[derive(Clone, Debug)]
-pub(crate) enum OutOfLine {
-    Value(Arc<LargeValue>),
+pub enum LongValue {
+    /// A string.
+    String(Arc<LargeValue>),
+    /// A collection.
     Collection(Arc<Collection>),
 }
 
-impl OutOfLine {
+impl LongValue {
     /// Its memory usage in bytes.
     pub(crate) fn memory(&self) -> u64 {
         match self {
-            Self::Value(value) => value.mapped_len() as u64,
+            Self::String(value) => value.mapped_len() as u64,
             Self::Collection(collection) => collection.memory(),
         }
     }
@@ -328,7 +330,7 @@ impl OutOfLine {
 #[derive(Debug)]
 struct Entry {
     /// `None` if the number is free, and for a moment while the value is being changed.
-    value: Option<OutOfLine>,
+    value: Option<LongValue>,
     /// Address of the record.
     at: Address,
     /// Where in `bytes_by_account` this value counts, and how much of that is its own.
@@ -473,12 +475,12 @@ impl LargeValues {
 
     /// Stores a value and returns its number. The caller writes the record and then calls
     /// `set_record_address`.
-    pub(crate) fn insert(&mut self, store: u8, value: OutOfLine) -> u32 {
+    pub(crate) fn insert(&mut self, store: u8, value: LongValue) -> u32 {
         let bytes = value.memory();
         self.bytes += bytes;
         match &value {
-            OutOfLine::Value(value) => _ = value.owners.fetch_add(1, Ordering::Relaxed),
-            OutOfLine::Collection(collection) => {
+            LongValue::String(value) => _ = value.owners.fetch_add(1, Ordering::Relaxed),
+            LongValue::Collection(collection) => {
                 self.collections += 1;
                 self.collection_bytes += collection.memory();
             }
@@ -495,14 +497,14 @@ impl LargeValues {
     }
 
     #[inline]
-    pub(crate) fn get(&self, number: u32) -> &OutOfLine {
+    pub(crate) fn get(&self, number: u32) -> &LongValue {
         self.stored[number as usize].value.as_ref().expect("a large record's value is stored")
     }
 
     /// Edits a collection, copy-on-write: other handles keep the old contents.
     pub(crate) fn edit(&mut self, number: u32, edits: &[u8], now_ms: u64) -> Option<&Collection> {
         let Entry { value, busy, account, counted_bytes, .. } = &mut self.stored[number as usize];
-        let Some(OutOfLine::Collection(collection)) = value else { return None };
+        let Some(LongValue::Collection(collection)) = value else { return None };
         let collection = Arc::make_mut(collection);
         let before = collection.memory();
         collection.apply(edits);
@@ -523,7 +525,9 @@ impl LargeValues {
         len: usize,
     ) -> Result<&mut [u8], EngineError> {
         let Entry { value, account, counted_bytes, .. } = &mut self.stored[number as usize];
-        let Some(OutOfLine::Value(value)) = value else { unreachable!("only strings are patched") };
+        let Some(LongValue::String(value)) = value else {
+            unreachable!("only strings are patched")
+        };
         let before = value.mapped_len() as u64;
         if Arc::get_mut(value).is_none() {
             let copy =
@@ -544,7 +548,7 @@ impl LargeValues {
 
     /// Shortens the string that [`LargeValues::grow_unshared`] has just returned.
     pub(crate) fn truncate(&mut self, number: u32, len: usize) {
-        let Some(OutOfLine::Value(value)) = &mut self.stored[number as usize].value else {
+        let Some(LongValue::String(value)) = &mut self.stored[number as usize].value else {
             unreachable!("only strings are patched")
         };
         Arc::get_mut(value).expect("it is not shared").truncate(len);
@@ -553,7 +557,7 @@ impl LargeValues {
     /// The collection with this number, unless it is shared.
     pub(crate) fn collection_mut(&mut self, number: u32) -> Option<&mut Arc<Collection>> {
         match &mut self.stored.get_mut(number as usize)?.value {
-            Some(OutOfLine::Collection(it)) if Arc::strong_count(it) == 1 => Some(it),
+            Some(LongValue::Collection(it)) if Arc::strong_count(it) == 1 => Some(it),
             _ => None,
         }
     }
@@ -594,14 +598,14 @@ impl LargeValues {
     }
 
     /// Takes out a value that is about to be replaced. Its number stays reserved until `retire`.
-    pub(crate) fn take(&mut self, number: u32) -> OutOfLine {
+    pub(crate) fn take(&mut self, number: u32) -> LongValue {
         let stored = &mut self.stored[number as usize];
         let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
         recount(&mut self.bytes_by_account, (stored.account, &mut stored.counted_bytes), 0);
         match &value {
-            OutOfLine::Value(value) => _ = value.owners.fetch_sub(1, Ordering::Relaxed),
-            OutOfLine::Collection(collection) => {
+            LongValue::String(value) => _ = value.owners.fetch_sub(1, Ordering::Relaxed),
+            LongValue::Collection(collection) => {
                 self.collections -= 1;
                 self.collection_bytes -= collection.memory();
                 self.busy.remove(&mut stored.busy, collection.memory());
@@ -617,16 +621,16 @@ impl LargeValues {
         recount(&mut self.bytes_by_account, (entry.account, &mut entry.counted_bytes), 0);
         match entry.value.take() {
             None => {}
-            Some(OutOfLine::Value(value)) if Arc::strong_count(&value) == 1 => {
+            Some(LongValue::String(value)) if Arc::strong_count(&value) == 1 => {
                 self.retired.push_back(value);
             }
-            Some(OutOfLine::Value(value)) => {
+            Some(LongValue::String(value)) => {
                 self.bytes -= value.mapped_len() as u64;
                 if !value.disown() {
                     self.pin(value);
                 }
             }
-            Some(OutOfLine::Collection(collection)) => {
+            Some(LongValue::Collection(collection)) => {
                 self.collections -= 1;
                 self.busy.remove(&mut self.stored[number as usize].busy, collection.memory());
                 match Arc::strong_count(&collection) {
@@ -847,7 +851,7 @@ mod tests {
     #[test]
     fn retired_memory_is_accounted_until_it_is_freed() {
         let mut values = LargeValues::default();
-        let number = values.insert(0, OutOfLine::Value(Arc::new(copied(1 << 20))));
+        let number = values.insert(0, LongValue::String(Arc::new(copied(1 << 20))));
         assert_eq!(values.bytes(), 1 << 20);
         values.retire(number);
         let mut steps = 0;
@@ -862,7 +866,7 @@ mod tests {
     fn a_pinned_value_is_freed_after_its_last_handle() {
         let mut values = LargeValues::default();
         let pin = Arc::new(copied(200_000));
-        let number = values.insert(0, OutOfLine::Value(Arc::clone(&pin)));
+        let number = values.insert(0, LongValue::String(Arc::clone(&pin)));
         values.retire(number);
         assert_eq!((values.bytes(), values.free_step()), (0, 0));
         assert_eq!(values.pinned_bytes(), pages(200_000) as u64, "counted as pinned");
@@ -877,7 +881,7 @@ mod tests {
         let mut values = LargeValues::default();
         for _ in 0..5 {
             let reply = Arc::new(copied(1 << 20));
-            let number = values.insert(0, OutOfLine::Value(Arc::clone(&reply)));
+            let number = values.insert(0, LongValue::String(Arc::clone(&reply)));
             values.retire(number);
             drop(reply);
             for request_len in [1 << 18, 1 << 20] {

@@ -22,8 +22,8 @@ mod spare;
 pub(crate) use cursor::RecordCursor;
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use job_data::is_job_tag;
-pub use large::{LargeRequest, LargeValue};
-pub(crate) use large::{LargeValues, OutOfLine, is_value_of, mapping_slack_max, pages};
+pub use large::{LargeRequest, LargeValue, LongValue};
+pub(crate) use large::{LargeValues, is_value_of, mapping_slack_max, pages};
 pub use map::SegmentUse;
 #[cfg(test)]
 pub(crate) use mapping::tests::with_each_page_len;

@@ -29,7 +29,7 @@ use crate::error::EngineError;
 use crate::index::Entry;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, PREFETCH_RECORD_BYTES_MAX};
-use crate::memory::{Address, LINE_LEN, Meta, OutOfLine, prefetch_l2};
+use crate::memory::{Address, LINE_LEN, LongValue, Meta, prefetch_l2};
 
 /// If records are longer than this on average, more than their first two cache lines are
 /// prefetched.
@@ -236,10 +236,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn out_of_line_value(&self, at: Address) -> ValueRef<'_> {
         let number = self.segments.record(at).large_number();
-        match self.large.get(number.expect("the record is a large one")) {
-            OutOfLine::Value(value) => ValueRef::Large(value),
-            OutOfLine::Collection(collection) => ValueRef::Collection(collection),
-        }
+        self.large.get(number.expect("the record is a large one")).as_value()
     }
 
     /// The stored bytes of a compressed value.
@@ -248,9 +245,9 @@ impl<E: Effects> Engine<E> {
     fn compressed_value(&self, at: Address) -> &[u8] {
         let record = self.segments.record(at);
         match record.large_number().map(|number| self.large.get(number)) {
-            Some(OutOfLine::Value(value)) => value,
+            Some(LongValue::String(value)) => value,
             // Collections are never compressed.
-            Some(OutOfLine::Collection(_)) | None => record.value(),
+            Some(LongValue::Collection(_)) | None => record.value(),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::change::{Cause, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
-use crate::memory::OutOfLine;
+use crate::memory::LongValue;
 use crate::tag::may_compress;
 
 impl<E: Effects> Engine<E> {
@@ -55,8 +55,8 @@ impl<E: Effects> Engine<E> {
         let bytes;
         let value = match record.large_number() {
             Some(number) => match self.large.get(number) {
-                OutOfLine::Value(value) => Source::Large(Arc::clone(value)),
-                OutOfLine::Collection(collection) => Source::Collection(Arc::clone(collection)),
+                LongValue::String(value) => Source::Large(Arc::clone(value)),
+                LongValue::Collection(collection) => Source::Collection(Arc::clone(collection)),
             },
             None => {
                 bytes = record.value().to_vec();
