@@ -47,6 +47,7 @@ const IS_SPLICED: u8 = 0x80;
 const IS_RENAMED: u8 = 0x80;
 
 /// The header of an encoded effect.
+#[derive(Default)]
 struct Header {
     slot: u16,
     db: u8,
@@ -77,7 +78,7 @@ impl Header {
 
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let word = u32::from_le_bytes(take(bytes)?);
-        let version = Version(u64::from_le_bytes(take(bytes)?));
+        let version = take_version(bytes)?;
         let expires_at_ms = match word & HAS_EXPIRY {
             0 => None,
             _ => Some(NonZeroU64::new(u64::from_le_bytes(take(bytes)?))?),
@@ -101,6 +102,16 @@ fn take<const LEN: usize>(bytes: &mut &[u8]) -> Option<[u8; LEN]> {
     Some(*head)
 }
 
+fn take_version(bytes: &mut &[u8]) -> Option<Version> {
+    take(bytes).map(u64::from_le_bytes).map(Version)
+}
+
+/// Splits a length-prefixed key from the bytes that follow it.
+fn split_key(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u16::from_le_bytes(*len).into())
+}
+
 /// Appends a length-prefixed key. Every key that the engine accepts has a length that fits in two
 /// bytes.
 fn push_key(key: &[u8], out: &mut Vec<u8>) {
@@ -113,15 +124,7 @@ impl<'a> Effect<'a> {
     /// Appends the encoded effect to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let Self { slot, db, version, change } = *self;
-        let plain = |kind, detail| Header {
-            slot,
-            db,
-            version,
-            kind,
-            detail,
-            expires_at_ms: None,
-            client_flags: 0,
-        };
+        let plain = |kind, detail| Header { slot, db, version, kind, detail, ..Header::default() };
         match change {
             Change::Written { key, value, expires_at_ms, client_flags, tag } => {
                 let kind = if is_packed_tag(tag) { PACKED } else { WRITTEN };
@@ -196,37 +199,31 @@ impl<'a> Effect<'a> {
         let Header { slot, db, version, expires_at_ms, client_flags, .. } = header;
         let change = match header.kind {
             PACKED if header.detail & IS_SPLICED != 0 => {
-                let before = NonZeroU64::new(u64::from_le_bytes(take(&mut bytes)?));
-                let key_len = u16::from_le_bytes(take(&mut bytes)?);
-                let (key, splices) = bytes.split_at_checked(key_len.into())?;
-                let (before, tag) =
-                    (before.map(|it| Version(it.get())), header.detail ^ IS_SPLICED);
+                let before = Some(take_version(&mut bytes)?).filter(|it| *it != Version::default());
+                let (key, splices) = split_key(bytes)?;
+                let tag = header.detail ^ IS_SPLICED;
                 Change::Spliced { key, before, tag, splices: SpliceList::decode(splices)? }
             }
             WRITTEN | PACKED => {
-                let key_len = u16::from_le_bytes(take(&mut bytes)?);
-                let (key, value) = bytes.split_at_checked(key_len.into())?;
+                let (key, value) = split_key(bytes)?;
                 let value = ValueRef::Inline(value);
                 Change::Written { key, value, expires_at_ms, client_flags, tag: header.detail }
             }
             EDITED => {
-                let before = Version(u64::from_le_bytes(take(&mut bytes)?));
-                let key_len = u16::from_le_bytes(take(&mut bytes)?);
-                let (key, edits) = bytes.split_at_checked(key_len.into())?;
+                let before = take_version(&mut bytes)?;
+                let (key, edits) = split_key(bytes)?;
                 Change::Edited { key, before, tag: header.detail, edits }
             }
             PATCHED => {
-                let before = Version(u64::from_le_bytes(take(&mut bytes)?));
+                let before = take_version(&mut bytes)?;
                 let offset = u32::from_le_bytes(take(&mut bytes)?) as usize;
-                let key_len = u16::from_le_bytes(take(&mut bytes)?);
-                let (key, bytes) = bytes.split_at_checked(key_len.into())?;
+                let (key, bytes) = split_key(bytes)?;
                 Change::Patched { key, before, patch: Patch { offset, bytes, tag: header.detail } }
             }
             EXPIRY_SET => Change::ExpirySet { key: bytes, expires_at_ms },
             REMOVED if usize::from(header.detail ^ IS_RENAMED) < DATABASES_MAX => {
-                let before = Version(u64::from_le_bytes(take(&mut bytes)?));
-                let key_len = u16::from_le_bytes(take(&mut bytes)?);
-                let (key, from) = bytes.split_at_checked(key_len.into())?;
+                let before = take_version(&mut bytes)?;
+                let (key, from) = split_key(bytes)?;
                 Change::Renamed { key, from_db: header.detail ^ IS_RENAMED, from, before }
             }
             REMOVED => {
