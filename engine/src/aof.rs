@@ -236,43 +236,34 @@ impl<'a> FrameRead<'a> {
             return Self::Invalid;
         }
         let records = &frame[FRAME_HEADER_LEN..FRAME_HEADER_LEN + records_len];
-        Self::Frame(Frame {
-            number: read_u64(&header[16..]),
-            synced: read_u64(&header[24..]),
-            records,
-            len,
-        })
+        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        Self::Frame(Frame { number, synced, records, len })
     }
 }
 
 /// Whether frame `number`, which is unreadable at the start of `rest`, had been synced according to
 /// a later frame.
 pub fn was_synced(run_id: u64, number: u64, rest: &[u8]) -> bool {
-    // A value may contain many frame-like headers, and checksumming each would be slow.
-    let is_plausible = |at: &usize| {
-        let header = rest[*at..].first_chunk::<FRAME_HEADER_LEN>();
-        header.is_some_and(|header| {
-            let (later, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
-            let frames_max = (rest.len() / FRAME_HEADER_LEN) as u64;
-            (number..later).contains(&synced) && later - number <= frames_max
-        })
-    };
-    let mut starts = (0..rest.len()).step_by(FRAME_ALIGNMENT).filter(is_plausible);
-    starts.any(|at| match FrameRead::read(run_id, &rest[at..]) {
-        FrameRead::Frame(frame) => frame.number > number && frame.synced >= number,
-        FrameRead::Incomplete(_) | FrameRead::Invalid => false,
-    })
+    let frames_max = (rest.len() / FRAME_HEADER_LEN) as u64;
+    let is_proof =
+        |later, synced| (number..later).contains(&synced) && later - number <= frames_max;
+    find_frame(run_id, rest, is_proof).is_some()
 }
 
 /// The offset and the number of the first frame in `rest` whose number is in `numbers`.
 pub fn find(run_id: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(usize, u64)> {
+    find_frame(run_id, rest, |number, _| numbers.contains(&number))
+}
+
+/// The offset and the number of the first frame whose number and `synced` are wanted.
+fn find_frame(run_id: u64, rest: &[u8], wants: impl Fn(u64, u64) -> bool) -> Option<(usize, u64)> {
     (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
         let header = rest[at..].first_chunk::<FRAME_HEADER_LEN>()?;
-        let is_plausible = header[..4] == FRAME_MAGIC && numbers.contains(&read_u64(&header[16..]));
-        match is_plausible.then(|| FrameRead::read(run_id, &rest[at..]))? {
-            FrameRead::Frame(frame) => Some((at, frame.number)),
-            FrameRead::Incomplete(_) | FrameRead::Invalid => None,
-        }
+        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        // A value may contain many frame-like headers, and checksumming each would be slow.
+        let is_found = wants(number, synced)
+            && matches!(FrameRead::read(run_id, &rest[at..]), FrameRead::Frame(_));
+        is_found.then_some((at, number))
     })
 }
 
