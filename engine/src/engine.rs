@@ -28,7 +28,6 @@ use crate::stats::{Stats, Work};
 use crate::top_keys::{BigKeys, Sketches};
 
 /// One shard's dataset.
-#[derive(Debug)]
 pub struct Engine<E: Effects> {
     pub(crate) effects: E,
     pub(crate) hasher: KeyHasher,

@@ -168,12 +168,6 @@ pub struct Compressor {
     deflate: Option<(u8, Compress)>,
 }
 
-impl core::fmt::Debug for Compressor {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Packer").finish_non_exhaustive()
-    }
-}
-
 impl Compressor {
     /// Compresses `raw` into `compressed`, prefix first. Returns whether that is worthwhile: it
     /// must save at least an eighth.
@@ -235,12 +229,6 @@ impl Compressor {
 pub(crate) struct Decompressor {
     zstd: Option<zstd::zstd_safe::DCtx<'static>>,
     inflate: Option<Decompress>,
-}
-
-impl core::fmt::Debug for Decompressor {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Unpacker").finish_non_exhaustive()
-    }
 }
 
 impl Decompressor {

@@ -282,15 +282,3 @@ pub(super) fn compressible_value(record: Record<'_>) -> Option<&[u8]> {
 fn is_compressible_type(tag: u8) -> bool {
     !Kind::is_collection_tag(tag) && may_compress(tag)
 }
-
-impl core::fmt::Debug for DictionaryState {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("DictionaryState").field("mode", &self.mode).finish_non_exhaustive()
-    }
-}
-
-impl core::fmt::Debug for Decoders {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Decoders").finish_non_exhaustive()
-    }
-}

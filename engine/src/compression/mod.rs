@@ -19,6 +19,7 @@ mod samples;
 mod training;
 
 use core::cell::{Cell, RefCell};
+use core::fmt;
 use std::sync::Arc;
 
 pub use codec::{Codec, Compressor};
@@ -65,7 +66,6 @@ impl Compression {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct CompressionState {
     settings: Compression,
     /// Only values longer than this may be compressed. Without a codec, none are.
@@ -171,7 +171,6 @@ impl CompressionTotals {
 }
 
 /// Decompresses values and measures the time it takes.
-#[derive(Debug)]
 pub(crate) struct DecompressionState {
     clock_ns: fn() -> u64,
     decompressor: RefCell<Decompressor>,
@@ -181,11 +180,17 @@ pub(crate) struct DecompressionState {
 }
 
 /// A compressed value. It is decompressed only when its bytes are read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Compressed<'a> {
     /// Starts with the prefix.
     pub(crate) bytes: &'a [u8],
     pub(crate) decompression: &'a DecompressionState,
+}
+
+impl fmt::Debug for Compressed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Compressed").field(&self.bytes).finish()
+    }
 }
 
 impl Compressed<'_> {

@@ -26,7 +26,7 @@ pub(crate) struct Candidate {
 }
 
 /// Values that are queued for the worker or in flight.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct CompressionQueue {
     waiting: VecDeque<Candidate>,
     in_flight: Vec<(u64, Candidate)>,
@@ -93,23 +93,19 @@ impl CompressionQueue {
 }
 
 /// Work for the worker.
-#[derive(Debug)]
 pub struct CompressionJob(pub(super) Job);
 
-#[derive(Debug)]
 pub(super) enum Job {
     Value(ValueJob),
     Training(Box<TrainingJob>),
 }
 
 /// The result of a job.
-#[derive(Debug)]
 pub struct CompressionResult {
     pub(super) output: Output,
     pub(super) took_ns: u64,
 }
 
-#[derive(Debug)]
 pub(super) enum Output {
     /// The job's id, and its value unless compression is not worthwhile.
     Value(u64, Option<CompressedValue>),
@@ -117,7 +113,6 @@ pub(super) enum Output {
 }
 
 /// A value for the worker to compress.
-#[derive(Debug)]
 pub(super) struct ValueJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
@@ -126,13 +121,11 @@ pub(super) struct ValueJob {
     pub(crate) inline_len_max: usize,
 }
 
-#[derive(Debug)]
 pub(crate) enum RawValue {
     Copied(Box<[u8]>),
     Pinned(Arc<LargeValue>),
 }
 
-#[derive(Debug)]
 pub(crate) enum CompressedValue {
     Short(Vec<u8>),
     Long(Arc<LargeValue>),

@@ -115,15 +115,3 @@ impl TrainingJob {
         self.samples.train(self.current.as_ref())
     }
 }
-
-impl core::fmt::Debug for TrainingJob {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("TrainingJob").finish_non_exhaustive()
-    }
-}
-
-impl core::fmt::Debug for Trained {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Trained").field("new_share", &self.new_share).finish_non_exhaustive()
-    }
-}

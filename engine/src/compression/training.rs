@@ -40,7 +40,7 @@ const SAVED_BYTES_MIN: f64 = (400 << 10) as f64;
 const REWRITTEN_SHARE: u64 = 8;
 const BACKOFF_DOUBLINGS_MAX: u32 = 20;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Training {
     stage: Stage,
     /// The worker trains again from this time on, and after this segment was opened.
@@ -52,7 +52,7 @@ pub(super) struct Training {
     failures: u32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 enum Stage {
     #[default]
     Idle,
@@ -67,7 +67,6 @@ enum Stage {
     },
 }
 
-#[derive(Debug)]
 struct Sampler {
     samples: Samples,
     cursor: RecordCursor,
