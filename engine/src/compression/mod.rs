@@ -28,8 +28,8 @@ pub(crate) use codec::{PREFIX_LEN, Prefix};
 pub use dictionary::DictionaryMode;
 use dictionary::{Decoders, DictionaryState};
 pub(crate) use queue::Candidate;
-use queue::{CompressedValue, CompressionQueue, Job, Output, RawValue, ValueJob};
 pub use queue::{CompressionJob, CompressionResult};
+use queue::{CompressionQueue, Job, JobValue, Output, ValueJob};
 pub use samples::Samples;
 
 use velodrome_collections::{Kind, sorted_intset};
@@ -412,8 +412,8 @@ impl<E: Effects> Engine<E> {
         while let Some(candidate) = self.compression.queue.pop() {
             let Some(at) = self.find_raw(candidate, now_ms) else { continue };
             let raw = match self.item(at).value {
-                ValueRef::Inline(bytes) => RawValue::Copied(bytes.into()),
-                ValueRef::Large(large) => RawValue::Pinned(Arc::clone(large)),
+                ValueRef::Inline(bytes) => JobValue::Short(bytes.into()),
+                ValueRef::Large(large) => JobValue::Long(Arc::clone(large)),
                 ValueRef::Collection(_) | ValueRef::Compressed(_) => continue,
             };
             let (id, codec) =
@@ -438,8 +438,8 @@ impl<E: Effects> Engine<E> {
             return false;
         };
         let value = match &compressed {
-            CompressedValue::Short(bytes) => Source::Inline(bytes),
-            CompressedValue::Long(large) => Source::Large(Arc::clone(large)),
+            JobValue::Short(bytes) => Source::Inline(bytes),
+            JobValue::Long(large) => Source::Large(Arc::clone(large)),
         };
         let codec = Prefix::read(value.bytes()).codec();
         if !self.reserve_contexts(self.compression.contexts.with_decompressor(codec), now_ms) {
@@ -473,15 +473,9 @@ impl<E: Effects> Engine<E> {
         // Reserving memory may have moved or evicted the record.
         let at = self.find_raw(candidate, now_ms)?;
         let record = self.segments.record(at);
-        let (scheduled_expiry, shape) = (record.scheduled_expiry(), record.shape());
+        let (expiry, shape) = (record.scheduled_expiry(), record.shape());
         let before = Some((at, shape));
-        self.write_record::<true>(
-            &item,
-            before,
-            candidate.version,
-            scheduled_expiry,
-            shape.access(),
-        );
+        self.write_record::<true>(&item, before, candidate.version, expiry, shape.access());
         Some(())
     }
 }

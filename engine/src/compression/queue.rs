@@ -108,7 +108,7 @@ pub struct CompressionResult {
 
 pub(super) enum Output {
     /// The job's id, and its value unless compression is not worthwhile.
-    Value(u64, Option<CompressedValue>),
+    Value(u64, Option<JobValue>),
     Training(Box<Trained>),
 }
 
@@ -116,17 +116,13 @@ pub(super) enum Output {
 pub(super) struct ValueJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
-    pub(crate) raw: RawValue,
+    pub(super) raw: JobValue,
     /// Longer results get their own mapping, which the worker also creates.
     pub(crate) inline_len_max: usize,
 }
 
-pub(crate) enum RawValue {
-    Copied(Box<[u8]>),
-    Pinned(Arc<LargeValue>),
-}
-
-pub(crate) enum CompressedValue {
+/// A raw or a compressed value on its way to or from the worker.
+pub(super) enum JobValue {
     Short(Vec<u8>),
     Long(Arc<LargeValue>),
 }
@@ -144,23 +140,21 @@ impl CompressionJob {
 }
 
 impl ValueJob {
-    fn compress(&self, compressor: &mut Compressor) -> Option<CompressedValue> {
+    /// `None` if that is not worthwhile, or if a mapping cannot be allocated.
+    fn compress(&self, compressor: &mut Compressor) -> Option<JobValue> {
         let raw = match &self.raw {
-            RawValue::Copied(bytes) => &bytes[..],
-            RawValue::Pinned(large) => &large[..],
+            JobValue::Short(bytes) => &bytes[..],
+            JobValue::Long(large) => &large[..],
         };
         let mut compressed = Vec::new();
-        let is_worthwhile = compressor.compress(self.codec, raw, &mut compressed);
-        if is_worthwhile { into_stored(compressed, self.inline_len_max) } else { None }
+        if !compressor.compress(self.codec, raw, &mut compressed) {
+            return None;
+        }
+        match compressed.len() <= self.inline_len_max {
+            true => Some(JobValue::Short(compressed)),
+            false => LargeValue::of(&compressed).ok().map(Arc::new).map(JobValue::Long),
+        }
     }
-}
-
-/// The compressed bytes in their storage form; `None` if the mapping cannot be allocated.
-fn into_stored(compressed: Vec<u8>, inline_len_max: usize) -> Option<CompressedValue> {
-    if compressed.len() <= inline_len_max {
-        return Some(CompressedValue::Short(compressed));
-    }
-    Some(CompressedValue::Long(Arc::new(LargeValue::copied(&compressed, 0).ok()?)))
 }
 
 #[cfg(test)]
