@@ -114,14 +114,7 @@ impl<E: Effects> Engine<E> {
         } else {
             self.reject_if_over_limit(needed)?;
             self.reject_if_never_fits(mapped_len)?;
-            self.reclaim_for(
-                &Reservation {
-                    record_len,
-                    mapped_len,
-                    survivor_reserve: self.evacuation_reserve_bytes(),
-                },
-                now_ms,
-            )?;
+            self.reclaim_for(&self.reservation(record_len, mapped_len), now_ms)?;
         }
         if mapped_len > 0 {
             self.reserve_mapping(mapped_len, now_ms)?;
@@ -129,14 +122,13 @@ impl<E: Effects> Engine<E> {
         if self.segments.can_allocate(record_len) {
             return Ok(());
         }
-        self.open_segment(
-            &Reservation {
-                record_len,
-                mapped_len,
-                survivor_reserve: self.evacuation_reserve_bytes(),
-            },
-            now_ms,
-        )
+        self.open_segment(&self.reservation(record_len, mapped_len), now_ms)
+    }
+
+    /// The memory for a write that leaves the whole evacuation reserve free.
+    #[inline(always)]
+    fn reservation(&self, record_len: usize, mapped_len: u64) -> Reservation {
+        Reservation { record_len, mapped_len, survivor_reserve: self.evacuation_reserve_bytes() }
     }
 
     /// Reserves `bytes` for adding elements to the large collection at `at`. This may evict other
@@ -152,10 +144,8 @@ impl<E: Effects> Engine<E> {
             return Ok(());
         }
         self.reject_if_over_limit(bytes)?;
-        let (record_len, survivor_reserve) = (RECORD_ALIGN, self.evacuation_reserve_bytes());
         self.policy.growing_collection = self.segments.record(at).large_number();
-        let result = self
-            .reclaim_for(&Reservation { record_len, mapped_len: bytes, survivor_reserve }, now_ms);
+        let result = self.reclaim_for(&self.reservation(RECORD_ALIGN, bytes), now_ms);
         self.policy.growing_collection = None;
         result
     }
@@ -224,10 +214,7 @@ impl<E: Effects> Engine<E> {
             return Ok(());
         }
         self.overdraw(record_len as u64, now_ms);
-        match self.segments.can_allocate(record_len) || self.segments.open_next(Queue::New) {
-            true => Ok(()),
-            false => Err(self.out_of_memory(record_len as u64)),
-        }
+        self.open_segment_if_needed(record_len)
     }
 
     /// Lets usage exceed the memory limit (the *overdraft*) by enough for a record of `record_len`
@@ -370,11 +357,10 @@ impl<E: Effects> Engine<E> {
 
     /// Makes space for a record of `record_len` bytes, if there is free memory. Returns whether it did.
     fn reserve_without_reclaiming(&mut self, record_len: usize) -> bool {
-        let survivor_reserve = self.evacuation_reserve_bytes();
         // What is left below the reserve belongs to writes, unless eviction will replace it.
         (self.can_evict_any() || !self.is_below_reserve())
-            && self.fits(&Reservation { record_len, mapped_len: 0, survivor_reserve })
-            && (self.segments.can_allocate(record_len) || self.segments.open_next(Queue::New))
+            && self.fits(&self.reservation(record_len, 0))
+            && self.open_segment_if_needed(record_len).is_ok()
     }
 
     /// Reclaims memory until usage is within the limit. Even a removal can exceed it: it may shrink
@@ -425,11 +411,14 @@ impl<E: Effects> Engine<E> {
             return Ok(());
         }
         self.reclaim_for(reservation, now_ms)?;
-        match self.segments.can_allocate(reservation.record_len)
-            || self.segments.open_next(Queue::New)
-        {
+        self.open_segment_if_needed(reservation.record_len)
+    }
+
+    /// Opens a segment unless the record can be allocated already. It reclaims nothing.
+    fn open_segment_if_needed(&mut self, record_len: usize) -> Result<(), EngineError> {
+        match self.segments.can_allocate(record_len) || self.segments.open_next(Queue::New) {
             true => Ok(()),
-            false => Err(self.out_of_memory(reservation.record_len as u64)),
+            false => Err(self.out_of_memory(record_len as u64)),
         }
     }
 
@@ -438,10 +427,8 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn reserve_mapping(&mut self, mapped_len: u64, now_ms: u64) -> Result<(), EngineError> {
         if mapped_len > self.mapping_bytes_max {
-            return Err(EngineError::OutOfMemory {
-                needed: mapped_len,
-                limit: self.mapping_bytes_max,
-            });
+            let limit = self.mapping_bytes_max;
+            return Err(EngineError::OutOfMemory { needed: mapped_len, limit });
         }
         self.release_idle(mapped_len);
         while self.large.mappings() >= self.limits.large_values_max {
@@ -485,7 +472,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    fn out_of_memory(&self, needed: u64) -> EngineError {
+    pub(crate) fn out_of_memory(&self, needed: u64) -> EngineError {
         EngineError::OutOfMemory { needed, limit: self.limits.memory_bytes_max }
     }
 
@@ -523,12 +510,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether `mapped_len` out-of-line bytes fit, together with a record of any length.
     fn fits_out_of_line(&self, mapped_len: u64) -> bool {
-        let record_len = self.segments.segment_len();
-        self.fits(&Reservation {
-            record_len,
-            mapped_len,
-            survivor_reserve: self.evacuation_reserve_bytes(),
-        })
+        self.fits(&self.reservation(self.segments.segment_len(), mapped_len))
     }
 
     /// Whether a write fits within the memory limit without eviction, assuming worst-case index

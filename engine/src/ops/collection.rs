@@ -158,10 +158,7 @@ impl<E: Effects> Engine<E> {
         let found = self.find(key);
         let number = found.and_then(|at| self.segments.record(at).large_number());
         let Some((at, number)) = found.zip(number) else {
-            return Err(EngineError::OutOfMemory {
-                needed: growth,
-                limit: self.limits.memory_bytes_max,
-            });
+            return Err(self.out_of_memory(growth));
         };
         let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
         let len = self.large.edit(number, edit.bytes, now_ms).expect("it is a collection").len();

@@ -294,8 +294,7 @@ impl<E: Effects> Engine<E> {
             return Err(EngineError::CollectionTooLong { len, max: COLLECTION_LEN_BYTES_MAX });
         }
         if len > FLAT_LEN_MAX && len > self.out_of_line_len_max() {
-            let limit = self.limits.memory_bytes_max;
-            return Err(EngineError::OutOfMemory { needed: len as u64, limit });
+            return Err(self.out_of_memory(len as u64));
         }
         self.check(key_len, 0)
     }
