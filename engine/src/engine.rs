@@ -17,7 +17,7 @@ use crate::error::StartError;
 use crate::eviction::{
     Accesses, AgeWalk, Allowance, CompactionDelay, Policy, PolicyState, Pool, Victim,
 };
-use crate::expiry::{DeferredKeys, FieldHints, ReplayUsage, Wheel};
+use crate::expiry::{DeferredKeys, FieldHints, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
@@ -60,7 +60,8 @@ pub struct Engine<E: Effects> {
     pub(crate) deferred_keys: DeferredKeys,
     /// Reads hide expired keys and fields, but do not remove them.
     pub(crate) is_expiry_paused: bool,
-    pub(crate) replay_usage: ReplayUsage,
+    /// During a replay: the lowest share of a limit in use since the last search for expired items.
+    pub(crate) replay_usage: f64,
     /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
     /// ahead.
     pub(crate) wall_offset_ms: i64,
@@ -130,7 +131,7 @@ impl<E: Effects> Engine<E> {
             field_hints: FieldHints::default(),
             deferred_keys: DeferredKeys::default(),
             is_expiry_paused: false,
-            replay_usage: ReplayUsage::default(),
+            replay_usage: 0.0,
             wall_offset_ms: 0,
             versions: SlotVersions::new(config.start),
             loaded: LoadedExpiries::default(),
@@ -344,11 +345,6 @@ impl<E: Effects> Engine<E> {
     /// removed.
     pub fn len(&self, db: u8) -> u64 {
         self.directory(db).map_or(0, Directory::len)
-    }
-
-    /// Whether a database has no items.
-    pub fn is_empty(&self, db: u8) -> bool {
-        self.len(db) == 0
     }
 
     /// Number of items with a TTL in a database, excluding replica slots.

@@ -103,7 +103,7 @@ impl<E: Effects> Engine<E> {
     fn bound_idle_memory(&mut self) {
         let limit = self.limits.memory_bytes_max + self.effects.spare_bytes();
         self.segments.fit_to_limit(limit);
-        let released = self.segments.released_bytes() + self.index.footprint.released_bytes();
+        let released = self.segments.released_bytes() + self.index.footprint.arena.released_bytes();
         if released == 0 && self.segments.has_huge_pages() {
             return;
         }
@@ -113,7 +113,7 @@ impl<E: Effects> Engine<E> {
         let share = if self.segments.has_huge_pages() { REFILL_SHARE } else { 2 * REFILL_SHARE };
         let are_allowed = released == 0 || excess <= limit / share;
         self.segments.allow_huge_pages(are_allowed);
-        self.index.footprint.allow_huge_pages(are_allowed);
+        self.index.footprint.arena.allow_huge_pages(are_allowed);
     }
 
     /// After the memory limit was lowered below usage, moves the effective limit for writes

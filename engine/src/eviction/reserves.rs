@@ -94,8 +94,7 @@ impl<E: Effects> Engine<E> {
         let reserves = &mut self.reserves;
         let has_excess = |store: &u8| reserves.excess_bytes[usize::from(*store)] > 0;
         let exceeded: DatabaseSet = reserves.stores.iter().filter(has_excess).collect();
-        self.policy
-            .set_reserved_stores(reserves.stores.iter().filter(|it| !has_excess(it)).collect());
+        self.policy.reserved_stores = reserves.stores.iter().filter(|it| !has_excess(it)).collect();
         if exceeded.iter().any(|store| !reserves.exceeded.contains(store)) {
             reserves.exceeded_serial = self.segments.serial();
         }
@@ -123,11 +122,11 @@ impl<E: Effects> Engine<E> {
     /// Memory of this engine's items in the databases that are within their reserves, including replica slots.
     #[inline]
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        self.policy.reserved_stores().iter().map(|store| self.store_bytes(store)).sum()
+        self.policy.reserved_stores.iter().map(|store| self.store_bytes(store)).sum()
     }
 
     /// Their number.
     pub(crate) fn reserved_items(&self) -> u64 {
-        self.policy.reserved_stores().iter().map(|store| self.index.items_in(store)).sum()
+        self.policy.reserved_stores.iter().map(|store| self.index.items_in(store)).sum()
     }
 }

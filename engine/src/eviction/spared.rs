@@ -352,7 +352,7 @@ impl<E: Effects> Engine<E> {
     /// `evict_one` for the item limit, which only takes reserved items if there are no others.
     pub(crate) fn evict_any_one(&mut self, now_ms: u64) -> bool {
         self.evict_unreserved(now_ms) || {
-            self.policy.set_reserved_stores(DatabaseSet::NONE);
+            self.policy.reserved_stores = DatabaseSet::NONE;
             let has_evicted = self.evict_unreserved(now_ms);
             self.review_reserves();
             has_evicted

@@ -204,7 +204,7 @@ impl<E: Effects> Engine<E> {
     #[cold]
     fn may_be_spared(&self, at: Address) -> bool {
         let record = self.segments.record(at);
-        record.is_job_data() || self.policy.reserved_stores().contains(record.shape().store())
+        record.is_job_data() || self.policy.reserved_stores.contains(record.shape().store())
     }
 
     /// Keeps the record at `at` in `Queue::Spared` instead of evicting it, if it is spared.

@@ -187,12 +187,10 @@ impl<E: Effects> Engine<E> {
     /// The items with this key hash. There is almost always at most one.
     pub(super) fn addresses_of(&self, hash: KeyHash) -> Vec<Address> {
         let mut found = Vec::new();
-        if let Some(tree) = self.index.tree(hash.store, hash.slot) {
-            tree.find(hash.fragment, |at| {
-                found.push(at);
-                false
-            });
-        }
+        self.index.find(hash, |at| {
+            found.push(at);
+            false
+        });
         found
     }
 

@@ -14,7 +14,6 @@ mod wheel;
 pub use estimates::TtlEstimates;
 pub use fields::FIELDS_EXPIRED;
 pub(crate) use fields::FieldHints;
-pub(crate) use replay::ReplayUsage;
 pub(crate) use wheel::{Wheel, WheelEntry};
 
 use crate::change::{Cause, Effects};

@@ -10,7 +10,9 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::change::{Cause, Effects};
+use crate::databases::DatabaseSet;
 use crate::engine::Engine;
+use crate::index::Directory;
 use crate::memory::Address;
 
 /// The share of a limit at which expired items are removed, and the share at which that stops.
@@ -18,10 +20,6 @@ const USAGE_MAX: f64 = 7.0 / 8.0;
 const USAGE_AFTER_EXPIRY: f64 = 13.0 / 16.0;
 /// A search for expired items reads all records, so usage must grow by this much between two.
 const USAGE_GROWTH_MIN: f64 = 1.0 / 32.0;
-
-/// The lowest usage since the last search for expired items.
-#[derive(Debug, Default)]
-pub(crate) struct ReplayUsage(f64);
 
 impl<E: Effects> Engine<E> {
     /// Removes all expired items in one step, except in replica slots. It ends a replay.
@@ -35,8 +33,8 @@ impl<E: Effects> Engine<E> {
     /// Removes the items that expired first, if a write of `value_len` bytes would come close to a limit.
     pub(crate) fn expire_before_load(&mut self, value_len: usize, now_ms: u64) {
         let usage = self.usage_with(value_len);
-        self.replay_usage.0 = self.replay_usage.0.min(usage);
-        let usage_max = USAGE_MAX.max(self.replay_usage.0 + USAGE_GROWTH_MIN);
+        self.replay_usage = self.replay_usage.min(usage);
+        let usage_max = USAGE_MAX.max(self.replay_usage + USAGE_GROWTH_MIN);
         if usage <= usage_max || self.settled_usage_with(value_len) <= usage_max {
             return;
         }
@@ -48,7 +46,7 @@ impl<E: Effects> Engine<E> {
             self.remove(self.hash_at(at), at, Cause::Expired, None);
         }
         self.enforce_limit(now_ms);
-        self.replay_usage.0 = self.usage_with(value_len);
+        self.replay_usage = self.usage_with(value_len);
     }
 
     /// The share of the tighter limit that is used after a write. Dead records do not count.
@@ -77,7 +75,7 @@ impl<E: Effects> Engine<E> {
 
     /// The expired items of primary slots, with their expiry times.
     fn expired_records(&mut self, now_ms: u64) -> Vec<(u64, Address)> {
-        if self.index.primary_items_with_ttl() == 0 {
+        if self.index.count(DatabaseSet::NONE, Directory::ttl_items) == 0 {
             return Vec::new();
         }
         // The records of flushed items look live until then.

@@ -174,11 +174,12 @@ impl Arena {
 
     /// Memory of the chunks that were returned to the system.
     #[inline]
-    pub(super) fn released_bytes(&self) -> usize {
-        self.released.len() * CHUNK_LEN
+    pub(crate) fn released_bytes(&self) -> u64 {
+        (self.released.len() * CHUNK_LEN) as u64
     }
 
-    pub(super) fn allow_huge_pages(&mut self, are_allowed: bool) {
+    /// Sets whether tables get new huge pages.
+    pub(crate) fn allow_huge_pages(&mut self, are_allowed: bool) {
         self.mapping.allow_huge_pages(are_allowed);
     }
 

@@ -49,18 +49,15 @@ pub(crate) struct Directory {
 impl Directory {
     pub(crate) fn new(replica_slots: SlotSet, footprint: &mut Footprint) -> Box<Self> {
         footprint.fixed_bytes += size_of::<Self>();
-        let pages = [const { None }; PAGES];
-        let (filled, page_lens) = ([0; PAGES], [0; PAGES]);
-        let (len, ttl_items, replica_len, replica_ttl_items) = (0, 0, 0, 0);
         Box::new(Self {
-            pages,
-            filled,
+            pages: [const { None }; PAGES],
+            filled: [0; PAGES],
             replica_slots,
-            page_lens,
-            len,
-            ttl_items,
-            replica_len,
-            replica_ttl_items,
+            page_lens: [0; PAGES],
+            len: 0,
+            ttl_items: 0,
+            replica_len: 0,
+            replica_ttl_items: 0,
         })
     }
 

@@ -66,17 +66,14 @@ pub(crate) struct Index {
 impl Index {
     /// An empty index with address space for tables that take up to `bytes_max` bytes together.
     pub(crate) fn reserve(bytes_max: u64) -> io::Result<Self> {
-        let footprint = Footprint::reserve(bytes_max)?;
-        let (trimming, retired) = (Trimming::default(), VecDeque::new());
-        let (stores, replica_slots) = (Default::default(), [0; _]);
         Ok(Self {
-            stores,
-            replica_slots,
+            stores: Default::default(),
+            replica_slots: [0; _],
             items: 0,
             job_items: Vec::new(),
-            footprint,
-            trimming,
-            retired,
+            footprint: Footprint::reserve(bytes_max)?,
+            trimming: Trimming::default(),
+            retired: VecDeque::new(),
         })
     }
 
@@ -244,11 +241,6 @@ impl Index {
     /// Number of items with a TTL in all databases.
     pub(crate) fn ttl_items(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.ttl_items_with_replicas()).sum()
-    }
-
-    /// Number of items with a TTL in all databases, excluding replica slots.
-    pub(crate) fn primary_items_with_ttl(&self) -> u64 {
-        self.stores.iter().flatten().map(|directory| directory.ttl_items()).sum()
     }
 
     /// Counts an item that has become job data, or is no longer.

@@ -25,7 +25,7 @@ const MERGE_ENTRIES_MAX: usize = 384;
 /// The memory of the index, and the largest single change to it.
 #[derive(Debug)]
 pub(crate) struct Footprint {
-    pub(super) arena: Arena,
+    pub(crate) arena: Arena,
     /// Memory outside of tables.
     pub(super) fixed_bytes: usize,
     /// The most bytes that one change can add to the index and the wheel.
@@ -46,17 +46,6 @@ impl Footprint {
             longest_step: Work::default(),
             underfilled_removals: 0,
         })
-    }
-
-    /// Memory of tables that was returned to the system.
-    #[inline]
-    pub(crate) fn released_bytes(&self) -> u64 {
-        self.arena.released_bytes() as u64
-    }
-
-    /// Sets whether tables get new huge pages.
-    pub(crate) fn allow_huge_pages(&mut self, are_allowed: bool) {
-        self.arena.allow_huge_pages(are_allowed);
     }
 
     #[inline]

@@ -7,12 +7,8 @@
 use crate::limits::{BUSY_COLLECTION_BYTES_MIN, BUSY_PERIOD_MS};
 
 /// The period in which a collection is counted.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BusyMark(Option<u32>);
-
-impl BusyMark {
-    pub(super) const NONE: Self = Self(None);
-}
 
 #[derive(Debug, Default)]
 pub(super) struct BusyBytes {
@@ -26,7 +22,7 @@ impl BusyBytes {
     #[inline]
     pub(super) fn add(&mut self, bytes: u64, now_ms: u64) -> BusyMark {
         if bytes < BUSY_COLLECTION_BYTES_MIN {
-            return BusyMark::NONE;
+            return BusyMark(None);
         }
         *self = self.at(now_ms);
         self.bytes[0] += bytes;

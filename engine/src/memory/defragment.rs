@@ -94,8 +94,8 @@ impl<E: Effects> Engine<E> {
     pub fn heap_usage(&self) -> HeapUsage {
         let tables = self.wheel.bytes() + self.field_hints.bytes() + self.policy.ghost.bytes();
         HeapUsage {
-            heap_bytes: self.large.collection_bytes() + tables as u64,
-            churn_bytes: self.large.churn_bytes(),
+            heap_bytes: self.large.collection_bytes + tables as u64,
+            churn_bytes: self.large.churn_bytes,
             limit_bytes: self.limits.memory_bytes_max,
         }
     }

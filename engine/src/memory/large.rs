@@ -359,9 +359,9 @@ pub(crate) struct LargeValues {
     busy: BusyBytes,
     pub(super) defragmentation: Option<Box<Pass>>,
     /// The part of `bytes` used by collections, stored or retired.
-    collection_bytes: u64,
+    pub(super) collection_bytes: u64,
     /// Cumulative bytes by which collections have grown, shrunk or been freed.
-    churn_bytes: u64,
+    pub(super) churn_bytes: u64,
     /// Memory that counts against the limit: stored values, unpinned retired values, and the
     /// reservation for codecs.
     bytes: u64,
@@ -445,14 +445,6 @@ impl LargeValues {
         self.value_bytes().saturating_sub(retired + freeing + retired_collections)
     }
 
-    pub(crate) fn collection_bytes(&self) -> u64 {
-        self.collection_bytes
-    }
-
-    pub(crate) fn churn_bytes(&self) -> u64 {
-        self.churn_bytes
-    }
-
     /// Memory of the large collections that were changed recently.
     #[inline]
     pub(crate) fn busy_bytes(&self, now_ms: u64) -> u64 {
@@ -486,7 +478,7 @@ impl LargeValues {
             }
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
-            let (at, busy) = (Address(0), BusyMark::NONE);
+            let (at, busy) = (Address(0), BusyMark::default());
             self.stored.push(Entry { value: None, at, account: store, counted_bytes: 0, busy });
             (self.stored.len() - 1) as u32
         });

@@ -395,7 +395,7 @@ impl Segments {
     pub(crate) fn open_cost(&self, queue: Queue) -> Option<usize> {
         let can_grow = (self.segments.len() + 1) << self.len_bits <= self.mapping.len();
         let has_free = can_grow || self.in_use() < self.segments.len();
-        has_free.then(|| self.spare[queue as usize].map_or(0, |spare| self.space_in(Some(spare))))
+        has_free.then(|| self.space_in(self.spare[queue as usize]))
     }
 
     /// Opens a free segment for the queue. The open one becomes the spare, and the old spare is
@@ -624,12 +624,8 @@ impl Segments {
         shape: Shape,
         value: &[u8],
     ) {
-        copy_with_value(
-            self.mapping.bytes_mut(),
-            (byte_offset(from), byte_offset(to)),
-            shape,
-            value,
-        );
+        let bytes = self.mapping.bytes_mut();
+        copy_with_value(bytes, (byte_offset(from), byte_offset(to)), shape, value);
     }
 
     /// The length of a record together with its slack.

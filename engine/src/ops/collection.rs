@@ -13,7 +13,7 @@ use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::COLLECTION_LEN_BYTES_MAX;
 use crate::memory::{Address, Meta};
-use crate::ops::{Condition, ExpiryUpdate, ValueRef, Write};
+use crate::ops::{ExpiryUpdate, ValueRef, Write};
 
 /// Edits of one collection, local or replicated.
 #[derive(Clone, Copy, Debug)]
@@ -71,13 +71,7 @@ impl<E: Effects> Engine<E> {
         expiry: ExpiryUpdate,
         now_ms: u64,
     ) -> Result<(), EngineError> {
-        let write = Write {
-            value: flat,
-            expiry,
-            condition: Condition::Always,
-            client_flags: 0,
-            tag: kind.tag(),
-        };
+        let write = Write { expiry, tag: kind.tag(), ..Write::plain(flat) };
         self.set_long(key, write, now_ms).map(|_| ())
     }
 

@@ -99,7 +99,7 @@ fn many_fields_are_removed_in_short_steps() {
     while engine.maintain(START_MS + 500, 1).more {
         steps += 1;
     }
-    assert!(engine.is_empty(0) && steps >= COUNT / 128, "{steps}");
+    assert!(engine.len(0) == 0 && steps >= COUNT / 128, "{steps}");
     check_bounds(&engine);
 }
 

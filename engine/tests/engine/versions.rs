@@ -150,7 +150,7 @@ fn a_key_is_not_readable_at_or_after_its_expiry_time() {
         engine.get(&key, expires_at_ms - 1).is_some() && engine.peek(&key, expires_at_ms).is_none()
     );
     assert_eq!(engine.len(0), 1);
-    assert!(engine.get(&key, expires_at_ms).is_none() && engine.is_empty(0));
+    assert!(engine.get(&key, expires_at_ms).is_none() && engine.len(0) == 0);
     // An expiry time in the past deletes the existing item.
     engine.set(&key, Write::plain(b"v"), START_MS).expect("stores");
     let past = write(NonZeroU64::new(START_MS).expect("set"));

@@ -171,7 +171,7 @@ pub(crate) struct PolicyState {
     /// The stores of the kept databases.
     kept_stores: DatabaseSet,
     /// The stores of the databases that are within their reserves.
-    reserved_stores: DatabaseSet,
+    pub(super) reserved_stores: DatabaseSet,
     /// Up to this serial, segments of `Queue::Kept` may have records that are no longer kept.
     pub(super) unkept_serial: u64,
     /// Whether there are replica slots or kept databases, which have queues of their own.
@@ -232,15 +232,6 @@ impl PolicyState {
     #[inline]
     pub(crate) fn kept_stores(&self) -> DatabaseSet {
         self.kept_stores
-    }
-
-    #[inline]
-    pub(super) fn reserved_stores(&self) -> DatabaseSet {
-        self.reserved_stores
-    }
-
-    pub(super) fn set_reserved_stores(&mut self, stores: DatabaseSet) {
-        self.reserved_stores = stores;
     }
 
     /// The stores of which nothing may be evicted now.
