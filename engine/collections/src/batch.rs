@@ -18,7 +18,7 @@ use crate::collection::{Collection, HAS_EXPIRY, INTSET, LISTPACK, form_with, tre
 use crate::edit::Edit;
 use crate::intset::sorted_intset;
 use crate::members::{BATCH_LEN, Found};
-use crate::row::{ExpiryPrefix, Kind, Row, Rows, expiry_prefix_len, names_equal};
+use crate::row::{EncodedRow, ExpiryPrefix, Kind, Row, Rows, expiry_prefix_len, names_equal};
 use crate::tree::{PAGE_LEN_MAX, Tree, wide_hash};
 use crate::view::View;
 
@@ -98,7 +98,7 @@ fn expected_rows<'a>(view: &View<'a>, names: u64) -> Option<Rows<'a>> {
     let is_dense = view.kind() == Kind::Sorted
         && view.stored_len() <= names * INDEXED_ROWS_PER_NAME_MAX
         && view.rows_len() <= names * INDEXED_BYTES_PER_NAME_MAX;
-    is_dense.then(|| Rows::of_strings(b""))
+    is_dense.then(Rows::default)
 }
 
 fn index_of<'a>(view: &View<'a>) -> HashTable<Row<'a>> {
@@ -157,12 +157,8 @@ impl<'a> Rewrite<'a> {
             index: HashTable::new(),
             flat_len_max: 1 + old.rest.len() + encoded.len(),
         };
-        while let Some(row) = old.next_encoded() {
-            rewrite.rows.push(NewRow {
-                name: row.row.name,
-                encoded: row.bytes,
-                expires_at_ms: None,
-            });
+        while let Some(EncodedRow { row, bytes }) = old.next_encoded() {
+            rewrite.rows.push(NewRow { name: row.name, encoded: bytes, expires_at_ms: None });
         }
         for edit in edits {
             rewrite.apply(edit)?;

@@ -233,13 +233,9 @@ impl Collection {
     fn cut(&mut self, rank: u64, count: u64) {
         let mut left = count.min(self.len().saturating_sub(rank));
         if let Some(mut scores) = self.scores.take() {
+            let config = scores_config(self.kind, self.seed);
             for row in self.view().rows_from(rank).take(left as usize) {
-                update_index(
-                    &mut scores,
-                    (self.kind, self.seed),
-                    row.name,
-                    [Some(row.score), None],
-                );
+                update_index(&mut scores, config, row.name, [Some(row.score), None]);
             }
             self.scores = Some(scores);
         }
@@ -276,7 +272,7 @@ impl Collection {
             self.scores = Some(Tree::of(scores_config(self.kind, self.seed), b""));
         }
         if let Some(scores) = &mut self.scores {
-            update_index(scores, (self.kind, self.seed), name, [old, new]);
+            update_index(scores, scores_config(self.kind, self.seed), name, [old, new]);
         }
     }
 
@@ -310,17 +306,12 @@ impl Collection {
 }
 
 /// Replaces the index entry of a member or field, given its old and its new score or expiry time.
-fn update_index(
-    index: &mut Tree,
-    (kind, seed): (Kind, u64),
-    name: &[u8],
-    scores: [Option<f64>; 2],
-) {
+fn update_index(index: &mut Tree, config: TreeConfig, name: &[u8], scores: [Option<f64>; 2]) {
     if scores[0] == scores[1] {
         return;
     }
-    let (config, hash) = (scores_config(kind, seed), hash(seed, name));
-    let is_indexed = |score: &f64| kind == Kind::Sorted || *score > 0.0;
+    let hash = hash(config.seed, name);
+    let is_indexed = |score: &f64| config.order == Order::Hash || *score > 0.0;
     let entries = scores.map(|it| it.filter(is_indexed).map(|score| IndexEntry::new(hash, score)));
     match &entries.each_ref().map(|entry| entry.as_ref().map(IndexEntry::encoded)) {
         [Some(old), Some(new)] if config.order == Order::Hash => {
@@ -374,21 +365,12 @@ pub(crate) fn form_with(kind: Kind, form: u8, row: &Row<'_>, rows: u64) -> u8 {
         rows <= COMPACT_ROWS_MAX && row.name.len().max(row.value.len()) <= COMPACT_LEN_MAX;
     match (kind, form) {
         (Kind::List | Kind::Stream, _) => LISTPACK,
-        (Kind::Set, 0 | INTSET) if is_integer(row.name) => {
-            if rows <= INTSET_LEN_MAX {
-                INTSET
-            } else {
-                TABLE
-            }
-        }
-        (_, TABLE) => TABLE,
-        _ => {
-            if is_compact {
-                LISTPACK
-            } else {
-                TABLE
-            }
-        }
+        (Kind::Set, 0 | INTSET) if is_integer(row.name) => match rows {
+            ..=INTSET_LEN_MAX => INTSET,
+            _ => TABLE,
+        },
+        _ if is_compact && form != TABLE => LISTPACK,
+        _ => TABLE,
     }
 }
 

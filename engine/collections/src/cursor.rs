@@ -7,15 +7,9 @@ use crate::view::View;
 
 /// Looks up rows of a stream. Commands mostly name entries in their order, so the row after the
 /// last one found is tried before a search.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StreamCursor<'a> {
     ahead: Cell<Rows<'a>>,
-}
-
-impl Default for StreamCursor<'_> {
-    fn default() -> Self {
-        Self { ahead: Cell::new(Rows::of_strings(b"")) }
-    }
 }
 
 impl<'a> StreamCursor<'a> {

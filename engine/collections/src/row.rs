@@ -67,8 +67,9 @@ const VARINT_LEN_MAX: usize = 10;
 pub(crate) const SCORES_ROW_LEN: usize = 12;
 
 /// How rows are encoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Layout {
+    #[default]
     Named,
     Pairs,
     Scored,
@@ -341,7 +342,7 @@ fn take_long_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 /// The rows of a flat collection or a page.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Rows<'a> {
     pub(crate) layout: Layout,
     pub(crate) rest: &'a [u8],

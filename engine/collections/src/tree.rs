@@ -545,10 +545,8 @@ impl Child {
         loop {
             match &at.node {
                 Node::Page(page) => {
-                    return (
-                        FoundPage { page: page.view(), len: Some(at.rows), before, next },
-                        seek,
-                    );
+                    let found = FoundPage { page: page.view(), len: Some(at.rows), before, next };
+                    return (found, seek);
                 }
                 Node::Branch(children) => {
                     let (chosen, rest) = Self::choose_child(config, at.rows, children, seek);

@@ -153,12 +153,8 @@ impl Page {
 
     fn spread_marks(&mut self, config: TreeConfig, count: u64) {
         let (marks, rest) = Arc::make_mut(&mut self.buffer).split_at_mut(self.marks_len as usize);
-        marks::spread(
-            marks.as_chunks_mut().0,
-            config,
-            &rest[..self.rows_len as usize],
-            count as usize,
-        );
+        let rows = &rest[..self.rows_len as usize];
+        marks::spread(marks.as_chunks_mut().0, config, rows, count as usize);
     }
 
     /// Whether the page is short enough to merge with its neighbour.
