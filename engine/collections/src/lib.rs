@@ -39,6 +39,6 @@ pub use defragment::{Allocation, Relocator, defragment};
 pub use edit::Edits;
 pub use flat::edit_flat;
 pub use intset::{sort_if_intset, sorted_intset};
-pub use row::{Kind, Row, Rows, encode_strings, flat};
+pub use row::{Kind, Row, Rows, encode_strings, flat, push_varint};
 pub use slices::{Builder, Slices};
 pub use view::View;

@@ -298,7 +298,7 @@ fn take_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
 
 /// Appends a LEB128 varint.
 #[inline]
-pub(crate) fn push_varint(number: u64, out: &mut Vec<u8>) {
+pub fn push_varint(number: u64, out: &mut Vec<u8>) {
     write_varint(number, |byte| out.push(byte));
 }
 

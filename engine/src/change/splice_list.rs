@@ -11,6 +11,8 @@
 
 use core::ops::Range;
 
+use velodrome_collections::push_varint;
+
 /// Room for a few short splices, so that the usual command allocates once.
 const INITIAL_CAPACITY: usize = 128;
 /// Enough for the length of any value, and too few for a sum of lengths to overflow.
@@ -71,7 +73,7 @@ impl Splices {
             self.ranges.reserve(INITIAL_CAPACITY);
         }
         for number in [range.start - self.totals.end, range.len(), bytes.len()] {
-            push_varint(number, &mut self.ranges);
+            push_varint(number as u64, &mut self.ranges);
         }
         self.ranges.extend_from_slice(bytes);
         self.totals.add(&range, bytes);
@@ -132,7 +134,7 @@ impl<'a> SpliceList<'a> {
 
     /// Appends their encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        push_varint(self.totals.zeros, out);
+        push_varint(self.totals.zeros as u64, out);
         out.extend_from_slice(self.ranges);
     }
 
@@ -255,15 +257,6 @@ fn take_splice<'a>(bytes: &mut &'a [u8], end: usize) -> Option<(Range<usize>, &'
     let range = start..start.checked_add(take_varint(bytes)?)?;
     let inserted_len = take_varint(bytes)?;
     Some((range, bytes.split_off(..inserted_len)?))
-}
-
-#[inline]
-fn push_varint(mut number: usize, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }
 
 #[inline]
