@@ -707,10 +707,9 @@ impl LargeValues {
             if freed == 0 {
                 freed = collection.memory() as usize;
                 self.retired_collections.pop_front();
-                if self.retired_collections.capacity()
-                    > RETIRED_KEPT_MAX.max(4 * self.retired_collections.len())
-                {
-                    self.retired_collections.shrink_to(2 * self.retired_collections.len());
+                let queue = &mut self.retired_collections;
+                if queue.capacity() > RETIRED_KEPT_MAX.max(4 * queue.len()) {
+                    queue.shrink_to(2 * queue.len());
                 }
             }
             self.account_collection_freed(freed as u64);
@@ -718,8 +717,11 @@ impl LargeValues {
         }
         let ((freed_len, rest), counted) = if let Some((value, counted)) = self.freeing.take() {
             (value.shrink(STEP_BYTES_MAX), counted)
-        } else if let Some((value, counted)) = self.next_to_free() {
-            (value.recycle(STEP_BYTES_MAX), counted)
+        } else if let Some(value) = self.retired.pop_front() {
+            let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");
+            (value.recycle(STEP_BYTES_MAX), true)
+        } else if let Some(value) = self.next_unpinned() {
+            (value.recycle(STEP_BYTES_MAX), false)
         } else {
             return self.free_discarded_step();
         };
@@ -738,16 +740,6 @@ impl LargeValues {
             self.discarded_collections.pop_front();
         }
         STEP_BYTES_MAX
-    }
-
-    /// Takes the next removed value that no client references, and whether it counts against the
-    /// memory limit.
-    fn next_to_free(&mut self) -> Option<(LargeValue, bool)> {
-        if let Some(value) = self.retired.pop_front() {
-            let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");
-            return Some((value, true));
-        }
-        Some((self.next_unpinned()?, false))
     }
 
     /// Takes a queued value that no client references any more.
