@@ -22,11 +22,8 @@ impl<E: Effects> Engine<E> {
     /// The key of an effect. That may come from another node, so an ordinary slot is recomputed.
     #[inline]
     pub(crate) fn key_of_effect<'a>(&self, db: u8, slot: u16, bytes: &'a [u8]) -> Key<'a> {
-        self.hasher.key(
-            db,
-            if is_database_slot(slot) { slot } else { (self.slot_of)(bytes) },
-            bytes,
-        )
+        let slot = if is_database_slot(slot) { slot } else { (self.slot_of)(bytes) };
+        self.hasher.key(db, slot, bytes)
     }
 
     /// Notes a key that is written to the slot of a database.

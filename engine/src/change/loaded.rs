@@ -124,9 +124,8 @@ impl<E: Effects> Engine<E> {
     /// Adjusts the item's expiry time for the wall-clock step, if that time was loaded from disk.
     fn correct(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
         let record = self.segments.record(at);
-        let scheduled_expiry =
-            record.scheduled_expiry().filter(|scheduled_expiry| scheduled_expiry.is_loaded());
-        let before_ms = scheduled_expiry.map(|scheduled_expiry| scheduled_expiry.expires_at_ms);
+        let loaded = record.scheduled_expiry().filter(|it| it.is_loaded());
+        let before_ms = loaded.map(|it| it.expires_at_ms);
         let Some(expires_at_ms) = shifted(before_ms, self.loaded.step_ms.saturating_neg()) else {
             return;
         };

@@ -212,9 +212,8 @@ impl Compressed<'_> {
             None => decompression.decompressor.borrow_mut().decompress(prefix, bytes, out),
         }
         decompression.count.set(decompression.count.get() + 1);
-        decompression
-            .took_ns
-            .set(decompression.took_ns.get() + (decompression.clock_ns)().saturating_sub(start_ns));
+        let took_ns = (decompression.clock_ns)().saturating_sub(start_ns);
+        decompression.took_ns.set(decompression.took_ns.get() + took_ns);
     }
 }
 

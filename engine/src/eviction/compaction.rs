@@ -103,8 +103,6 @@ impl<E: Effects> Engine<E> {
 
     /// When the compaction delay ends, if one is active.
     pub(crate) fn compaction_due_ms(&self, now_ms: u64) -> Option<u64> {
-        self.compaction_delay
-            .map(|compaction_delay| compaction_delay.until_ms)
-            .filter(|until_ms| *until_ms > now_ms)
+        self.compaction_delay.map(|delay| delay.until_ms).filter(|until_ms| *until_ms > now_ms)
     }
 }

@@ -63,9 +63,9 @@ impl<E: Effects> Engine<E> {
     /// Gives the reserves to the stores that `map` assigns to their databases.
     pub(super) fn find_reserved_stores(&mut self, map: DatabaseMap) {
         let (before, reserves) = (self.reserves.by_store, &mut self.reserves);
-        (0..)
-            .zip(reserves.by_database)
-            .for_each(|(db, bytes)| reserves.by_store[usize::from(map.store(db))] = bytes);
+        for (db, bytes) in (0..).zip(reserves.by_database) {
+            reserves.by_store[usize::from(map.store(db))] = bytes;
+        }
         if reserves.by_store == before {
             return;
         }

@@ -176,11 +176,8 @@ impl<E: Effects> Engine<E> {
                 self.field_hints.hints.insert((next_ms, hash));
             }
         }
-        self.counters.longest_step.record_max(Work {
-            entries: hints,
-            items: fields,
-            ..Work::default()
-        });
+        let work = Work { entries: hints, items: fields, ..Work::default() };
+        self.counters.longest_step.record_max(work);
         hints > 0
     }
 

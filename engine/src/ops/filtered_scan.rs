@@ -63,11 +63,8 @@ impl<E: Effects> Engine<E> {
             let mut start = 0;
             for (len, slot, mut end) in ends.drain(..) {
                 for at in std::mem::replace(&mut start, len)..len {
-                    self.prefetch_records(
-                        entries
-                            .get(at + PREFETCH_DISTANCE..=at + PREFETCH_DISTANCE)
-                            .unwrap_or_default(),
-                    );
+                    let ahead = at + PREFETCH_DISTANCE;
+                    self.prefetch_records(entries.get(ahead..=ahead).unwrap_or_default());
                     if self.is_match(entries[at], search, now_ms) {
                         found.push(entries[at]);
                     }

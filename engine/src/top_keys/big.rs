@@ -53,9 +53,8 @@ impl BigKeys {
 
     /// Updates the smallest sizes after a set has changed.
     fn update_floors(&mut self, number: usize) {
-        let least = |bytes: &mut dyn Iterator<Item = u32>| bytes.min().unwrap_or(0);
-        self.floors[number] = least(&mut self.sets[number].iter().map(|it| it.bytes));
-        self.floor = least(&mut self.floors.iter().copied()) as usize;
+        self.floors[number] = self.sets[number].iter().map(|it| it.bytes).min().unwrap_or(0);
+        self.floor = self.floors.iter().copied().min().unwrap_or(0) as usize;
     }
 
     /// Drops the items of a flushed store.

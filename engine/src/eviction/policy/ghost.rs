@@ -139,8 +139,7 @@ impl Ghost {
             }
             self.buckets += 1;
             let half = self.buckets.next_power_of_two() / 2;
-            let from = if index >= half && index > 0 { index - half } else { 0 };
-            let copied = if index == 0 { EMPTY } else { *self.bucket(from) };
+            let copied = if index == 0 { EMPTY } else { *self.bucket(index - half) };
             *self.bucket_mut(index) = copied;
         } else if self.buckets > target_buckets + target_buckets / 4 + 1 {
             self.buckets -= 1;
