@@ -118,7 +118,7 @@ async fn fetch_elements(
     let (source, mut elements) = (source.view(), Strings::default());
     let (offset, count) = window(sort, kind, source.len());
     keyspace.context().result_limit.budget().charge_each(count, INDEX_BYTES_PER_ELEMENT)?;
-    let is_reversed = sort.keeps_order() && sort.descending && kind != Kind::List;
+    let is_reversed = sort.keeps_order() && sort.descending;
     if count > 0 {
         let first = if is_reversed { source.len() - offset - count } else { offset };
         let source_bytes = item.as_ref().map_or(0, ItemTransfer::value_len) as u64;
@@ -327,6 +327,8 @@ mod tests {
             ("SORT z BY nosort DESC LIMIT 3 9", "*1 $1 b"),
             ("SORT z BY nosort DESC LIMIT 4 -1", "*0"),
             ("SORT l BY nosort LIMIT 3 -1", "*2 $3 1.5 $1 x"),
+            ("SORT l BY nosort DESC", "*5 $1 x $3 1.5 $1 2 $2 10 $1 3"),
+            ("SORT l BY nosort DESC LIMIT 1 2", "*2 $3 1.5 $1 2"),
         ]);
     }
 
