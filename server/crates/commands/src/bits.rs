@@ -5,12 +5,12 @@
 
 use std::ops::Range;
 
-use velodrome_engine::{Engine, Key};
+use velodrome_engine::{Engine, Item, Key};
 use velodrome_protocol::command::{BitOp, BitRange, BitUnit, Keys};
 use velodrome_protocol::resp::Encoder;
 
 use crate::collections::WRONG_TYPE;
-use crate::get::{bounds, clamp_range, read};
+use crate::get::{bounds, clamp_range};
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
@@ -22,16 +22,9 @@ use crate::{
 pub(crate) const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 /// GETBIT.
-pub(crate) fn get(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    offset: u64,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let item = read(engine, key, ctx);
+pub(crate) fn get(item: Option<Item<'_>>, offset: u64) -> i64 {
     let byte = item.and_then(|item| item.value.as_bytes().get((offset / 8) as usize).copied());
-    out.integer((byte.unwrap_or(0) & mask(offset) != 0).into());
+    (byte.unwrap_or(0) & mask(offset) != 0).into()
 }
 
 /// SETBIT.
@@ -67,20 +60,14 @@ fn mask(offset: u64) -> u8 {
 }
 
 /// BITCOUNT.
-pub(crate) fn count(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    range: Option<BitRange>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Some(item) = read(engine, key, ctx) else { return out.integer(0) };
+pub(crate) fn count(item: Option<Item<'_>>, range: Option<BitRange>) -> i64 {
+    let Some(item) = item else { return 0 };
     let bytes = item.value.as_bytes();
     let bits = match range {
         None => 0..bytes.len() * 8,
         Some(range) => bits_of(range, bytes.len(), bounds),
     };
-    out.integer(ones(&bytes, bits) as i64);
+    ones(&bytes, bits) as i64
 }
 
 /// The bits of a value of `len` bytes that a range covers. `clamp` applies the range to a length.
@@ -127,24 +114,17 @@ fn popcount(bytes: &[u8]) -> u64 {
 }
 
 /// BITPOS. Bits after the end of a value count as clear, unless the range has an explicit end.
-pub(crate) fn find(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    on: bool,
-    range: Option<BitRange>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Some(item) = read(engine, key, ctx) else { return out.integer(if on { -1 } else { 0 }) };
+pub(crate) fn find(item: Option<Item<'_>>, on: bool, range: Option<BitRange>) -> i64 {
+    let Some(item) = item else { return if on { -1 } else { 0 } };
     let bytes = item.value.as_bytes();
     let whole = BitRange { start: 0, end: None, unit: BitUnit::Byte };
     let bits = bits_of(range.unwrap_or(whole), bytes.len(), clamp_range);
     let open = range.is_none_or(|range| range.end.is_none());
-    out.integer(match first_bit(&bytes, bits.clone(), on) {
+    match first_bit(&bytes, bits.clone(), on) {
         Some(at) => at as i64,
         None if !on && open && !bits.is_empty() => bits.end as i64,
         None => -1,
-    });
+    }
 }
 
 /// Finds the first bit in a range that is set (`on`) or clear.

@@ -4,9 +4,8 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Engine, Key};
+use velodrome_engine::{Engine, Item, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, TimeUnit};
-use velodrome_protocol::resp::Encoder;
 
 use crate::{CommandEffects, ExecContext, Failure, clamp_expiry, engine_failure, invalid_expire};
 
@@ -66,23 +65,21 @@ pub(crate) fn condition_allows(
 
 /// TTL and PTTL or, if `absolute`, EXPIRETIME and PEXPIRETIME.
 pub(crate) fn ttl(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
+    item: Option<Item<'_>>,
     unit: TimeUnit,
     absolute: bool,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Some(item) = engine.peek(key, ctx.now_ms) else { return out.integer(-2) };
-    let Some(expires_at_ms) = item.expires_at_ms else { return out.integer(-1) };
+) -> i64 {
+    let Some(item) = item else { return -2 };
+    let Some(expires_at_ms) = item.expires_at_ms else { return -1 };
     let ms = match absolute {
         true => ctx.to_wall_ms(expires_at_ms.get()) as i64,
         false => expires_at_ms.get().saturating_sub(ctx.now_ms) as i64,
     };
-    out.integer(match unit {
+    match unit {
         TimeUnit::Milliseconds => ms,
         TimeUnit::Seconds => (ms + 500) / 1000,
-    });
+    }
 }
 
 /// The remaining TTL in milliseconds; -1 if there is none, as in PTTL.

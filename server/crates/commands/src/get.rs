@@ -175,15 +175,8 @@ pub(crate) fn get_ex(
 }
 
 /// GETRANGE.
-pub(crate) fn range(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    start: i64,
-    end: i64,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Some(item) = read(engine, key, ctx) else { return out.bulk(b"") };
+pub(crate) fn range(item: Option<Item<'_>>, start: i64, end: i64, out: &mut Encoder<'_>) {
+    let Some(item) = item else { return out.bulk(b"") };
     let range = bounds(start, end, item.value.len());
     if range.is_empty() {
         return out.bulk(b"");

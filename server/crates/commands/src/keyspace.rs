@@ -25,8 +25,11 @@ pub fn on_shard(
         Command::FlushDb { .. } => flush(engine, Some(db), out),
         Command::FlushAll { .. } => flush(engine, None, out),
         Command::RandomKey => random_key(engine, db, ctx, out),
-        Command::HotKeys { .. } => ranking::hot_keys(engine, ctx.now_ms, out),
-        Command::BigKeys { count } => ranking::big_keys(engine, *count, ctx.now_ms, out),
+        Command::HotKeys { .. } => ranking::write_hot(engine.hot_keys(usize::MAX, ctx.now_ms), out),
+        Command::BigKeys { count } => {
+            let count = usize::try_from(*count).unwrap_or(usize::MAX);
+            ranking::write_big(engine.big_keys(count, ctx.now_ms), out);
+        }
         Command::Cluster(ClusterCommand::CountKeysInSlot { slot }) => {
             out.integer(engine.slot_len(db, *slot) as i64);
         }

@@ -87,6 +87,7 @@ pub use types::{
 
 use access::Access;
 use collections::{geo, hashes, integer_or_null, lists, sets, sorted, streams};
+use get::read;
 use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
 use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
@@ -225,7 +226,7 @@ fn dispatch(
         && engine.peek(key, ctx.now_ms).is_some_and(|item| !is_string_tag(item.tag))
     {
         // The access counts all the same.
-        get::read(engine, key, ctx);
+        read(engine, key, ctx);
         return Err(WRONG_TYPE.into());
     }
     match command {
@@ -234,14 +235,16 @@ fn dispatch(
         Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
         Command::GetDel { .. } => return Ok(get::get_del(engine, key, ctx, out)),
         Command::MGet { .. } => {
-            let item = get::read(engine, key, ctx).filter(|it| is_string_tag(it.tag));
+            let item = read(engine, key, ctx).filter(|it| is_string_tag(it.tag));
             out.array(1);
             return Ok(get::value_or_null(item, out));
         }
         Command::StrLen { .. } => {
-            out.integer(get::read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
+            out.integer(read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
         }
-        Command::GetRange { start, end, .. } => get::range(engine, key, *start, *end, ctx, out),
+        Command::GetRange { start, end, .. } => {
+            get::range(read(engine, key, ctx), *start, *end, out)
+        }
         Command::IncrByFloat { delta, .. } => counter::add_float(engine, key, delta, ctx, out)?,
         Command::IncrEx { increment, .. } => {
             bounded_counter::run(engine, key, increment, ctx, out)?
@@ -252,15 +255,15 @@ fn dispatch(
         }
         Command::GetItem { .. } => return Ok(get::get_item(engine, key, ctx, out)),
         Command::DelEx { condition, .. } => set::delete_if(engine, key, *condition, ctx, out),
-        Command::Digest { .. } => set::digest(engine, key, ctx, out),
+        Command::Digest { .. } => set::digest(read(engine, key, ctx), out),
         Command::Expire { expiry, condition, .. } => {
             out.integer(expire::expire(engine, key, *expiry, *condition, ctx)?.into());
         }
         Command::Ttl { unit, absolute, .. } => {
-            expire::ttl(engine, key, *unit, *absolute, ctx, out);
+            out.integer(expire::ttl(engine.peek(key, ctx.now_ms), *unit, *absolute, ctx));
         }
         Command::Persist { .. } => out.integer(expire::persist(engine, key, ctx)?.into()),
-        Command::Dump { .. } => dump::dump(engine, key, ctx, out),
+        Command::Dump { .. } => dump::dump(read(engine, key, ctx), ctx, out),
         Command::DumpItem { .. } => dump::dump_item(engine, key, ctx, out),
         Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out)?,
         Command::Type { .. } => {
@@ -271,10 +274,12 @@ fn dispatch(
             integer_or_null(engine.item_bytes(key, ctx.now_ms).map(|bytes| bytes as i64), out);
         }
         Command::Move { db, .. } => out.integer(transfer::move_to(engine, key, *db, ctx)?.into()),
-        Command::GetBit { offset, .. } => bits::get(engine, key, *offset, ctx, out),
+        Command::GetBit { offset, .. } => out.integer(bits::get(read(engine, key, ctx), *offset)),
         Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out)?,
-        Command::BitCount { range, .. } => bits::count(engine, key, *range, ctx, out),
-        Command::BitPos { on, range, .. } => bits::find(engine, key, *on, *range, ctx, out),
+        Command::BitCount { range, .. } => out.integer(bits::count(read(engine, key, ctx), *range)),
+        Command::BitPos { on, range, .. } => {
+            out.integer(bits::find(read(engine, key, ctx), *on, *range))
+        }
         Command::BitField { fields, .. } => bitfield::run(engine, key, fields, ctx, out)?,
         Command::Hash { command, .. } => hashes::run(engine, command, key, ctx, out)?,
         Command::List { command, .. } => lists::run(engine, command, key, ctx, out)?,

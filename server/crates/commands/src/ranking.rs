@@ -3,20 +3,14 @@
 //! Each shard writes its own candidates as a flat array. The shard that received the command ranks
 //! the keys of all replies. A key is on one shard only, so it never appears in two replies.
 
-use velodrome_engine::{BigKey, Engine, HotKey, HotKeys};
+use velodrome_engine::{BigKey, HotKey, HotKeys};
 use velodrome_protocol::resp::{Elements, Encoded, Encoder};
 
-use crate::CommandEffects;
 use crate::limits::HOT_SHARE_MIN;
 
 /// Writes a shard's part of HOTKEYS: the number of all accesses, then key, database and accesses of
 /// each key.
-pub(crate) fn hot_keys(
-    engine: &mut Engine<impl CommandEffects>,
-    now_ms: u64,
-    out: &mut Encoder<'_>,
-) {
-    let HotKeys { accesses, keys } = engine.hot_keys(usize::MAX, now_ms);
+pub(crate) fn write_hot(HotKeys { accesses, keys }: HotKeys, out: &mut Encoder<'_>) {
     out.array(1 + 3 * keys.len());
     out.integer(accesses as i64);
     for HotKey { db, key, accesses } in keys {
@@ -27,14 +21,7 @@ pub(crate) fn hot_keys(
 }
 
 /// Writes a shard's part of BIGKEYS: key, database and bytes of each item.
-pub(crate) fn big_keys(
-    engine: &Engine<impl CommandEffects>,
-    count: u64,
-    now_ms: u64,
-    out: &mut Encoder<'_>,
-) {
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let items = engine.big_keys(count, now_ms);
+pub(crate) fn write_big(items: Vec<BigKey>, out: &mut Encoder<'_>) {
     out.array(3 * items.len());
     for BigKey { db, key, bytes } in items {
         out.bulk(&key);

@@ -181,13 +181,8 @@ pub(crate) fn delete_if(
 }
 
 /// DIGEST: replies with the XXH3 hash of a string, in hexadecimal.
-pub(crate) fn digest(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    match read(engine, key, ctx) {
+pub(crate) fn digest(item: Option<Item<'_>>, out: &mut Encoder<'_>) {
+    match item {
         Some(item) => out.bulk_str(&format!("{:016x}", xxh3_64(&item.value.as_bytes()))),
         None => out.null(),
     }

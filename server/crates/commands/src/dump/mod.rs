@@ -23,8 +23,7 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::collections::streams::entry_id;
 use crate::collections::streams::fields::Schemas;
-use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_write};
-use crate::get::read;
+use crate::collections::{CollectionRef, WrongType, apply_edits, bulk_or_null, look_up_for_write};
 use crate::set::item_expiry;
 use crate::types::Description;
 use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
@@ -52,16 +51,8 @@ const FILE_VALUE_BYTES_MAX: u32 = 2 << 30;
 const PACKED_ENVELOPE_BYTES: usize = 256;
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-pub(crate) fn dump(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    match read(engine, key, ctx).and_then(|item| payload_of(item, ctx)) {
-        Some(payload) => out.bulk(&payload),
-        None => out.null(),
-    }
+pub(crate) fn dump(item: Option<Item<'_>>, ctx: &ExecContext, out: &mut Encoder<'_>) {
+    bulk_or_null(item.and_then(|item| payload_of(item, ctx)).as_deref(), out);
 }
 
 /// DUMPITEM: the payload, the expiry time or -1, and the client flags. It counts as no access.

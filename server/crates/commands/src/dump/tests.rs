@@ -38,7 +38,7 @@ fn payload_of_key(client: &mut TestClient) -> Vec<u8> {
     let key = crate::transfer::hash_key(&client.engine, 0, b"k");
     let mut reply = Vec::new();
     let mut out = Encoder::new(&mut reply, client.proto);
-    dump(&mut client.engine, &key, &client.ctx, &mut out);
+    dump(crate::get::read(&mut client.engine, &key, &client.ctx), &client.ctx, &mut out);
     velodrome_protocol::resp::Encoded(&reply).bulk().to_vec()
 }
 
