@@ -194,13 +194,8 @@ pub(crate) fn bounds(start: i64, end: i64, len: usize) -> std::ops::Range<usize>
 
 /// Like `bounds`, for BITPOS, which clamps an end before the first byte to the first byte.
 pub(crate) fn clamp_range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
-    let len = len as i64;
-    if len == 0 {
-        return 0..0;
-    }
-    let from_start = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
-    let (first, last) = (from_start(start), from_start(end).min(len - 1));
-    if first > last { 0..0 } else { first as usize..last as usize + 1 }
+    let range = collections::resolve_range(start, end.max(-(len as i64)), len as u64);
+    range.start as usize..range.end as usize
 }
 
 #[cfg(test)]
