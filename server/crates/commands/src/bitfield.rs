@@ -13,7 +13,7 @@ use crate::bits::BAD_OFFSET;
 use crate::collections::integer_or_null;
 use crate::get::read;
 use crate::patch::with_default_ttl;
-use crate::{CommandEffects, ExecContext, Failure, engine_failure, object};
+use crate::{CommandEffects, ExecContext, Failure, object};
 
 /// Rewriting this many unchanged bytes is cheaper than a separate write.
 const GAP_BYTES_MAX: usize = 16 << 10;
@@ -40,7 +40,7 @@ pub(crate) fn run(
     // Write the last patch first: it extends the value for the others.
     for (at, patch) in overlay.patches().into_iter().rev() {
         let set = |engine: &mut Engine<_>| engine.set_range(key, at, &patch, tag, ctx.now_ms);
-        with_default_ttl(engine, key, ctx, set).map_err(|error| engine_failure(engine, &error))?;
+        with_default_ttl(engine, key, ctx, set)?;
     }
     out.array(results.len());
     results.into_iter().for_each(|result| integer_or_null(result, out));

@@ -14,8 +14,7 @@ use crate::get::{bounds, clamp_range};
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
-    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace,
-    engine_failure, object,
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, object,
 };
 
 /// The reply when a bit is beyond the longest possible value.
@@ -48,7 +47,7 @@ pub(crate) fn set(
         let len = item.map_or(0, |item| item.value.len()).max(at + 1);
         let tag = object::tag_of_patched(len);
         let set = |engine: &mut Engine<_>| engine.set_range(key, at, &[new], tag, ctx.now_ms);
-        with_default_ttl(engine, key, ctx, set).map_err(|error| engine_failure(engine, &error))?;
+        with_default_ttl(engine, key, ctx, set)?;
     }
     out.integer((old.unwrap_or(0) & mask(offset) != 0).into());
     Ok(())

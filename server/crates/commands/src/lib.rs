@@ -249,9 +249,9 @@ fn dispatch(
         Command::IncrEx { increment, .. } => {
             bounded_counter::run(engine, key, increment, ctx, out)?
         }
-        Command::Append { value, .. } => patch::append(engine, key, value, ctx, out)?,
+        Command::Append { value, .. } => out.integer(patch::append(engine, key, value, ctx)?),
         Command::SetRange { offset, value, .. } => {
-            patch::set_range(engine, key, *offset, value, ctx, out)?;
+            out.integer(patch::set_range(engine, key, *offset, value, ctx)?);
         }
         Command::GetItem { .. } => return Ok(get::get_item(engine, key, ctx, out)),
         Command::DelEx { condition, .. } => set::delete_if(engine, key, *condition, ctx, out),

@@ -1,23 +1,20 @@
 //! APPEND and SETRANGE: values changed in place.
 
 use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key};
-use velodrome_protocol::resp::Encoder;
 
 use crate::{CommandEffects, ExecContext, Failure, TOO_LONG, engine_failure, object};
 
+/// APPEND. Returns the new length, as [`set_range`] does.
 pub(crate) fn append(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     tail: &[u8],
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Result<(), Failure> {
+) -> Result<i64, Failure> {
     let found = engine.peek(key, ctx.now_ms);
     let tag = found.map_or(0, |item| object::tag_of_patched(item.value.len() + tail.len()));
     let append = |engine: &mut Engine<_>| engine.append(key, tail, tag, ctx.now_ms);
-    let len = with_default_ttl(engine, key, ctx, append);
-    out.integer(len.map_err(|error| engine_failure(engine, &error))? as i64);
-    Ok(())
+    Ok(with_default_ttl(engine, key, ctx, append)? as i64)
 }
 
 /// SETRANGE fills a gap after the old end with zeros. Writing nothing does not create the key.
@@ -27,12 +24,10 @@ pub(crate) fn set_range(
     offset: u64,
     patch: &[u8],
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Result<(), Failure> {
+) -> Result<i64, Failure> {
     let old_len = engine.peek(key, ctx.now_ms).map_or(0, |item| item.value.len());
     if patch.is_empty() {
-        out.integer(old_len as i64);
-        return Ok(());
+        return Ok(old_len as i64);
     }
     let len_max = engine.limits().value_len_max as u64;
     if offset.checked_add(patch.len() as u64).is_none_or(|len| len > len_max) {
@@ -41,9 +36,7 @@ pub(crate) fn set_range(
     let offset = offset as usize;
     let tag = object::tag_of_patched(old_len.max(offset + patch.len()));
     let set = |engine: &mut Engine<_>| engine.set_range(key, offset, patch, tag, ctx.now_ms);
-    let len = with_default_ttl(engine, key, ctx, set);
-    out.integer(len.map_err(|error| engine_failure(engine, &error))? as i64);
-    Ok(())
+    Ok(with_default_ttl(engine, key, ctx, set)? as i64)
 }
 
 /// Runs a change that may create its key, which then gets the default TTL.
@@ -53,8 +46,9 @@ pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     key: &Key<'_>,
     ctx: &ExecContext,
     apply: impl FnOnce(&mut Engine<L>) -> Result<T, EngineError>,
-) -> Result<T, EngineError> {
-    with_expiry_if_new(engine, key, ctx.default_expiry(), ctx, apply)
+) -> Result<T, Failure> {
+    let changed = with_expiry_if_new(engine, key, ctx.default_expiry(), ctx, apply);
+    changed.map_err(|error| engine_failure(engine, &error))
 }
 
 /// Runs a change that may create its key, which then gets `expiry`. Without memory for the expiry

@@ -399,17 +399,17 @@ pub(crate) fn add(
             }
         }
     };
-    let stored = match update {
+    match update {
         None => return Ok(false),
         Some(Update::Whole(value)) => {
             let write = Write { expiry: ExpiryUpdate::Keep, ..Write::plain(&value) };
-            with_default_ttl(engine, key, ctx, |it| it.set(key, write, ctx.now_ms)).map(drop)
+            with_default_ttl(engine, key, ctx, |it| it.set(key, write, ctx.now_ms))?;
         }
         Some(Update::Part { offset, bytes }) => {
-            engine.set_range(key, offset, &bytes, 0, ctx.now_ms).map(drop)
+            let stored = engine.set_range(key, offset, &bytes, 0, ctx.now_ms);
+            stored.map_err(|error| engine_failure(engine, &error))?;
         }
-    };
-    stored.map_err(|error| engine_failure(engine, &error))?;
+    }
     Ok(true)
 }
 
@@ -429,11 +429,9 @@ pub(crate) fn count(
     }
     let bytes = engine.peek(key, ctx.now_ms).expect("it was just read").value.as_bytes();
     let cardinality = Histogram::of(Encoded::of(&bytes)?)?.cardinality();
-    engine
-        .effects_mut()
-        .memos_mut()
-        .into_iter()
-        .for_each(|it| it.insert(item, Memo::Cardinality(cardinality)));
+    if let Some(memos) = engine.effects_mut().memos_mut() {
+        memos.insert(item, Memo::Cardinality(cardinality));
+    }
     Ok(cardinality)
 }
 

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use velodrome_collections::steps::complete;
 use velodrome_engine::{
-    Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, SpliceList, Splices, ValueRef,
-    Version,
+    Engine, ExpiryUpdate, Item, Key, LargeValue, SpliceList, Splices, ValueRef, Version,
 };
 use velodrome_protocol::command::Packed;
 use velodrome_protocol::resp::Encoder;
@@ -212,10 +211,11 @@ pub(super) fn apply(
     };
     let (tag, now_ms) = (command.tag, ctx.now_ms);
     engine.effects_mut().set_event_names((Description::of_command(command).events)(command.name));
-    let changed: Result<(), EngineError> = match update {
+    let changed = match update {
         Update::Store(value) => {
             let version = Version::default();
-            engine.share(key, &Item { value, version, expires_at_ms, client_flags: 0, tag }, now_ms)
+            let item = Item { value, version, expires_at_ms, client_flags: 0, tag };
+            engine.share(key, &item, now_ms).map_err(|error| engine_failure(engine, &error))
         }
         Update::Splice(splices) => {
             with_default_ttl(engine, key, ctx, |engine| engine.splice(key, tag, splices, now_ms))
@@ -226,7 +226,7 @@ pub(super) fn apply(
         }
     };
     engine.effects_mut().set_event_names(&[]);
-    changed.map_err(|error| engine_failure(engine, &error))?;
+    changed?;
     if let Some((before, reversals)) = before.zip(engine.effects_mut().reversals()) {
         reversals.push(Reversal { db: key.db, key: key.bytes.into(), before });
     }
