@@ -8,7 +8,7 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{End, Keys, MoveBatch};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder, Proto};
 
-use super::moves::{move_events, push_events};
+use super::moves::move_events;
 use super::{apply_edits_with_events, look_up_for_write};
 use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Output};
 
@@ -81,22 +81,6 @@ pub(crate) fn peek(list: &View<'_>, end: End, count: u64) -> Output {
     out.array(count.min(list.len()) as usize);
     elements_at(list, end, count).for_each(|element| out.bulk(element));
     Output::Reply(reply)
-}
-
-/// Applies [`Action::PushBatch`].
-pub(crate) fn push(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    end: End,
-    elements: &ArgumentBuffer,
-    ctx: &ExecContext,
-) -> Result<Output, Failure> {
-    let len = look_up_for_write(engine, key, Kind::List, ctx)?.view().len();
-    let mut edits = Edits::new(Kind::List);
-    for (element, position) in elements.all().iter().zip(len..) {
-        edits.insert(if end == End::First { 0 } else { position }, element);
-    }
-    apply_edits_with_events(engine, key, &edits, push_events(end), ctx).map(|()| Output::Done)
 }
 
 /// Applies [`Action::RotateBatch`] as one edit, so that the list is never empty in between.

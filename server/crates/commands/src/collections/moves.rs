@@ -125,22 +125,21 @@ pub(crate) fn element_at<'a>(list: &View<'a>, end: End) -> Option<(u64, &'a [u8]
     list.rows_from(position).next().map(|row| (position, row.name))
 }
 
-/// Applies [`Action::Push`].
-pub(crate) fn push(
+/// Applies [`Action::Push`] or [`Action::PushBatch`].
+pub(crate) fn push<'a>(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     end: End,
-    element: &[u8],
+    elements: impl IntoIterator<Item = &'a [u8]>,
     ctx: &ExecContext,
 ) -> Result<Output, Failure> {
     let len = look_up_for_write(engine, key, Kind::List, ctx)?.view().len();
     let mut edits = Edits::new(Kind::List);
-    edits.insert(if end == End::First { 0 } else { len }, element);
-    apply_edits_with_events(engine, key, &edits, push_events(end), ctx).map(|()| Output::Done)
-}
-
-pub(super) fn push_events(end: End) -> &'static [&'static str] {
-    if end == End::First { &["lpush"] } else { &["rpush"] }
+    for (element, position) in elements.into_iter().zip(len..) {
+        edits.insert(if end == End::First { 0 } else { position }, element);
+    }
+    let events = if end == End::First { &["lpush"] } else { &["rpush"] };
+    apply_edits_with_events(engine, key, &edits, events, ctx).map(|()| Output::Done)
 }
 
 /// Applies [`Action::Pop`].

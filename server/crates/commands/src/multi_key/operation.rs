@@ -328,13 +328,15 @@ impl<'a> Operation<'a> {
             Action::Score(member) => Ok(inspect(engine, key, Kind::Sorted, ctx, |sorted| {
                 Output::Element(sorted.get(member).map(|row| row.score.to_string().into()))
             })),
-            Action::Push(end, element) => moves::push(engine, key, *end, element, ctx),
+            Action::Push(end, element) => moves::push(engine, key, *end, [&**element], ctx),
             Action::Pop(end) => moves::pop(engine, key, *end, ctx),
             Action::Rotate { from, to } => moves::rotate(engine, key, (*from, *to), ctx),
             Action::PeekBatch(end, count) => {
                 Ok(inspect(engine, key, Kind::List, ctx, |list| batches::peek(list, *end, *count)))
             }
-            Action::PushBatch(end, elements) => batches::push(engine, key, *end, elements, ctx),
+            Action::PushBatch(end, elements) => {
+                moves::push(engine, key, *end, elements.all().iter(), ctx)
+            }
             Action::RotateBatch { from, to, batch } => {
                 batches::rotate(engine, key, (*from, *to, *batch), ctx, proto)
             }
