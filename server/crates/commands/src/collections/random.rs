@@ -14,7 +14,7 @@ const SCORE_LEN_MAX: usize = 24;
 /// With this many draws for each row, an index of all rows is smaller than the reply, and faster than the tree.
 const DRAWS_PER_INDEXED_ROW: u64 = 8;
 
-/// HRANDFIELD and ZRANDMEMBER.
+/// SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 pub(super) fn run(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

@@ -6,7 +6,7 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::SetCommand;
 use velodrome_protocol::resp::Encoder;
 
-use super::random::Sample;
+use super::random::{self, Sample};
 use super::{
     Names, apply_edits, count_distinct, look_up_for_read, look_up_for_write, scan, write_all_rows,
 };
@@ -37,10 +37,10 @@ pub(crate) fn run(
             out.integer(count_distinct(&changed));
             edits
         }
-        SetCommand::Pop { count } => {
-            sample(engine, key, (count.map(|count| count as i64), true), ctx, out)?
+        SetCommand::Pop { count } => pop(engine, key, *count, ctx, out)?,
+        SetCommand::Random { count } => {
+            return random::run(engine, key, (Kind::Set, *count, false), ctx, out);
         }
-        SetCommand::Random { count } => sample(engine, key, (*count, false), ctx, out)?,
         _ => {
             write_reply(&look_up_for_read(engine, key, Kind::Set, ctx)?.view(), command, out);
             return Ok(());
@@ -49,31 +49,27 @@ pub(crate) fn run(
     apply_edits(engine, key, &edits, ctx)
 }
 
-/// Replies to SRANDMEMBER or, if `pops`, to SPOP, for which it returns the edits that remove the
-/// members.
-fn sample(
+/// Replies to SPOP, and returns the edits that remove the members.
+fn pop(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    (count, pops): (Option<i64>, bool),
+    count: Option<u64>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Result<Edits, Failure> {
     let len = look_up_for_read(engine, key, Kind::Set, ctx)?.view().len();
-    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
+    let sample = Sample::draw(engine, len, count.unwrap_or(1) as i64, ctx)?;
     let found = look_up_for_write(engine, key, Kind::Set, ctx)?;
     let rows = sample.rows(found.view(), false, ctx)?;
     match count {
         None if rows.len() == 0 => out.null(),
         None => {}
-        Some(_) if pops => out.set(rows.len()),
-        Some(_) => out.array(rows.len()),
+        Some(_) => out.set(rows.len()),
     }
     let mut edits = Edits::new(Kind::Set);
     for row in rows {
         out.bulk(row.name);
-        if pops {
-            edits.remove(row.name);
-        }
+        edits.remove(row.name);
     }
     Ok(edits)
 }
