@@ -84,41 +84,76 @@ fn distance((longitude, latitude): Point, other: Point) -> f64 {
         * (sin_latitude * sin_latitude + cosines * sin_longitude * sin_longitude).sqrt().asin()
 }
 
+/// A member with its distance from the centre of a search, in metres.
+type Match<'a> = (Row<'a>, f64);
+
 /// A search area.
-enum Area {
-    /// With its centre and radius in metres.
-    Circle(Point, f64),
-    /// With its centre, width and height in metres.
-    Box(Point, f64, f64),
-    /// Its edges are straight in longitude and latitude.
-    Polygon(Vec<Point>),
+struct Area<'s> {
+    shape: GeoShape<'s>,
+    centre: Point,
+    /// Only a polygon has any. Its edges are straight in longitude and latitude.
+    vertices: Vec<Point>,
 }
 
-impl Area {
-    fn new(shape: GeoShape<'_>, centre: Point) -> Self {
-        match shape {
-            GeoShape::Circle(radius) => Self::Circle(centre, radius),
-            GeoShape::Box(width, height) => Self::Box(centre, width, height),
-            GeoShape::Polygon(vertices) => {
-                let vertex = |at| parse_coordinates(vertices.get(at), vertices.get(at + 1)).ok();
-                Self::Polygon((0..vertices.len()).step_by(2).filter_map(vertex).collect())
-            }
+impl<'s> Area<'s> {
+    /// The area of a search; `None` if its centre is a member and the key does not exist.
+    fn of(view: &View<'_>, search: &GeoSearch<'s>) -> Result<Option<Self>, &'static str> {
+        let centre = match search.from {
+            GeoFrom::Coordinates(longitude, latitude) => (longitude, latitude),
+            GeoFrom::Member(_) if view.is_empty() => return Ok(None),
+            GeoFrom::Member(member) => point_of(view.get(member).ok_or(NO_MEMBER)?.score),
+        };
+        let mut vertices = Vec::new();
+        if let GeoShape::Polygon(numbers) = search.shape {
+            let vertex = |at| parse_coordinates(numbers.get(at), numbers.get(at + 1)).ok();
+            vertices.extend((0..numbers.len()).step_by(2).filter_map(vertex));
         }
+        Ok(Some(Self { shape: search.shape, centre, vertices }))
+    }
+
+    /// The result of a search with ANY, if the members whose scores are next to the centre's suffice.
+    fn any_near<'a>(&self, view: &View<'a>, search: &GeoSearch<'_>) -> Option<Vec<Match<'a>>> {
+        let count = search.count.filter(|_| search.any)?.get() as usize;
+        // A small set gives the members that Redis gives.
+        if count > SHORT_ROWS_MAX / 4 || view.len() <= SHORT_ROWS_MAX as u64 {
+            return None;
+        }
+        let rank = view.rank(score_of(self.centre, LATITUDE_MAX) as f64, b"");
+        let before = std::iter::once_with(|| view.rows_before(rank).take(2 * count)).flatten();
+        let near = view.rows_from(rank).take(2 * count).chain(before);
+        let found: Vec<_> = near.filter_map(|row| self.matched(row)).take(count).collect();
+        (found.len() == count).then_some(found)
+    }
+
+    /// Up to `count_max` members in it, in the order of their scores.
+    async fn within<'a>(&self, view: &View<'a>, count_max: usize) -> Vec<Match<'a>> {
+        let cells: Vec<Range<u64>> =
+            cells_between(self.corners()).iter().map(|scores| ranks_of(view, scores)).collect();
+        let len = cells.iter().map(|ranks| ranks.clone().count()).sum();
+        let candidates =
+            cells.into_iter().flat_map(|ranks| view.rows_from(ranks.start).take(ranks.count()));
+        let mut found = Vec::with_capacity(count_max.min(len).min(RESERVED_ROWS_MAX));
+        let examine = |row| {
+            found.extend(self.matched(row));
+            if found.len() < count_max { Ok(()) } else { Err(()) }
+        };
+        _ = steps::try_for_each(len, candidates, examine).await;
+        found
     }
 
     /// A member with its distance from the centre, if it is inside.
-    fn matched<'a>(&self, centre: Point, row: Row<'a>) -> Option<(Row<'a>, f64)> {
-        let point = point_of(row.score);
-        let is_inside = match *self {
-            Self::Circle(_, radius) => {
+    fn matched<'a>(&self, row: Row<'a>) -> Option<Match<'a>> {
+        let (point, centre, vertices) = (point_of(row.score), self.centre, &self.vertices);
+        let is_inside = match self.shape {
+            GeoShape::Circle(radius) => {
                 return Some((row, distance(centre, point))).filter(|(_, it)| *it <= radius);
             }
-            Self::Box(centre, width, height) => {
+            GeoShape::Box(width, height) => {
                 latitude_distance(point.1, centre.1) <= height / 2.0
                     && distance(point, (centre.0, point.1)) <= width / 2.0
             }
             // From inside, a ray to the east crosses an odd number of edges.
-            Self::Polygon(ref vertices) => {
+            GeoShape::Polygon(_) => {
                 let crosses = |(from, to): &(&Point, &Point)| {
                     (from.1 > point.1) != (to.1 > point.1)
                         && point.0 < from.0 + (to.0 - from.0) * (point.1 - from.1) / (to.1 - from.1)
@@ -132,10 +167,11 @@ impl Area {
 
     /// The south-western and north-eastern corners of a rectangle around the area.
     fn corners(&self) -> [Point; 2] {
-        let ((longitude, latitude), width, height) = match *self {
-            Self::Circle(centre, radius) => (centre, 2.0 * radius, 2.0 * radius),
-            Self::Box(centre, width, height) => (centre, width, height),
-            Self::Polygon(ref vertices) => {
+        let ((longitude, latitude), vertices) = (self.centre, &self.vertices);
+        let (width, height) = match self.shape {
+            GeoShape::Circle(radius) => (2.0 * radius, 2.0 * radius),
+            GeoShape::Box(width, height) => (width, height),
+            GeoShape::Polygon(_) => {
                 let corner = |pick: fn(f64, f64) -> f64| {
                     vertices.iter().fold(vertices[0], |corner, it| {
                         (pick(corner.0, it.0), pick(corner.1, it.1))
@@ -179,15 +215,6 @@ fn cells_between([(west, south), (east, north)]: [Point; 2]) -> Vec<Range<f64>> 
     cells
 }
 
-/// The centre of a search; `None` if it is a member and the key does not exist.
-fn centre_of(view: &View<'_>, search: &GeoSearch<'_>) -> Result<Option<Point>, &'static str> {
-    Ok(match search.from {
-        GeoFrom::Coordinates(longitude, latitude) => Some((longitude, latitude)),
-        GeoFrom::Member(_) if view.is_empty() => None,
-        GeoFrom::Member(member) => Some(point_of(view.get(member).ok_or(NO_MEMBER)?.score)),
-    })
-}
-
 /// The ranks of the members with these scores.
 fn ranks_of(view: &View<'_>, scores: &Range<f64>) -> Range<u64> {
     view.rank(scores.start, b"")..view.rank(scores.end, b"")
@@ -195,9 +222,8 @@ fn ranks_of(view: &View<'_>, scores: &Range<f64>) -> Range<u64> {
 
 /// Whether a search examines too many members for one step.
 pub(super) fn is_long(view: &View<'_>, search: &GeoSearch<'_>) -> bool {
-    let Ok(Some(centre)) = centre_of(view, search) else { return false };
-    let area = Area::new(search.shape, centre);
-    if any_near(view, search, (&area, centre)).is_some() {
+    let Ok(Some(area)) = Area::of(view, search) else { return false };
+    if area.any_near(view, search).is_some() {
         return false;
     }
     let cells = cells_between(area.corners());
@@ -212,18 +238,15 @@ pub(super) fn is_long(view: &View<'_>, search: &GeoSearch<'_>) -> bool {
 async fn find_matches<'a>(
     view: &View<'a>,
     search: &GeoSearch<'_>,
-) -> Result<Vec<(Row<'a>, f64)>, &'static str> {
-    let Some(centre) = centre_of(view, search)? else { return Ok(Vec::new()) };
+) -> Result<Vec<Match<'a>>, &'static str> {
+    let Some(area) = Area::of(view, search)? else { return Ok(Vec::new()) };
     let count_max = search.count.map_or(usize::MAX, |count| count.get() as usize);
-    let area = Area::new(search.shape, centre);
-    let mut found = match any_near(view, search, (&area, centre)) {
+    let mut found = match area.any_near(view, search) {
         Some(found) => found,
-        None => {
-            within(view, (&area, centre), if search.any { count_max } else { usize::MAX }).await
-        }
+        None => area.within(view, if search.any { count_max } else { usize::MAX }).await,
     };
     if let Some(is_ascending) = search.ascending {
-        let compare = |one: &(Row<'a>, f64), other: &(Row<'a>, f64)| match is_ascending {
+        let compare = |one: &Match<'a>, other: &Match<'a>| match is_ascending {
             true => one.1.total_cmp(&other.1),
             false => other.1.total_cmp(&one.1),
         };
@@ -231,44 +254,6 @@ async fn find_matches<'a>(
     }
     found.truncate(count_max);
     Ok(found)
-}
-
-/// The result of a search with ANY, if the members whose scores are next to the centre's suffice.
-fn any_near<'a>(
-    view: &View<'a>,
-    search: &GeoSearch<'_>,
-    (area, centre): (&Area, Point),
-) -> Option<Vec<(Row<'a>, f64)>> {
-    let count = search.count.filter(|_| search.any)?.get() as usize;
-    // A small set gives the members that Redis gives.
-    if count > SHORT_ROWS_MAX / 4 || view.len() <= SHORT_ROWS_MAX as u64 {
-        return None;
-    }
-    let rank = view.rank(score_of(centre, LATITUDE_MAX) as f64, b"");
-    let before = std::iter::once_with(|| view.rows_before(rank).take(2 * count)).flatten();
-    let near = view.rows_from(rank).take(2 * count).chain(before);
-    let found: Vec<_> = near.filter_map(|row| area.matched(centre, row)).take(count).collect();
-    (found.len() == count).then_some(found)
-}
-
-/// Up to `count_max` members in an area, in the order of their scores.
-async fn within<'a>(
-    view: &View<'a>,
-    (area, centre): (&Area, Point),
-    count_max: usize,
-) -> Vec<(Row<'a>, f64)> {
-    let cells: Vec<Range<u64>> =
-        cells_between(area.corners()).iter().map(|scores| ranks_of(view, scores)).collect();
-    let len = cells.iter().map(|ranks| ranks.clone().count()).sum();
-    let candidates =
-        cells.into_iter().flat_map(|ranks| view.rows_from(ranks.start).take(ranks.count()));
-    let mut found = Vec::with_capacity(count_max.min(len).min(RESERVED_ROWS_MAX));
-    let examine = |row| {
-        found.extend(area.matched(centre, row));
-        if found.len() < count_max { Ok(()) } else { Err(()) }
-    };
-    _ = steps::try_for_each(len, candidates, examine).await;
-    found
 }
 
 /// Runs GEOADD or a read-only geospatial command and writes its reply.
@@ -342,7 +327,7 @@ pub(super) async fn write_matches(view: &View<'_>, search: &GeoSearch<'_>, out: 
     let details =
         usize::from(with.distance) + usize::from(with.hash) + usize::from(with.coordinates);
     out.array(found.len());
-    let write = |(row, distance): (Row<'_>, f64), out: &mut Encoder<'_>| {
+    let write = |(row, distance): Match<'_>, out: &mut Encoder<'_>| {
         if details > 0 {
             out.array(1 + details);
         }
@@ -450,12 +435,12 @@ mod tests {
         for centre in points.iter().step_by(7) {
             for size in [1.0, 1e5, 1.2e6, 9e6, 3e7] {
                 for shape in [GeoShape::Circle(size), GeoShape::Box(size, size / 3.0)] {
-                    let area = Area::new(shape, *centre);
+                    let area = Area { shape, centre: *centre, vertices: Vec::new() };
                     let cells = cells_between(area.corners());
                     assert!(cells.len() as u64 <= CELLS_MAX);
                     let contained = points.iter().filter(|point| {
                         let row = Row::scored(b"", score_of(**point, LATITUDE_MAX) as f64);
-                        area.matched(*centre, row).is_some()
+                        area.matched(row).is_some()
                     });
                     for point in contained {
                         let score = score_of(*point, LATITUDE_MAX) as f64;
