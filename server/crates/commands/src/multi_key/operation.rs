@@ -160,34 +160,7 @@ impl<'a> Operation<'a> {
     /// Whether it may change its key.
     #[must_use]
     pub fn writes(&self) -> bool {
-        match &self.action {
-            Action::Put(_)
-            | Action::Remove
-            | Action::Delete
-            | Action::Push(..)
-            | Action::Pop(_)
-            | Action::Rotate { .. }
-            | Action::PushBatch(..)
-            | Action::RotateBatch { .. }
-            | Action::MultiPop { .. }
-            | Action::Add(_)
-            | Action::Discard(_) => true,
-            // The wire form of the check creates the consumer.
-            Action::CheckStream { query, .. } | Action::ReadStream(query) => query.has_group(),
-            Action::Packed { mode, .. } => *mode == PackedRun::Write,
-            Action::Fetch
-            | Action::FetchToMove
-            | Action::Exists
-            | Action::StringLen
-            | Action::Len(_)
-            | Action::SetLenToMove
-            | Action::Get
-            | Action::GetField(_)
-            | Action::Peek(_)
-            | Action::PeekBatch(..)
-            | Action::Contains(_)
-            | Action::Score(_) => false,
-        }
+        self.use_of_key().0
     }
 
     /// Whether the command that stands for it on another node counts the right hits and misses.
@@ -206,42 +179,43 @@ impl<'a> Operation<'a> {
     /// Whether the command that stands for it on another node is to touch its key.
     #[must_use]
     pub fn touches(&self) -> bool {
-        !(matches!(self.access(), Access::Unrecorded)
+        !(matches!(self.use_of_key(), (_, Access::Unrecorded))
             || matches!(self.action, Action::CheckStream { .. }))
     }
 
-    /// What it records about its key, so that its command as a whole does what Redis does.
-    fn access(&self) -> Access {
+    /// Whether it may change its key, and what it records about it, so that its command as a whole
+    /// does what Redis does.
+    #[inline]
+    fn use_of_key(&self) -> (bool, Access) {
         match &self.action {
-            Action::Fetch | Action::Get => Access::Own,
-            Action::Packed { mode, .. } => match mode {
-                PackedRun::Read => Access::Own,
-                PackedRun::Trial => Access::Unrecorded,
-                PackedRun::Write => Access::Write,
-            },
-            Action::GetField(_) | Action::ReadStream(_) => Access::Read,
-            Action::CheckStream { query, .. } if query.has_group() => Access::Read,
+            Action::Fetch | Action::Get => (false, Access::Own),
+            Action::GetField(_) => (false, Access::Read),
             Action::FetchToMove
-            | Action::Put(_)
             | Action::Exists
             | Action::SetLenToMove
             | Action::Peek(_)
+            | Action::PeekBatch(..) => (false, Access::Write),
+            Action::StringLen | Action::Len(_) | Action::Contains(_) | Action::Score(_) => {
+                (false, Access::Unrecorded)
+            }
+            Action::Put(_)
             | Action::Push(..)
             | Action::Rotate { .. }
-            | Action::PeekBatch(..)
             | Action::PushBatch(..)
             | Action::RotateBatch { .. }
-            | Action::MultiPop { .. } => Access::Write,
+            | Action::MultiPop { .. } => (true, Access::Write),
             Action::Remove
             | Action::Delete
-            | Action::StringLen
-            | Action::Len(_)
             | Action::Pop(_)
-            | Action::Contains(_)
-            | Action::Score(_)
             | Action::Add(_)
-            | Action::Discard(_)
-            | Action::CheckStream { .. } => Access::Unrecorded,
+            | Action::Discard(_) => (true, Access::Unrecorded),
+            // The wire form of the check creates the consumer.
+            Action::CheckStream { query, .. } if query.has_group() => (true, Access::Read),
+            Action::CheckStream { .. } => (false, Access::Unrecorded),
+            Action::ReadStream(query) => (query.has_group(), Access::Read),
+            Action::Packed { mode: PackedRun::Read, .. } => (false, Access::Own),
+            Action::Packed { mode: PackedRun::Trial, .. } => (false, Access::Unrecorded),
+            Action::Packed { mode: PackedRun::Write, .. } => (true, Access::Write),
         }
     }
 
@@ -285,7 +259,8 @@ impl<'a> Operation<'a> {
         if matches!(&self.action, Action::ReadStream(query) if !query.has_group()) {
             read(engine, key, ctx);
         }
-        self.access().run(engine, key, ctx, |engine| self.apply_to(engine, key, ctx, proto))
+        let (_, access) = self.use_of_key();
+        access.run(engine, key, ctx, |engine| self.apply_to(engine, key, ctx, proto))
     }
 
     fn apply_to(
