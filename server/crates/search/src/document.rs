@@ -52,12 +52,11 @@ impl<'a> Document<'a> {
 
     /// A snapshot. A large value is shared with its key.
     pub(crate) fn into_owned(self) -> Document<'static> {
-        let Self { value, is_hash, seed, wall_ms, budget } = self;
-        let value = match value {
+        let value = match self.value {
             Value::Bytes(bytes) => Value::Bytes(bytes.into_owned().into()),
             Value::Shared(shared) => Value::Shared(shared),
         };
-        Document { value, is_hash, seed, wall_ms, budget }
+        Document { value, ..self }
     }
 
     /// The length of all its fields.

@@ -149,12 +149,7 @@ impl<'a> Operation<'a> {
     /// Copies the borrowed operands, so that it can be sent to another shard.
     #[must_use]
     pub fn into_owned(self) -> Operation<'static> {
-        Operation {
-            db: self.db,
-            key: owned(self.key),
-            slot: self.slot,
-            action: self.action.into_owned(),
-        }
+        Operation { key: owned(self.key), action: self.action.into_owned(), ..self }
     }
 
     /// Whether it may change its key.

@@ -163,17 +163,7 @@ impl StreamQuery<'_> {
     }
 
     pub(crate) fn into_owned(self) -> StreamQuery<'static> {
-        let Self { id, count, size_max, group, no_ack, claim_idle_ms, returns_last_id } = self;
-        let group = group.map(|names| names.map(owned));
-        StreamQuery {
-            id: owned(id),
-            count,
-            size_max,
-            group,
-            no_ack,
-            claim_idle_ms,
-            returns_last_id,
-        }
+        StreamQuery { id: owned(self.id), group: self.group.map(|names| names.map(owned)), ..self }
     }
 
     /// A query that fails like this one but delivers nothing: no entry follows the highest ID.
