@@ -13,7 +13,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::collections::{self, CollectionRef};
 use crate::expire::remaining_ms;
 use crate::set::write_version;
-use crate::types::Description;
+use crate::types::PackedType;
 use crate::{
     CommandEffects, ExecContext, Failure, ZeroCopyValue, clamp_expiry, engine_failure,
     invalid_expire,
@@ -109,7 +109,7 @@ pub(crate) fn get_item(
         out.null_array();
         return None;
     };
-    let flags = match Description::of_tag(item.tag).and_then(|packed| packed.client_flags) {
+    let flags = match PackedType::of_tag(item.tag).and_then(|packed| packed.client_flags) {
         Some(flags) => PACKED_ITEM | i64::from(flags),
         None if is_packed_tag(item.tag) => {
             collections::wrong_type(out);

@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::collections::CollectionRef;
 use crate::set::write_version;
-use crate::types::Description;
+use crate::types::PackedType;
 use crate::{CommandEffects, ExecContext};
 
 /// The longest value that Redis stores next to its header ("embstr").
@@ -51,7 +51,7 @@ pub(crate) fn type_of(item: &Item<'_>) -> &'static str {
         Some(Kind::Set) => "set",
         Some(Kind::Sorted) => "zset",
         Some(Kind::Stream) => "stream",
-        None => Description::of_tag(item.tag).map_or("string", |packed| packed.name),
+        None => PackedType::of_tag(item.tag).map_or("string", |packed| packed.name),
     }
 }
 

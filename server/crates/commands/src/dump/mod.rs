@@ -25,7 +25,7 @@ use crate::collections::streams::entry_id;
 use crate::collections::streams::fields::Schemas;
 use crate::collections::{CollectionRef, WrongType, apply_edits, bulk_or_null, look_up_for_write};
 use crate::set::item_expiry;
-use crate::types::Description;
+use crate::types::PackedType;
 use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
 use read::RestoreError::Corrupt;
 use read::{LZF_RATIO_MAX, Object, Reader};
@@ -97,7 +97,7 @@ fn payload_of(item: Item<'_>, ctx: &ExecContext) -> Option<Vec<u8>> {
 pub fn restore_payload_of_packed(tag: u8, value: &[u8]) -> Option<Vec<u8>> {
     let mut object = Vec::with_capacity(value.len() + PACKED_ENVELOPE_BYTES);
     object.push(module::MODULE);
-    module::push_packed(Description::of_tag(tag)?, value, &mut object);
+    module::push_packed(PackedType::of_tag(tag)?, value, &mut object);
     Some(add_footer(object))
 }
 

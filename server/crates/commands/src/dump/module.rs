@@ -10,7 +10,7 @@ use super::read::RestoreError::Corrupt;
 use super::read::{Reader, RestoreError};
 use super::write::{push_number, push_string};
 use crate::Budget;
-use crate::types::{Description, TYPES};
+use crate::types::{PackedType, TYPES};
 
 /// The RDB type of a module's value.
 pub(super) const MODULE: u8 = 7;
@@ -64,8 +64,8 @@ impl<'a> ModuleValue<'a> {
     }
 
     /// The packed type that reads it, if there is one.
-    pub(super) fn packed_type(&self) -> Option<&'static Description> {
-        let reads = |it: &&Description| it.rdb_versions.contains(&self.version());
+    pub(super) fn packed_type(&self) -> Option<&'static PackedType> {
+        let reads = |it: &&PackedType| it.rdb_versions.contains(&self.version());
         TYPES.iter().filter(reads).find(|it| id_of(it.name, self.version()) == self.id)
     }
 
@@ -132,7 +132,7 @@ impl ModuleWriter<'_> {
 }
 
 /// Appends a packed value.
-pub(super) fn push_packed(packed: &Description, value: &[u8], out: &mut Vec<u8>) {
+pub(super) fn push_packed(packed: &PackedType, value: &[u8], out: &mut Vec<u8>) {
     push_number(id_of(packed.name, packed.rdb_version), out);
     (packed.to_rdb)(value, &mut ModuleWriter(out));
     push_number(END, out);

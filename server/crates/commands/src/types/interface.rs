@@ -1,66 +1,61 @@
-//! What a packed type implements, and what its commands get and return.
+//! What a packed type defines, and what its commands get and return.
 
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
 use std::task::Poll;
 
 use velodrome_engine::Splices;
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::command::Packed;
+use velodrome_protocol::resp::Args;
 
-use super::PackedSettings;
+use super::{PackedSettings, TYPES};
+use crate::Budget;
 use crate::dump::module::{ModuleReader, ModuleWriter};
 use crate::dump::read::RestoreError;
 use crate::limits::PACKED_STEP_BYTES;
 use crate::memos::Memo;
-use crate::{Budget, Failure, WRONG_TYPE};
 
 /// A data type whose value is one byte string. It owns no other memory, and none of its code runs
 /// on a replica or in recovery.
-pub(crate) trait PackedType {
+#[derive(Debug)]
+pub(crate) struct PackedType {
     /// From 8 to 31, and the same as in its rows of the command table. Only values with an odd tag
     /// are ever compressed, and only until they are spliced.
-    const TAG: u8;
+    pub(crate) tag: u8,
     /// The reply to `TYPE`, and the name in RDB files: nine letters, digits, `-` or `_`.
-    const NAME: &'static str;
+    pub(crate) name: &'static str,
     /// The name and the version of the Redis module that clients look for in `MODULE LIST`.
-    const MODULE: (&'static str, i64);
-    /// The versions of its RDB form that [`PackedType::from_rdb`] reads.
-    const RDB_VERSIONS: RangeInclusive<u16>;
-    /// The version that [`PackedType::to_rdb`] writes.
-    const RDB_VERSION: u16;
+    pub(super) module: (&'static str, i64),
+    /// The versions of its RDB form that `from_rdb` reads.
+    pub(crate) rdb_versions: RangeInclusive<u16>,
+    /// The version that `to_rdb` writes.
+    pub(crate) rdb_version: u16,
     /// The client flags with which `GETITEM`, and so HTTP, returns the bytes as they are. `None` if
     /// they mean nothing to a client.
-    const CLIENT_FLAGS: Option<u32> = None;
-
-    /// Runs a command: writes one reply, and returns how the value changes. If it fails, or the
-    /// change is refused, the error replaces the reply. It may be run again, or only as a trial.
-    ///
-    /// A read of several keys runs for each key, and must then reply with an array of one element.
-    fn run(
-        request: Request<'_>,
-        out: &mut Encoder<'_>,
-    ) -> impl Future<Output = Result<Outcome, Failure>> + Send;
-
+    pub(crate) client_flags: Option<u32>,
     /// The most bytes that a command may scan if the value has `value_len`. If they are many, the
     /// shard serves other clients whenever the command's [`Pace`] pauses.
-    fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize;
-
-    /// The error of a command whose key has another type. `Ok` runs a read as if the key were missing.
-    fn on_wrong_type(_name: &str) -> Result<(), Failure> {
-        Err(WRONG_TYPE.into())
-    }
-
+    pub(super) work_len: fn(name: &str, args: Args<'_>, value_len: usize) -> usize,
+    /// The error of a command whose key has another type. `None` runs a read as if the key were missing.
+    pub(super) wrong_type_error: fn(name: &str) -> Option<&'static str>,
     /// The keyspace events of a command that changes its key. None at all stands for the command's
     /// name, and an empty name for no event. A name with a dot has the class `d`.
-    fn events(_name: &str) -> &'static [&'static str] {
-        &[]
+    pub(super) events: fn(name: &str) -> &'static [&'static str],
+    /// Reads a value from outside, and validates all of it: commands trust what is stored.
+    pub(crate) from_rdb: fn(version: u16, &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError>,
+    /// Writes a value as its Redis module does.
+    pub(crate) to_rdb: fn(value: &[u8], &mut ModuleWriter<'_>),
+}
+
+impl PackedType {
+    /// The type of an item with this tag, if it is a packed one that this release knows.
+    pub(crate) fn of_tag(tag: u8) -> Option<&'static Self> {
+        TYPES.iter().find(|it| it.tag == tag)
     }
 
-    /// Reads a value from outside, and validates all of it: commands trust what is stored.
-    fn from_rdb(version: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError>;
-
-    /// Writes a value as its Redis module does.
-    fn to_rdb(value: &[u8], to: &mut ModuleWriter<'_>);
+    pub(super) fn of_command(command: &Packed<'_>) -> &'static Self {
+        Self::of_tag(command.tag).expect("every row has the tag of a type")
+    }
 }
 
 /// A command on one key.

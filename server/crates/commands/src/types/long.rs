@@ -19,7 +19,7 @@ use velodrome_protocol::command::{Command, Keys, Packed};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 
 use super::run::{Update, apply, check_outcome, keep_memo, memo_of, request_of, run, send};
-use super::{Description, Outcome, Pace, Request, run_command};
+use super::{Outcome, Pace, PackedType, Request, run_command};
 use crate::access::Access;
 use crate::limits::{PACKED_SHORT_BYTES_MAX, PACKED_SMALL_VALUE_BYTES, PACKED_STEP_BYTES};
 use crate::transfer::hash_key;
@@ -102,7 +102,7 @@ pub(crate) fn is_long_on_keys(
     let work_len = |entry: Args<'_>| {
         let item = engine.peek(&hash_key(engine, db, entry.get(0)), now_ms);
         let args = if entry.len() > 1 { entry.slice(1) } else { command.args };
-        (Description::of_command(command).work_len)(
+        (PackedType::of_command(command).work_len)(
             command.name,
             args,
             item.map_or(0, |it| it.value.len()),
@@ -133,7 +133,7 @@ fn pauses(tag: u8, request: Request<'_>, value: ValueRef<'_>) -> bool {
 }
 
 fn is_long_with(command: &Packed<'_>, value_len: usize) -> bool {
-    let work_len = Description::of_command(command).work_len;
+    let work_len = PackedType::of_command(command).work_len;
     work_len(command.name, command.args, value_len) > PACKED_SHORT_BYTES_MAX
 }
 

@@ -4,7 +4,7 @@
 //! change. Expiry, eviction, snapshots, replication, undo and slot migration therefore need no code
 //! for a type. To add one:
 //!
-//! 1. Implement [`PackedType`] in a folder here, and add it to the list below.
+//! 1. Add a folder here with `TYPE`, a [`PackedType`], and `run` (see [`run_command`]), and list it below.
 //! 2. Add its rows to the command table with `packed!`, and its ACL category to `CATEGORIES`.
 //! 3. Add a sample to `tests.rs`, which checks what must hold for every type.
 
@@ -17,90 +17,46 @@ pub(crate) mod run;
 #[cfg(test)]
 mod tests;
 
-use std::ops::RangeInclusive;
-
 use velodrome_engine::is_packed_tag;
-use velodrome_protocol::command::Packed;
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::resp::Encoder;
 
 pub use self::bloom::BloomDefaults;
 pub(crate) use self::interface::{Outcome, Pace, PackedType, Request};
 pub use self::json::reader::{JsonPath, JsonValue};
 pub use self::json::string::plain_len;
 use crate::Failure;
-use crate::dump::module::{ModuleReader, ModuleWriter};
-use crate::dump::read::RestoreError;
 
 macro_rules! packed_types {
-    ($($packed:ty),*) => {
+    ($($packed:ident),*) => {
         /// Every packed type.
-        pub(crate) const TYPES: &[Description] = &[$(Description::of::<$packed>()),*];
+        pub(crate) const TYPES: &[PackedType] = &[$($packed::TYPE),*];
+        const _: () = assert!($(is_packed_tag($packed::TYPE.tag))&&*);
 
-        /// Runs a command of the type with this tag.
+        /// Runs a command of the type with this tag: writes one reply, and returns how the value
+        /// changes. If it fails, or the change is refused, the error replaces the reply. It may be
+        /// run again, or only as a trial.
+        ///
+        /// A read of several keys runs for each key, and must then reply with an array of one element.
         async fn run_command(
             tag: u8,
             request: Request<'_>,
             out: &mut Encoder<'_>,
         ) -> Result<Outcome, Failure> {
-            $(if tag == <$packed>::TAG {
-                return <$packed>::run(request, out).await;
+            $(if tag == $packed::TYPE.tag {
+                return $packed::run(request, out).await;
             })*
             unreachable!("{} has the tag of no type", request.name)
         }
     };
 }
 
-packed_types![bloom::Bloom, json::Json];
+packed_types![bloom, json];
 
 /// What the commands of packed types need to know about their node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PackedSettings {
     /// The properties of a Bloom filter that is created without any.
     pub bloom: BloomDefaults,
-}
-
-/// A [`PackedType`] as a value, for code that meets it by its tag or its name.
-#[derive(Debug)]
-pub(crate) struct Description {
-    pub(crate) tag: u8,
-    pub(crate) name: &'static str,
-    module: (&'static str, i64),
-    pub(crate) rdb_versions: RangeInclusive<u16>,
-    pub(crate) rdb_version: u16,
-    pub(crate) client_flags: Option<u32>,
-    work_len: fn(&str, Args<'_>, usize) -> usize,
-    on_wrong_type: fn(&str) -> Result<(), Failure>,
-    events: fn(&str) -> &'static [&'static str],
-    pub(crate) from_rdb: fn(u16, &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError>,
-    pub(crate) to_rdb: fn(&[u8], &mut ModuleWriter<'_>),
-}
-
-impl Description {
-    const fn of<T: PackedType>() -> Self {
-        assert!(is_packed_tag(T::TAG));
-        Self {
-            tag: T::TAG,
-            name: T::NAME,
-            module: T::MODULE,
-            rdb_versions: T::RDB_VERSIONS,
-            rdb_version: T::RDB_VERSION,
-            client_flags: T::CLIENT_FLAGS,
-            work_len: T::work_len,
-            on_wrong_type: T::on_wrong_type,
-            events: T::events,
-            from_rdb: T::from_rdb,
-            to_rdb: T::to_rdb,
-        }
-    }
-
-    /// The type of an item with this tag, if it is a packed one that this release knows.
-    pub(crate) fn of_tag(tag: u8) -> Option<&'static Self> {
-        TYPES.iter().find(|it| it.tag == tag)
-    }
-
-    fn of_command(command: &Packed<'_>) -> &'static Self {
-        Self::of_tag(command.tag).expect("every row has the tag of a type")
-    }
 }
 
 /// Whether a reply to `TYPE` names a packed type.

@@ -9,7 +9,7 @@ use velodrome_engine::{
 use velodrome_protocol::command::Packed;
 use velodrome_protocol::resp::Encoder;
 
-use super::{Description, Outcome, Request, run_command};
+use super::{Outcome, PackedType, Request, run_command};
 use crate::get::read;
 use crate::memos::Memo;
 use crate::patch::with_default_ttl;
@@ -162,7 +162,8 @@ fn of_type<'e>(item: Option<Item<'e>>, command: &Packed<'_>) -> Result<Option<It
     if item.is_none_or(|item| item.tag == command.tag) {
         return Ok(item);
     }
-    (Description::of_command(command).on_wrong_type)(command.name).map(|()| None)
+    let error = (PackedType::of_command(command).wrong_type_error)(command.name);
+    error.map_or(Ok(None), |text| Err(text.into()))
 }
 
 /// Writes the reply of [`Outcome::Send`].
@@ -210,7 +211,7 @@ pub(super) fn apply(
         _ => None,
     };
     let (tag, now_ms) = (command.tag, ctx.now_ms);
-    engine.effects_mut().set_event_names((Description::of_command(command).events)(command.name));
+    engine.effects_mut().set_event_names((PackedType::of_command(command).events)(command.name));
     let changed = match update {
         Update::Store(value) => {
             let version = Version::default();

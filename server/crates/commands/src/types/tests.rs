@@ -3,7 +3,7 @@
 use velodrome_protocol::command::{COMMANDS, Command, Route, Spec};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
 
-use super::{Description, TYPES};
+use super::{PackedType, TYPES};
 use crate::test_client::TestClient;
 use crate::{hash_key, packed_of_payload, restore_payload_of_packed};
 
@@ -17,7 +17,7 @@ const SAMPLES: &[(&str, [&str; 2])] = &[
 const TYPELESS: &str = "set setex psetex setnx mset msetnx msetex mget delex";
 
 /// A client for each type, with its sample, and the request that changes it.
-fn clients() -> impl Iterator<Item = (&'static Description, TestClient, &'static str)> {
+fn clients() -> impl Iterator<Item = (&'static PackedType, TestClient, &'static str)> {
     TYPES.iter().map(|packed| {
         let sample = SAMPLES.iter().find(|(name, _)| *name == packed.name);
         let (_, [create, change]) = sample.expect("every type has a sample");

@@ -11,8 +11,6 @@ mod options;
 #[cfg(test)]
 mod tests;
 
-use std::ops::RangeInclusive;
-
 use velodrome_engine::Splices;
 use velodrome_protocol::command::CommandError;
 use velodrome_protocol::resp::{Args, Encoder, format_significant, parse_i64};
@@ -23,7 +21,6 @@ pub use self::options::BloomDefaults;
 use self::options::Options;
 use super::{Outcome, Pace, PackedType, Request};
 use crate::collections::integer_or_null;
-use crate::dump::module::{ModuleReader, ModuleWriter};
 use crate::dump::read::RestoreError;
 use crate::{Failure, WRONG_TYPE};
 
@@ -38,65 +35,49 @@ const CHUNK_BYTES_MAX: usize = 1 << 20;
 const REPORTED_HEADER_BYTES: u64 = 32;
 const REPORTED_LAYER_BYTES: u64 = 64;
 
-pub(super) struct Bloom;
+pub(super) const TYPE: PackedType = PackedType {
+    tag: 8,
+    name: "MBbloom--",
+    module: ("bf", 80800),
+    rdb_versions: 4..=4,
+    rdb_version: 4,
+    client_flags: None,
+    work_len: |_, args, _| args.len() * LOOKUP_BYTES,
+    wrong_type_error: |name| (!matches!(name, "bf.exists" | "bf.mexists")).then_some(WRONG_TYPE),
+    // Redis has none either.
+    events: |_| &[""],
+    from_rdb: |_, from| foreign::from_rdb(from),
+    to_rdb: foreign::to_rdb,
+};
 
-impl PackedType for Bloom {
-    const TAG: u8 = 8;
-    const NAME: &'static str = "MBbloom--";
-    const MODULE: (&'static str, i64) = ("bf", 80800);
-    const RDB_VERSIONS: RangeInclusive<u16> = 4..=4;
-    const RDB_VERSION: u16 = 4;
-
-    async fn run(request: Request<'_>, out: &mut Encoder<'_>) -> Result<Outcome, Failure> {
-        let Request { name, args, value, .. } = request;
-        let defaults = Options::new(request.settings.bloom);
-        match name {
-            "bf.add" => {
-                let mut draft = open(&request, defaults)?;
-                out.boolean(draft.add(Hashes::of(args.get(0)))?);
-                return Ok(Outcome::Splice(draft.take_splices().await));
-            }
-            "bf.madd" => return add_all(&request, defaults, args, out).await,
-            "bf.insert" => {
-                let (options, items) = defaults.of_insert(args)?;
-                return add_all(&request, options, items, out).await;
-            }
-            "bf.reserve" => return reserve(&request, defaults.of_reserve(args)?, out).await,
-            "bf.loadchunk" => return load_chunk(&request, out).await,
-            "bf.exists" => find_all(value, args, out).await,
-            "bf.mexists" => {
-                out.array(args.len());
-                find_all(value, args, out).await;
-            }
-            "bf.card" => out.integer(value.map_or(0, |it| signed(Filter::read(it).elements))),
-            "bf.debug" => describe_layers(&Filter::read(value.ok_or(NOT_FOUND)?), out),
-            "bf.info" => info(value, args, out)?,
-            "bf.scandump" => scan_dump(value.ok_or(NOT_FOUND)?, args.get(0), out)?,
-            _ => unreachable!("{name} has no code"),
+pub(super) async fn run(request: Request<'_>, out: &mut Encoder<'_>) -> Result<Outcome, Failure> {
+    let Request { name, args, value, .. } = request;
+    let defaults = Options::new(request.settings.bloom);
+    match name {
+        "bf.add" => {
+            let mut draft = open(&request, defaults)?;
+            out.boolean(draft.add(Hashes::of(args.get(0)))?);
+            return Ok(Outcome::Splice(draft.take_splices().await));
         }
-        Ok(Outcome::Unchanged)
+        "bf.madd" => return add_all(&request, defaults, args, out).await,
+        "bf.insert" => {
+            let (options, items) = defaults.of_insert(args)?;
+            return add_all(&request, options, items, out).await;
+        }
+        "bf.reserve" => return reserve(&request, defaults.of_reserve(args)?, out).await,
+        "bf.loadchunk" => return load_chunk(&request, out).await,
+        "bf.exists" => find_all(value, args, out).await,
+        "bf.mexists" => {
+            out.array(args.len());
+            find_all(value, args, out).await;
+        }
+        "bf.card" => out.integer(value.map_or(0, |it| signed(Filter::read(it).elements))),
+        "bf.debug" => describe_layers(&Filter::read(value.ok_or(NOT_FOUND)?), out),
+        "bf.info" => info(value, args, out)?,
+        "bf.scandump" => scan_dump(value.ok_or(NOT_FOUND)?, args.get(0), out)?,
+        _ => unreachable!("{name} has no code"),
     }
-
-    fn work_len(_: &str, args: Args<'_>, _: usize) -> usize {
-        args.len() * LOOKUP_BYTES
-    }
-
-    fn on_wrong_type(name: &str) -> Result<(), Failure> {
-        if matches!(name, "bf.exists" | "bf.mexists") { Ok(()) } else { Err(WRONG_TYPE.into()) }
-    }
-
-    /// Redis has none either.
-    fn events(_: &str) -> &'static [&'static str] {
-        &[""]
-    }
-
-    fn from_rdb(_: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError> {
-        foreign::from_rdb(from)
-    }
-
-    fn to_rdb(value: &[u8], to: &mut ModuleWriter<'_>) {
-        foreign::to_rdb(value, to);
-    }
+    Ok(Outcome::Unchanged)
 }
 
 /// The key's filter, or a new one.

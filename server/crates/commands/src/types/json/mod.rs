@@ -33,7 +33,6 @@ pub(super) mod string;
 mod tests;
 mod update;
 
-use std::ops::RangeInclusive;
 use std::pin::Pin;
 
 use velodrome_protocol::command::CommandError;
@@ -43,8 +42,6 @@ use self::bound::Reach;
 use self::meter::Meter;
 use self::query::Query;
 use super::{Outcome, PackedType, Request};
-use crate::dump::module::{ModuleReader, ModuleWriter};
-use crate::dump::read::RestoreError;
 use crate::limits::PACKED_SHORT_BYTES_MAX;
 use crate::{Failure, IS_JSON};
 
@@ -56,66 +53,49 @@ const NOT_A_STRING: &str = "WRONGTYPE wrong type of path value - expected string
 /// The future of a function that calls itself.
 type Recursive<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
-pub(super) struct Json;
+pub(super) const TYPE: PackedType = PackedType {
+    tag: 9,
+    name: "ReJSON-RL",
+    module: ("ReJSON", 80800),
+    rdb_versions: 2..=4,
+    rdb_version: 3,
+    client_flags: Some(IS_JSON),
+    work_len: |name, args, value_len| bound::work_ns(name, args, value_len) / bound::BYTE_NS,
+    wrong_type_error: |name| (name != "json.mget").then_some("Existing key has wrong Redis type"),
+    events: |name| if name == "json.forget" { &["json.del"] } else { &[] },
+    from_rdb: rdb::read,
+    to_rdb: |value, to| to.string(value),
+};
 
-impl PackedType for Json {
-    const TAG: u8 = 9;
-    const NAME: &'static str = "ReJSON-RL";
-    const MODULE: (&'static str, i64) = ("ReJSON", 80800);
-    const RDB_VERSIONS: RangeInclusive<u16> = 2..=4;
-    const RDB_VERSION: u16 = 3;
-    const CLIENT_FLAGS: Option<u32> = Some(IS_JSON);
-
-    async fn run(request: Request<'_>, out: &mut Encoder<'_>) -> Result<Outcome, Failure> {
-        let Request { name, args, value, budget, .. } = request;
-        if let ("json.get", Some(_), Some(send)) = (name, value, get::whole_document(args)) {
-            return Ok(send);
+pub(super) async fn run(request: Request<'_>, out: &mut Encoder<'_>) -> Result<Outcome, Failure> {
+    let Request { name, args, value, budget, .. } = request;
+    if let ("json.get", Some(_), Some(send)) = (name, value, get::whole_document(args)) {
+        return Ok(send);
+    }
+    let is_linear = |it: &&[u8]| {
+        it.len() > PACKED_SHORT_BYTES_MAX && Reach::of_command(name, args) < Reach::Many
+    };
+    let len = value.filter(is_linear).map_or(0, <[u8]>::len) + args.lens().sum::<usize>();
+    let (request, meter) = (&request, &mut Meter::new(len, budget));
+    let query = match name {
+        "json.get" => return get::get(request, out, meter).await.map(|()| Outcome::Unchanged),
+        "json.mget" => {
+            return get::mget(request, out, meter).await.map(|()| Outcome::Unchanged);
         }
-        let is_linear = |it: &&[u8]| {
-            it.len() > PACKED_SHORT_BYTES_MAX && Reach::of_command(name, args) < Reach::Many
-        };
-        let len = value.filter(is_linear).map_or(0, <[u8]>::len) + args.lens().sum::<usize>();
-        let (request, meter) = (&request, &mut Meter::new(len, budget));
-        let query = match name {
-            "json.get" => return get::get(request, out, meter).await.map(|()| Outcome::Unchanged),
-            "json.mget" => {
-                return get::mget(request, out, meter).await.map(|()| Outcome::Unchanged);
-            }
-            "json.set" | "json.mset" | "json.merge" => return set::run(request, out, meter).await,
-            "json.del" | "json.forget" => return delete::delete(request, out, meter).await,
-            "json.clear" => return delete::clear(request, out, meter).await,
-            "json.type" => Query::Type,
-            "json.resp" => Query::Resp,
-            "json.debug|memory" => Query::Memory,
-            "json.strlen" => Query::StringLen,
-            "json.arrlen" => Query::ArrayLen,
-            "json.objlen" => Query::ObjectLen,
-            "json.objkeys" => Query::Names,
-            "json.arrindex" => Query::find(request, meter).await?,
-            _ => return update::run(request, out, meter).await,
-        };
-        query.run(request, out, meter).await.map(|()| Outcome::Unchanged)
-    }
-
-    fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize {
-        bound::work_ns(name, args, value_len) / bound::BYTE_NS
-    }
-
-    fn on_wrong_type(name: &str) -> Result<(), Failure> {
-        if name == "json.mget" { Ok(()) } else { Err("Existing key has wrong Redis type".into()) }
-    }
-
-    fn events(name: &str) -> &'static [&'static str] {
-        if name == "json.forget" { &["json.del"] } else { &[] }
-    }
-
-    fn from_rdb(version: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError> {
-        rdb::read(version, from)
-    }
-
-    fn to_rdb(value: &[u8], to: &mut ModuleWriter<'_>) {
-        to.string(value);
-    }
+        "json.set" | "json.mset" | "json.merge" => return set::run(request, out, meter).await,
+        "json.del" | "json.forget" => return delete::delete(request, out, meter).await,
+        "json.clear" => return delete::clear(request, out, meter).await,
+        "json.type" => Query::Type,
+        "json.resp" => Query::Resp,
+        "json.debug|memory" => Query::Memory,
+        "json.strlen" => Query::StringLen,
+        "json.arrlen" => Query::ArrayLen,
+        "json.objlen" => Query::ObjectLen,
+        "json.objkeys" => Query::Names,
+        "json.arrindex" => Query::find(request, meter).await?,
+        _ => return update::run(request, out, meter).await,
+    };
+    query.run(request, out, meter).await.map(|()| Outcome::Unchanged)
 }
 
 fn path_or_root(args: Args<'_>) -> &[u8] {

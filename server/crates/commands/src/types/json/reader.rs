@@ -4,12 +4,10 @@
 
 use std::borrow::Cow;
 
-use super::Json;
 use super::meter::{Meter, TooMuchWork};
 use super::node::Node;
 use super::path::Path;
 use super::string::unquote;
-use crate::types::PackedType;
 use crate::{Budget, Failure, ResultLimit};
 
 /// A parsed JSONPath.
@@ -61,7 +59,7 @@ impl JsonPath {
 
 impl<'a> JsonValue<'a> {
     /// The type tag of documents.
-    pub const TAG: u8 = Json::TAG;
+    pub const TAG: u8 = super::TYPE.tag;
 
     /// The root of a document. The text must be the value of an item with [`JsonValue::TAG`].
     #[must_use]

@@ -17,9 +17,8 @@ use velodrome_collections::steps::complete;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Args, Encoder, Proto, Span};
 
-use super::Json;
 use crate::Budget;
-use crate::types::{Outcome, PackedSettings, PackedType, Request};
+use crate::types::{Outcome, PackedSettings, Request};
 
 thread_local! {
     /// What the meter has counted since the last pause.
@@ -85,7 +84,7 @@ impl Key {
         self.steps_ns.clear();
         let mut out = Encoder::new(&mut reply, Proto::Resp2);
         let outcome = {
-            let mut work = pin!(Json::run(request, &mut out));
+            let mut work = pin!(super::run(request, &mut out));
             complete(poll_fn(|context| {
                 let polled = work.as_mut().poll(context);
                 self.steps_ns.push(STEP_NS.take());
