@@ -18,7 +18,7 @@ use velodrome_engine::{
 use velodrome_protocol::command::{Command, Keys, Packed};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 
-use super::run::{Update, apply, check_outcome, keep_memo, memo_of, request_of, run, send};
+use super::run::{Update, apply, check_outcome, memo_of, request_of, run, send};
 use super::{Outcome, Pace, PackedType, Request, run_command};
 use crate::access::Access;
 use crate::limits::{PACKED_SHORT_BYTES_MAX, PACKED_SMALL_VALUE_BYTES, PACKED_STEP_BYTES};
@@ -251,8 +251,7 @@ impl LongPacked {
             }
             let stored = stored.as_ref().map(|value| Update::Store(value.as_value()));
             if let Some(update) = stored.or(Update::of(outcome)) {
-                apply(engine, command, key, update, ctx)?;
-                keep_memo(engine, key, outcome, ctx.now_ms);
+                apply(engine, command, key, update, outcome, ctx)?;
             }
             out.encoded(reply);
             Ok(sent.clone())

@@ -77,8 +77,7 @@ pub(crate) fn run(
         return Ok(send(before, large.or(value.map(ValueRef::Inline)), after, out));
     }
     if let Some(update) = Update::of(&outcome) {
-        apply(engine, command, key, update, ctx)?;
-        keep_memo(engine, key, &outcome, ctx.now_ms);
+        apply(engine, command, key, update, &outcome, ctx)?;
     }
     Ok(None)
 }
@@ -92,21 +91,6 @@ pub(super) fn memo_of(
 ) -> Option<Memo> {
     let memos = engine.effects().memos().filter(|it| !it.is_empty())?;
     memos.get((key.slot, engine.peek(key, now_ms)?.version))
-}
-
-/// Keeps the memo of an outcome that has been applied.
-pub(super) fn keep_memo(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    outcome: &Outcome,
-    now_ms: u64,
-) {
-    if let Outcome::SpliceWithMemo(_, memo) = *outcome
-        && let Some(version) = engine.peek(key, now_ms).map(|item| item.version)
-        && let Some(memos) = engine.effects_mut().memos_mut()
-    {
-        memos.insert((key.slot, version), memo);
-    }
 }
 
 /// Fails if the command would, unless for lack of memory. It changes nothing.
@@ -189,12 +173,13 @@ pub(super) fn send(
     large.map(|value| ZeroCopyValue { value, trailing_len })
 }
 
-/// Changes a key that has the command's type, or is missing.
+/// Changes a key that has the command's type, or is missing, and keeps the outcome's memo.
 pub(super) fn apply(
     engine: &mut Engine<impl CommandEffects>,
     command: &Packed<'_>,
     key: &Key<'_>,
     update: Update<'_>,
+    outcome: &Outcome,
     ctx: &ExecContext,
 ) -> Result<(), Failure> {
     assert!(command.writes, "{} is a read", command.name);
@@ -230,6 +215,12 @@ pub(super) fn apply(
     changed?;
     if let Some((before, reversals)) = before.zip(engine.effects_mut().reversals()) {
         reversals.push(Reversal { db: key.db, key: key.bytes.into(), before });
+    }
+    if let Outcome::SpliceWithMemo(_, memo) = *outcome
+        && let Some(version) = engine.peek(key, now_ms).map(|item| item.version)
+        && let Some(memos) = engine.effects_mut().memos_mut()
+    {
+        memos.insert((key.slot, version), memo);
     }
     Ok(())
 }
