@@ -77,18 +77,12 @@ pub(crate) fn is_long(
 ) -> bool {
     let key = &hash_key(engine, db, key);
     let item = engine.peek(key, now_ms);
+    let pauses_on = |value| {
+        let request = request_of(engine, command, &ExecContext::default());
+        pauses(command.tag, Request { memo: memo_of(engine, key, now_ms), ..request }, value)
+    };
     exceeds_bound(command, item)
-        && item.is_none_or(|it| {
-            !may_end_early(command, it.value)
-                || pauses(
-                    command.tag,
-                    Request {
-                        memo: memo_of(engine, key, now_ms),
-                        ..request_of(engine, command, &ExecContext::default())
-                    },
-                    it.value,
-                )
-        })
+        && item.is_none_or(|it| !may_end_early(command, it.value) || pauses_on(it.value))
 }
 
 /// Whether a command may be long on those of its keys that this engine has.
@@ -102,11 +96,8 @@ pub(crate) fn is_long_on_keys(
     let work_len = |entry: Args<'_>| {
         let item = engine.peek(&hash_key(engine, db, entry.get(0)), now_ms);
         let args = if entry.len() > 1 { entry.slice(1) } else { command.args };
-        (PackedType::of_command(command).work_len)(
-            command.name,
-            args,
-            item.map_or(0, |it| it.value.len()),
-        )
+        let value_len = item.map_or(0, |it| it.value.len());
+        (PackedType::of_command(command).work_len)(command.name, args, value_len)
     };
     keys.entries().map(work_len).fold(0, usize::saturating_add) > PACKED_SHORT_BYTES_MAX
 }
