@@ -38,22 +38,17 @@ impl JsonPath {
         step_ns: &mut usize,
     ) -> Result<Vec<JsonValue<'a>>, Failure> {
         let meter = &mut Meter::new(document.0.len(), budget);
-        let values = self.values(document, meter).await;
+        let select = async {
+            let nodes = self.0.select(document.0, meter).await?;
+            let mut values = Vec::with_capacity(nodes.len());
+            for node in nodes {
+                values.push(JsonValue(node.bytes(meter).await?));
+            }
+            Ok::<_, Failure>(values)
+        };
+        let values = select.await;
         *step_ns += meter.step_ns();
         values
-    }
-
-    async fn values<'a>(
-        &self,
-        document: JsonValue<'a>,
-        meter: &mut Meter,
-    ) -> Result<Vec<JsonValue<'a>>, Failure> {
-        let nodes = self.0.select(document.0, meter).await?;
-        let mut values = Vec::with_capacity(nodes.len());
-        for node in nodes {
-            values.push(JsonValue(node.bytes(meter).await?));
-        }
-        Ok(values)
     }
 }
 
