@@ -20,7 +20,7 @@ pub(crate) async fn encode(
     proto: Proto,
     work: &mut Work,
 ) -> Result<Vec<u8>, Failure> {
-    let Content::Values { named, is_whole } = &query.content else { return Ok(Vec::new()) };
+    let Some(Content { named, is_whole }) = &query.content else { return Ok(Vec::new()) };
     let mut fields = Fields { query, document, proto, work, count: 0, bytes: Vec::new() };
     for (name, returned) in named {
         fields.add(name, returned).await?;

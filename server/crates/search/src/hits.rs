@@ -15,7 +15,7 @@ use crate::fields;
 use crate::index::{Contents, Index, Number, State};
 use crate::limits::{COMPONENTS_PER_NS, LOOKUP_NS};
 use crate::part::Part;
-use crate::query::{Content, Order, Probe, Property, Query, Rank, Ranking, Reading};
+use crate::query::{Order, Probe, Property, Query, Rank, Ranking, Reading};
 use crate::source::{Obstacle, Source};
 use crate::work::{Task, Work};
 
@@ -200,7 +200,7 @@ impl Hits {
             return None;
         }
         self.bytes += hit.bytes(&rank);
-        let has_fields = self.query.limit > 0 && !matches!(self.query.content, Content::Nothing);
+        let has_fields = self.query.limit > 0 && self.query.content.is_some();
         let added = has_fields.then(|| rank.clone());
         self.best.insert(rank, hit);
         if self.best.len() > self.query.kept()

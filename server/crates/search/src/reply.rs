@@ -7,7 +7,7 @@ use velodrome_collections::steps;
 use velodrome_protocol::resp::{Elements, Encoded, Encoder};
 
 use crate::limits::{CLAUSE_NS, LOOKUP_NS};
-use crate::query::{AFTER, Content, Query};
+use crate::query::{AFTER, Query};
 use crate::work::Work;
 
 /// The most that the reply adds to the key and the fields of a hit.
@@ -32,7 +32,7 @@ pub async fn write_results(query: &Query, parts: &[impl AsRef<[u8]>], out: &mut 
         steps::sort_by(&mut hits, |one, other| (one.order, one).cmp(&(other.order, other))).await;
     }
     let page = &hits[query.offset.min(hits.len())..(query.offset + query.limit).min(hits.len())];
-    let has_fields = !matches!(query.content, Content::Nothing);
+    let has_fields = query.content.is_some();
     let mut len = 0;
     steps::for_each(page.len(), page.iter(), |hit| {
         len += HIT_BYTES_MAX + hit.key.len() + hit.fields.len()

@@ -42,7 +42,7 @@ pub struct Query {
     /// The `k` of `KNN`.
     pub(crate) nearest: Option<usize>,
     pub(crate) order: Option<Order>,
-    pub(crate) content: Content,
+    pub(crate) content: Option<Content>,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
     /// Only documents behind this one are results; see [`Query::skipping_options`].
@@ -81,13 +81,10 @@ pub(crate) enum Property {
 
 /// What a result has besides its key.
 #[derive(Debug)]
-pub(crate) enum Content {
-    Nothing,
+pub(crate) struct Content {
     /// These values under these names, followed by the whole document if `is_whole`.
-    Values {
-        named: Vec<(Vec<u8>, Returned)>,
-        is_whole: bool,
-    },
+    pub(crate) named: Vec<(Vec<u8>, Returned)>,
+    pub(crate) is_whole: bool,
 }
 
 #[derive(Debug)]
@@ -137,7 +134,7 @@ impl Query {
             probes: parsed.probes,
             nearest: parsed.nearest,
             order: None,
-            content: Content::Nothing,
+            content: None,
             offset,
             limit,
             after: options.after,
@@ -160,7 +157,7 @@ impl Query {
     /// the page without copying them. [`page_options`](crate::page_options) reads its parts.
     #[must_use]
     pub fn skipping_options(&self) -> Option<Vec<Vec<u8>>> {
-        let copies = self.limit > 0 && !matches!(self.content, Content::Nothing);
+        let copies = self.limit > 0 && self.content.is_some();
         (copies && self.nearest.is_none() && self.offset > COPIED_OFFSET_MAX)
             .then(|| ["NOCONTENT", "LIMIT", "0", &self.offset.to_string()].map(Vec::from).into())
     }
@@ -193,7 +190,7 @@ impl Query {
         }
     }
 
-    fn content_of(&self, returned: Option<Vec<&[u8]>>) -> Result<Content, Failure> {
+    fn content_of(&self, returned: Option<Vec<&[u8]>>) -> Result<Option<Content>, Failure> {
         let Some(words) = returned else {
             let distances = self.probes.iter().enumerate().filter_map(|(at, probe)| {
                 Some((probe.name.clone()?, Returned::Property(Property::Distance(at))))
@@ -204,13 +201,10 @@ impl Query {
                 }
                 Property::Distance(_) => None,
             });
-            return Ok(Content::Values {
-                named: distances.chain(sorted).collect(),
-                is_whole: true,
-            });
+            return Ok(Some(Content { named: distances.chain(sorted).collect(), is_whole: true }));
         };
         if words.is_empty() {
-            return Ok(Content::Nothing);
+            return Ok(None);
         }
         let (mut args, mut named) = (Arguments::new(words.into_iter()), Vec::new());
         while let Some(word) = args.next() {
@@ -225,7 +219,7 @@ impl Query {
                 named.push((name.to_vec(), returned));
             }
         }
-        Ok(Content::Values { named, is_whole: false })
+        Ok(Some(Content { named, is_whole: false }))
     }
 }
 
