@@ -199,8 +199,11 @@ pub(crate) struct Quota {
 /// client tracking and control.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
+    /// Was a request for slot locks.
     Retired0(Retired),
+    /// Was the grant of such a request.
     Retired1(Retired),
+    /// Was its refusal.
     Retired2(Retired),
     /// Runs a batch as a transaction by itself.
     Run {
@@ -212,23 +215,16 @@ pub(crate) enum Message {
         offset: u32,
     },
     /// The item that a transaction has fetched; `None` if the key does not exist.
-    Fetched {
-        transaction: TransactionId,
-        part: u32,
-        item: Option<ItemTransfer>,
-    },
+    Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
+    /// Was the release of slot locks.
     Retired5(Retired),
     /// Removes all keys that a client watches.
-    Unwatch {
-        watcher: u64,
-    },
+    Unwatch { watcher: u64 },
     /// Replication traffic, by group.
     Replication(Vec<GroupMessage>),
     /// The sender is running out of memory for its replicas of the receiver's groups and lacks
     /// `bytes`. 0 ends the shortage.
-    MemoryShortage {
-        bytes: u64,
-    },
+    MemoryShortage { bytes: u64 },
     /// A pub/sub message from a shard of this node, or from a node of the previous release. `count` is
     /// set if the sender is counting receivers.
     Publish {
@@ -239,33 +235,21 @@ pub(crate) enum Message {
     /// Client-side caching invalidations for clients of the receiving shard.
     Invalidate(Vec<Invalidation>),
     /// A tracking client has disconnected.
-    StopTracking {
-        client: u64,
-    },
+    StopTracking { client: u64 },
     /// [`Message::Prefixes`] in the previous release.
     TrackPrefixes(Vec<SharedBytes>),
     /// The sending node's clock. It precedes any expiry time on the link.
-    Clock {
-        now_ms: u64,
-    },
+    Clock { now_ms: u64 },
     /// A primary requests a read lease from a shard that replicates its groups.
-    LeaseRequest {
-        requested_ms: u64,
-    },
+    LeaseRequest { requested_ms: u64 },
     /// Reply to [`Message::LeaseRequest`].
     LeaseGrant(Promise),
     /// A client is blocked on keys of the receiving shard.
     Block(BlockRequest),
     /// The client is no longer blocked.
-    Unblock {
-        client: u64,
-    },
+    Unblock { client: u64 },
     /// A key that the client is blocked on may be ready.
-    KeyReady {
-        conn: ConnId,
-        client: u64,
-        key: SharedBytes,
-    },
+    KeyReady { conn: ConnId, client: u64, key: SharedBytes },
     /// Part of a large collection, sent ahead of the replication message that writes it.
     Slice(Slice),
     /// Locks and operations of a distributed transaction.
@@ -273,34 +257,21 @@ pub(crate) enum Message {
     /// Locks of a distributed transaction on shards of the receiver's node.
     LockShards(LockShards),
     /// Reply to both, from each shard: the groups that the transaction has changed there so far.
-    StepEnded {
-        transaction: TransactionId,
-        outcome: Result<GroupSet, Veto>,
-    },
+    StepEnded { transaction: TransactionId, outcome: Result<GroupSet, Veto> },
     /// A phase of an atomic commit.
     Commit(CommitRequest),
     /// Ends a distributed transaction on the receiver.
-    Finish {
-        transaction: TransactionId,
-        commits: bool,
-    },
+    Finish { transaction: TransactionId, commits: bool },
     /// The sender has locks for this attempt. If that is over, the reply is [`Message::Finish`].
-    Probe {
-        transaction: TransactionId,
-    },
+    Probe { transaction: TransactionId },
     /// From the previous release, which sends all its messages to a node that does not reply.
-    HasSubscribers {
-        asked_ms: u64,
-    },
+    HasSubscribers { asked_ms: u64 },
     /// Its reply, which this release neither sends nor receives.
-    NoSubscribers {
-        asked_ms: u64,
-    },
+    NoSubscribers { asked_ms: u64 },
+    /// Was the predecessor of [`Message::Records`].
     Retired28(Retired),
     /// A Sentinel client on this host has been given the address of the receiver's node.
-    Referral {
-        host: IpAddr,
-    },
+    Referral { host: IpAddr },
     /// A script for the cache of the receiver's node.
     Script {
         #[serde(with = "serde_bytes")]
@@ -317,61 +288,39 @@ pub(crate) enum Message {
     /// Reads of items that the receiver replicates, as `velodrome_engine::Access`.
     Accesses(Vec<u64>),
     /// Asks a replica for an fsync, for a `WAITAOF` on this core of the sender's node.
-    Fsync {
-        core: u16,
-        id: u64,
-    },
+    Fsync { core: u16, id: u64 },
     /// Reply to [`Message::Fsync`].
-    Fsynced {
-        id: u64,
-    },
+    Fsynced { id: u64 },
     /// Reads keys of any shards of the receiver's node without locks.
     Read(Read),
     /// Pub/sub messages from another node.
     Messages(MessageRun),
     /// Reply to [`Message::Messages`]: all below this number have arrived.
-    MessagesTaken {
-        next: u64,
-    },
+    MessagesTaken { next: u64 },
     /// The sender may have discarded messages and subscriber counts of the receiver.
     RepeatMessages,
     /// The subscribers on the sender's node.
     SubscriberCounts(CountUpdate),
     /// Asks for the version of the receiver's subscriber counts.
-    AskCountsVersion {
-        asked_ms: u64,
-    },
+    AskCountsVersion { asked_ms: u64 },
     /// Reply to [`Message::AskCountsVersion`], for shard 0 of the asking node.
-    CountsVersion {
-        asked_ms: u64,
-        version: u64,
-    },
+    CountsVersion { asked_ms: u64, version: u64 },
     /// Asks for a reply once the receiver has processed the sender's earlier messages.
     Barrier(u64),
     /// Reply to [`Message::Barrier`].
     BarrierPassed(u64),
     /// The prefixes that clients of the sending shard track in broadcast mode. With `is_late`, they may
     /// have cached keys whose changes the receiver has not reported.
-    Prefixes {
-        prefixes: Vec<SharedBytes>,
-        is_late: bool,
-    },
+    Prefixes { prefixes: Vec<SharedBytes>, is_late: bool },
     /// The sending shard has clients that run MONITOR for the whole cluster.
     Monitoring,
     /// Output for clients that run MONITOR.
     Monitor(String),
     /// An invalidation that client `from` redirects to client `to`. `None` invalidates all keys, and
     /// an empty list only announces the redirection.
-    RedirectInvalidation {
-        from: u64,
-        to: u64,
-        keys: Option<Vec<SharedBytes>>,
-    },
+    RedirectInvalidation { from: u64, to: u64, keys: Option<Vec<SharedBytes>> },
     /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
-    RedirectBroken {
-        from: u64,
-        to: u64,
-    },
+    RedirectBroken { from: u64, to: u64 },
     /// A transaction of this connection has published, and a [`Message::Receipt`] will follow.
     AwaitReceipt(ConnId),
     /// The other nodes have this connection's messages; see `pubsub/receipts.rs`.
@@ -387,64 +336,34 @@ pub(crate) enum Message {
     StepResults(StepResults),
     /// Ends a transaction on the receiver.
     #[serde(skip)]
-    End {
-        transaction: TransactionId,
-        ending: Ending,
-    },
+    End { transaction: TransactionId, ending: Ending },
     /// A queued command about the connection, which runs once the session is not in use.
     #[serde(skip)]
-    OnConnection {
-        transaction: TransactionId,
-        part: u32,
-        args: ArgumentBuffer,
-    },
+    OnConnection { transaction: TransactionId, part: u32, args: ArgumentBuffer },
     /// A client of this node is blocked on keys of the receiver.
     #[serde(skip)]
     Park(Parked),
     /// Asks whether a blocked client may be served. If so, it cannot time out until the release.
     #[serde(skip)]
-    Claim {
-        blocked: TransactionId,
-        ticket: Ticket,
-        is_servable: bool,
-    },
+    Claim { blocked: TransactionId, ticket: Ticket, is_servable: bool },
     /// Ends a claim, with the client's reply if it was served.
     #[serde(skip)]
-    Release {
-        blocked: TransactionId,
-        reply: Option<Reply>,
-    },
+    Release { blocked: TransactionId, reply: Option<Reply> },
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
-    LongReply {
-        conn: ConnId,
-        reply_index: u32,
-        reply: Reply,
-    },
+    LongReply { conn: ConnId, reply_index: u32, reply: Reply },
     /// For shard 0: the sender's subscriptions have changed. The reply leaves once other nodes know.
     #[serde(skip)]
-    SubscriptionsChanged {
-        changes: Vec<CountChange>,
-        reply: Option<(Ticket, Vec<u8>)>,
-    },
+    SubscriptionsChanged { changes: Vec<CountChange>, reply: Option<(Ticket, Vec<u8>)> },
     /// The clients that have subscribed by this time may have missed messages.
     #[serde(skip)]
-    MessagesLost {
-        until_ms: u64,
-        loss: Loss,
-    },
+    MessagesLost { until_ms: u64, loss: Loss },
     /// Reply to [`Message::Publish`]: the number of subscribers that received it.
     #[serde(skip)]
-    Published {
-        number: u32,
-        receivers: u32,
-    },
+    Published { number: u32, receivers: u32 },
     /// An accepted socket that the receiving shard will serve.
     #[serde(skip)]
-    Adopt {
-        socket: OwnedFd,
-        listener: ListenerKind,
-    },
+    Adopt { socket: OwnedFd, listener: ListenerKind },
     /// Slots have moved between shards.
     #[serde(skip)]
     #[cfg_attr(not(test), expect(dead_code, reason = "the simulation moves slots under load"))]
@@ -452,10 +371,7 @@ pub(crate) enum Message {
     /// A batch from a remote shard that arrived on one of the sender's links but is addressed to
     /// the receiver.
     #[serde(skip)]
-    Remote {
-        from: u16,
-        batch: Box<MessageBatch>,
-    },
+    Remote { from: u16, batch: Box<MessageBatch> },
     /// The remote shards at these addresses have become unreachable.
     #[serde(skip)]
     NodeLost(Range<u16>),

@@ -36,18 +36,12 @@ pub(crate) struct Timing {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Record {
-    Errors {
-        counted: Counted,
-        code: Vec<u8>,
-        count: u64,
-    },
+    /// Error replies with the same code.
+    Errors { counted: Counted, code: Vec<u8>, count: u64 },
     /// A command that may be slow or large. `amounts` is indexed by `CommandLog`. Without an excerpt,
     /// it is at most a latency spike.
-    Notable {
-        client: Identity,
-        amounts: [u64; 3],
-        excerpt: Option<Excerpt>,
-    },
+    Notable { client: Identity, amounts: [u64; 3], excerpt: Option<Excerpt> },
+    /// A refusal for the ACL log.
     Denied {
         client: Identity,
         command: Name,
@@ -56,12 +50,10 @@ pub(crate) enum Record {
         context: Context,
         object: Vec<u8>,
     },
+    /// An administrative command for the audit log.
     Audit(Name, Audit),
     /// The commands of a transaction for `MONITOR`, and how many more did not fit.
-    Monitored {
-        lines: String,
-        dropped: usize,
-    },
+    Monitored { lines: String, dropped: usize },
 }
 
 /// How an error is counted.

@@ -85,10 +85,8 @@ macro_rules! about_listeners {
 /// A part of a batch that may have large values, or times of the sender's clock.
 pub(crate) enum Carrier<'a> {
     /// `is_appended` to the log of one group, whose store can look up prepared values.
-    Change {
-        change: &'a mut Change,
-        is_appended: bool,
-    },
+    Change { change: &'a mut Change, is_appended: bool },
+    /// An item that a transaction has fetched, or stores.
     Item(&'a mut ItemTransfer),
     /// An empty value stands for one that was sent in slices.
     Reply(&'a mut ZeroCopyValue),

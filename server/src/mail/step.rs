@@ -158,21 +158,15 @@ pub(crate) enum Task {
 #[derive(Debug)]
 pub(crate) enum OpResult {
     /// A command's reply.
-    Reply {
-        bytes: Vec<u8>,
-        value: Option<ZeroCopyValue>,
-        took_ns: u64,
-    },
+    Reply { bytes: Vec<u8>, value: Option<ZeroCopyValue>, took_ns: u64 },
     /// The values of this `MGET` are too long to copy, and must be read one by one.
     LongValues,
     /// The item of a long read, from which the coordinator writes the reply.
     Snapshot(ItemTransfer),
+    /// The result of [`Task::Apply`].
     Output(Result<Output, Failure>),
     /// `has_more` if the key has further waiters.
-    Ready {
-        clients: Vec<Parked>,
-        has_more: bool,
-    },
+    Ready { clients: Vec<Parked>, has_more: bool },
 }
 
 impl OpResult {

@@ -42,14 +42,14 @@ use crate::transaction::side_effects::SideEffects;
 pub(crate) enum Action {
     /// Sends an attempt's first steps. They get its position.
     Begin(SmallVec<[(u16, TransactionStep); 1]>),
+    /// Runs a further step on a shard of this node.
     Step(u16, TransactionStep),
+    /// Ends an attempt on a shard of this node.
     End(u16, TransactionId, Ending),
+    /// Sends any other message, to a shard of any node.
     Send(u16, Message),
     /// Runs a command about the connection or the node. The reply is operation `part`.
-    Local {
-        part: u32,
-        command: Box<LocalCommand>,
-    },
+    Local { part: u32, command: Box<LocalCommand> },
     /// Registers the blocked client on the shards of its keys.
     Park(Parked),
     /// Publishes the side effects of the attempt that commits.
@@ -57,10 +57,7 @@ pub(crate) enum Action {
     /// Writes the audit record of an administrative command of `EXEC` or of a script.
     Audit(Option<Arc<Client>>, &'static Spec, Source),
     /// Reserves an entry of the node's log for an attempt, which in a cluster has run in this epoch.
-    Reserve {
-        epoch: Option<u32>,
-        stores: u16,
-    },
+    Reserve { epoch: Option<u32>, stores: u16 },
     /// Answers a request once all entries so far are so durable.
     AwaitLog(Durability, Request),
     /// Has another transaction finish an atomic commit.
@@ -76,9 +73,7 @@ pub(crate) enum Action {
     /// The same before anything else runs, so that an attempt on this shard alone keeps its position.
     RestartAt(Position),
     /// Waits for a [`Wake`]. A client that is not registered with its keys polls.
-    WaitForKeys {
-        is_registered: bool,
-    },
+    WaitForKeys { is_registered: bool },
 }
 
 /// A command that only the coordinator's shard can answer.

@@ -61,11 +61,8 @@ pub(crate) struct Participants {
 #[derive(Debug)]
 pub(crate) enum LockWaiter {
     /// A command that is not part of a transaction.
-    Request {
-        from: u16,
-        request: Request,
-        args: ArgumentBuffer,
-    },
+    Request { from: u16, request: Request, args: ArgumentBuffer },
+    /// The next step of this transaction.
     Step(TransactionId),
     /// The snapshot, whose next slot has uncommitted changes.
     Snapshot,
