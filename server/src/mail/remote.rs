@@ -57,10 +57,27 @@ macro_rules! never_sent {
     };
 }
 
-/// Matches the messages about subscribers, monitors and tracking clients that need no translation.
-macro_rules! about_listeners {
+/// Matches the messages that need no translation: they have no [`Carrier`], and no ids or only ones that
+/// their sender interprets.
+macro_rules! untranslated {
     () => {
-        Message::Publish { .. }
+        Message::MemoryShortage { .. }
+            | Message::Clock { .. }
+            | Message::LeaseRequest { .. }
+            | Message::LeaseGrant(_)
+            | Message::Block(_)
+            | Message::Unblock { .. }
+            | Message::KeyReady { .. }
+            | Message::Slice(_)
+            | Message::Commit(_)
+            | Message::Referral { .. }
+            | Message::Script { .. }
+            | Message::Cores(_)
+            | Message::Fsync { .. }
+            | Message::Fsynced { .. }
+            | Message::Accesses(_)
+            | Message::Thresholds(_)
+            | Message::Publish { .. }
             | Message::Messages(_)
             | Message::MessagesTaken { .. }
             | Message::RepeatMessages
@@ -216,32 +233,16 @@ fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
         // These have no time, or one that only their sender interprets, apart from the operations below.
         Message::Run { .. }
         | Message::Unwatch { .. }
-        | Message::MemoryShortage { .. }
         | Message::Invalidate { .. }
         | Message::StopTracking { .. }
-        | Message::Clock { .. }
-        | Message::LeaseRequest { .. }
-        | Message::LeaseGrant { .. }
-        | Message::Block { .. }
-        | Message::Unblock { .. }
-        | Message::KeyReady { .. }
-        | Message::Slice { .. }
         | Message::LockShards { .. }
         | Message::StepEnded { .. }
-        | Message::Commit { .. }
         | Message::Finish { .. }
         | Message::Probe { .. }
-        | Message::Referral { .. }
-        | Message::Script { .. }
         | Message::Client { .. }
-        | Message::Thresholds { .. }
         | Message::Records { .. }
-        | Message::Cores { .. }
-        | Message::Accesses { .. }
-        | Message::Fsync { .. }
-        | Message::Fsynced { .. }
         | Message::Read { .. }
-        | about_listeners!()
+        | untranslated!()
         | never_sent!() => {}
     }
     for op in operations_of(message).into_iter().flat_map(|batch| &mut batch.ops) {
@@ -310,24 +311,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
                 }
             }
         }
-        // These have no ids, or ones that only their sender interprets.
-        Message::MemoryShortage { .. }
-        | Message::Clock { .. }
-        | Message::LeaseRequest { .. }
-        | Message::LeaseGrant(_)
-        | Message::Block(_)
-        | Message::Unblock { .. }
-        | Message::KeyReady { .. }
-        | Message::Slice(_)
-        | Message::Commit(_)
-        | Message::Referral { .. }
-        | Message::Script { .. }
-        | Message::Cores(_)
-        | Message::Fsync { .. }
-        | Message::Fsynced { .. }
-        | Message::Accesses(_)
-        | Message::Thresholds(_)
-        | about_listeners!() => {}
+        untranslated!() => {}
         never_sent!() => return false,
     }
     true
