@@ -7,7 +7,7 @@
 use postcard::ser_flavors::Flavor;
 use velodrome_commands::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
-use velodrome_protocol::command::{Route, Spec};
+use velodrome_protocol::command::{Command, Route, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::colocation::{Colocation, Slots, move_of};
 use velodrome_ring::limits::CORES_MAX;
@@ -354,7 +354,13 @@ pub(crate) fn slot_of(spec: &Spec, args: Args<'_>, slots: Slots) -> Option<u16> 
     if let Some(key) = spec.only_key(args) {
         return Some(slots.of(key));
     }
-    match spec.decode(args).ok()?.route() {
+    first_slot(&spec.decode(args).ok()?, slots)
+}
+
+/// The slot by which a command on keys is routed.
+#[inline]
+pub(crate) fn first_slot(command: &Command<'_>, slots: Slots) -> Option<u16> {
+    match command.route() {
         Route::Key(key) => Some(slots.of(key)),
         Route::Keys(keys) => Some(slots.of(keys.key(0))),
         Route::Slot(slot) => Some(slot),

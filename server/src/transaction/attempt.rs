@@ -23,6 +23,7 @@ use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Trans
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
+use crate::mail::remote::first_slot;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
 use crate::transaction::arguments::Arguments;
 use crate::transaction::exchange::{Action, ExchangeHandle, LocalCommand, LongScript};
@@ -247,16 +248,6 @@ impl Attempt {
         {
             script.has_written = true;
         }
-    }
-}
-
-/// The slot by which a command on keys is routed.
-fn first_slot(command: &Command<'_>, slots: Slots) -> Option<u16> {
-    match command.route() {
-        Route::Key(key) => Some(slots.of(key)),
-        Route::Keys(keys) => Some(slots.of(keys.key(0))),
-        Route::Slot(slot) => Some(slot),
-        Route::Connection | Route::AllShards | Route::Transaction => None,
     }
 }
 
