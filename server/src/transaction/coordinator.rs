@@ -453,19 +453,18 @@ async fn run_commands(
                 reply.encoder(job.caller.proto).error(text);
             } else if call.is_script() {
                 run_script(attempt, &call, &mut script, &mut reply).await;
+            } else if job.blocks() {
+                // No round may carry its commit. Its client may have to be registered before the locks
+                // are released, and without a commit record a failover could lose its element.
+                match Box::pin(try_blocking(attempt, &call)).await {
+                    Ok(found) => reply = found,
+                    Err(args) => return (reply, Some(args)),
+                }
             } else {
                 if attempt.has_one_owner(&call.command) || job.has_one_round() {
                     attempt.expect_last_round();
                 }
-                if job.blocks() {
-                    attempt.rounds.expect_blocking();
-                    match Box::pin(try_blocking(attempt, &call)).await {
-                        Ok(found) => reply = found,
-                        Err(args) => return (reply, Some(args)),
-                    }
-                } else {
-                    call.run(attempt, &mut reply).await;
-                }
+                call.run(attempt, &mut reply).await;
             }
         }
         Work::Exec { queued, .. } => {

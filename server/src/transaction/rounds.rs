@@ -66,8 +66,6 @@ pub(super) struct Rounds {
     rollback: Rollback,
     has_written: bool,
     is_last_round: bool,
-    /// Its client may have to be registered before the locks are released.
-    may_block: bool,
     /// It may guess its clock, and restart if a key has expired since.
     may_guess_clock: bool,
     /// The current round, by shard.
@@ -100,7 +98,6 @@ impl Rounds {
             rollback,
             has_written: false,
             is_last_round: false,
-            may_block: false,
             may_guess_clock: false,
             steps: SmallVec::new(),
             spelling: Spelling::default(),
@@ -183,10 +180,6 @@ impl Rounds {
 
     pub(super) fn expect_last_round(&mut self) {
         self.is_last_round = true;
-    }
-
-    pub(super) fn expect_blocking(&mut self) {
-        self.may_block = true;
     }
 
     pub(super) fn allow_guessed_clock(&mut self) {
@@ -365,7 +358,7 @@ impl Rounds {
 
     /// Whether each shard may commit its step at once, without a word from the others.
     fn commits_with_step(&self) -> bool {
-        self.is_last_round && !self.may_block && !self.view.is_replicated
+        self.is_last_round && !self.view.is_replicated
     }
 
     /// Whether the only round of a transaction on several shards can travel with its locks. Its
@@ -530,8 +523,7 @@ impl Rounds {
             let position = self.exchange.get().position;
             (step.may_wait, step.now_ms, step.rollback) = (may_wait, now_ms, self.rollback);
             if !self.view.routes.is_local(shard) {
-                // A blocking pop takes a commit record, or a failover could lose its element.
-                let may_commit = self.is_last_round && !self.may_block && self.is_in_one_group();
+                let may_commit = self.is_last_round && self.is_in_one_group();
                 let stage = match is_first {
                     true if is_lone && may_commit => RemoteStage::Only,
                     true => RemoteStage::First,
