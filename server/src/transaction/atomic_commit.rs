@@ -22,7 +22,7 @@
 use velodrome_config::Consistency;
 
 use crate::limits::DOUBT_MS_MAX;
-use crate::mail::batch::{Message, Ticket, TransactionId};
+use crate::mail::batch::{Message, Ticket};
 use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
 use crate::mail::groups::GroupSet;
 use crate::planted::Bug;
@@ -35,8 +35,6 @@ pub(super) type Voters = Vec<(u16, GroupSet)>;
 /// One atomic commit, as a transaction of this shard drives it.
 pub(super) struct AtomicCommit<'a> {
     pub(super) exchange: &'a ExchangeHandle,
-    /// The transaction that gets the votes.
-    pub(super) asker: TransactionId,
     pub(super) commit: Commit,
     pub(super) consistency: Option<Consistency>,
 }
@@ -68,12 +66,8 @@ impl AtomicCommit<'_> {
     }
 
     /// Tries once to finish the commit. The primaries that keep a record try again.
-    pub(super) async fn resolve(
-        exchange: &ExchangeHandle,
-        asker: TransactionId,
-        resolution: Resolution,
-    ) {
-        let this = AtomicCommit { exchange, asker, commit: resolution.commit, consistency: None };
+    pub(super) async fn resolve(exchange: &ExchangeHandle, resolution: Resolution) {
+        let this = AtomicCommit { exchange, commit: resolution.commit, consistency: None };
         let commits = match resolution.commits {
             None => this.inquire().await,
             known => known,
@@ -82,8 +76,9 @@ impl AtomicCommit<'_> {
         let votes = this.ask(Phase::Settle { commits }, this.primaries()).await;
         // After an inquiry the records stay, because the coordinator may still be asking.
         if resolution.commits == Some(true) && votes.iter().all(Option::is_some) {
+            let ticket = Ticket::TransactionPart { transaction: exchange.get().id, part: 0 };
             for (shard, groups) in this.primaries() {
-                exchange.push(Action::Send(shard, this.request(Phase::Forget, groups, 0)));
+                exchange.push(Action::Send(shard, this.request(Phase::Forget, groups, ticket)));
             }
         }
     }
@@ -116,9 +111,8 @@ impl AtomicCommit<'_> {
         replies.into_iter().map(|reply| Vote::of_reply(&reply?)).collect()
     }
 
-    fn request(&self, phase: Phase, groups: GroupSet, part: u32) -> Message {
+    fn request(&self, phase: Phase, groups: GroupSet, ticket: Ticket) -> Message {
         let (id, consistency) = (self.commit.id, self.consistency);
-        let ticket = Ticket::TransactionPart { transaction: self.asker, part };
         Message::Commit(CommitRequest { id, phase, groups, ticket, consistency })
     }
 }

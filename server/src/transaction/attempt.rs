@@ -21,7 +21,7 @@ use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Transaction};
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
-use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Message, NO_SLOT};
 use crate::mail::client::Client;
 use crate::mail::remote::first_slot;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
@@ -64,7 +64,6 @@ pub(super) struct Attempt {
     pub(super) rounds: Rounds,
     pub(super) origin: Origin,
     pub(super) side_effects: SideEffects,
-    id: TransactionId,
     /// Its user may change within `EXEC`.
     pub(super) client: Option<Arc<Client>>,
     /// When the running command of `EXEC` began.
@@ -101,7 +100,6 @@ impl Attempt {
     pub(super) fn new(
         exchange: ExchangeHandle,
         host: Rc<dyn Host>,
-        id: TransactionId,
         job: &Job,
         rounds: Rounds,
     ) -> Self {
@@ -122,7 +120,6 @@ impl Attempt {
                 _ => None,
             },
             side_effects: SideEffects::default(),
-            id,
             client: job.client.clone(),
             call_began_ns: 0,
             script_call_began_ns: 0,
@@ -575,8 +572,7 @@ impl Attempt {
         // With its keys locked, no other transaction can be serving a client.
         self.run_round().await;
         for Parked(client) in &clients {
-            let ticket =
-                Ticket::TransactionPart { transaction: self.id, part: self.rounds.add_part() };
+            let ticket = self.rounds.add_part();
             let is_servable = !parted.contains(&client.transaction);
             let claim = Message::Claim { blocked: client.transaction, ticket, is_servable };
             self.exchange.get().send(client.transaction.shard, claim);
@@ -613,7 +609,7 @@ impl Attempt {
 
     /// Has the coordinator's shard answer a command, in a round of its own.
     pub(super) async fn run_locally(&mut self, command: LocalCommand) -> Vec<u8> {
-        let part = self.rounds.add_part();
+        let part = self.rounds.add_part().part().expect("operations are numbered");
         self.exchange.push(Action::Local { part, command: Box::new(command) });
         self.run_round().await;
         self.take_reply(0).0

@@ -16,7 +16,7 @@ use velodrome_transactions::{
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
-use crate::mail::batch::{Caller, Message, TransactionId};
+use crate::mail::batch::{Caller, Message};
 use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
 use crate::planted::Bug;
 use crate::transaction::all_shards::REPLICA_DOWN;
@@ -53,7 +53,6 @@ const PASSING: [&[u8]; 4] = [b"-TRYAGAIN", b"-CLUSTERDOWN", b"-NOQUORUM", b"-LOA
 pub(crate) struct Coordinator {
     exchange: ExchangeHandle,
     host: Rc<dyn Host>,
-    id: TransactionId,
 }
 
 /// A script that has begun as a direct transaction, and becomes the first attempt of its job.
@@ -119,22 +118,22 @@ enum Outcome {
 }
 
 impl Coordinator {
-    pub(crate) fn new(exchange: ExchangeHandle, host: Rc<dyn Host>, id: TransactionId) -> Self {
-        Self { exchange, host, id }
+    pub(crate) fn new(exchange: ExchangeHandle, host: Rc<dyn Host>) -> Self {
+        Self { exchange, host }
     }
 
     /// Runs a job to its end, and returns its reply.
     pub(crate) async fn run(self, job: Rc<Job>, continuation: Option<Box<Continuation>>) -> Reply {
         if let Work::Resolve(resolution) = &job.work {
-            Box::pin(AtomicCommit::resolve(&self.exchange, self.id, **resolution)).await;
+            Box::pin(AtomicCommit::resolve(&self.exchange, **resolution)).await;
             return Reply::default();
         }
         let is_replicated = self.exchange.get().view.is_replicated;
         if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
-            return Box::pin(wait.run(&self.exchange, self.id, job.caller)).await;
+            return Box::pin(wait.run(&self.exchange, job.caller)).await;
         }
         if is_replicated
-            && let Some(read) = ValidatedRead::of(&self.exchange, self.id, &job)
+            && let Some(read) = ValidatedRead::of(&self.exchange, &job)
             && let Some(reply) = read.run().await
         {
             return reply;
@@ -275,12 +274,11 @@ impl Coordinator {
         let slots = self.exchange.get().view.routes.slots(job.caller.db);
         let mut declared = job.declared(slots).await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.exchange.get().view)?;
-        let mut rounds = Rounds::new(self.exchange.clone(), self.id, plan, job.watcher(), rollback);
+        let mut rounds = Rounds::new(self.exchange.clone(), plan, job.watcher(), rollback);
         if learnt.is_empty() && !job.keeps_position() {
             rounds.allow_guessed_clock();
         }
-        let mut attempt =
-            Attempt::new(self.exchange.clone(), self.host.clone(), self.id, job, rounds);
+        let mut attempt = Attempt::new(self.exchange.clone(), self.host.clone(), job, rounds);
         let script = continuation.map(|it| it.resume(&mut attempt));
         let outcome = match self
             .exchange
@@ -331,7 +329,8 @@ impl Coordinator {
     }
 
     fn parked(&self, job: &Job, args: ArgumentBuffer) -> Parked {
-        Parked(Arc::new(BlockedCommand { transaction: self.id, caller: job.caller, args }))
+        let transaction = self.exchange.get().id;
+        Parked(Arc::new(BlockedCommand { transaction, caller: job.caller, args }))
     }
 
     /// Commits an attempt. If its changes may not last, the outcome becomes an error.

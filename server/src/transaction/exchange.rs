@@ -25,7 +25,7 @@ use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply, Source};
 
 use crate::durability::aof::Durability;
-use crate::mail::batch::{Caller, Message, Request, Scope, TransactionId};
+use crate::mail::batch::{Caller, Message, Request, Scope, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
@@ -198,6 +198,8 @@ impl ParticipantStatus {
 /// The state that a transaction's future shares with the event loop.
 #[derive(Debug)]
 pub(crate) struct Exchange {
+    /// The transaction, which gets the results of all its attempts.
+    pub(super) id: TransactionId,
     /// The ids by which participants know the current attempt, and the next. They differ, so that a
     /// late message cannot reach a later attempt.
     pub(crate) attempt: TransactionId,
@@ -258,6 +260,7 @@ pub(crate) struct Exchange {
 impl Exchange {
     pub(crate) fn new(id: TransactionId, view: View) -> Self {
         Self {
+            id,
             attempt: id,
             next_attempt: id,
             now_ms: view.ctx.now_ms,
@@ -320,10 +323,11 @@ impl Exchange {
     }
 
     /// Numbers another operation of this round.
-    pub(super) fn add_part(&mut self) -> u32 {
+    pub(super) fn add_part(&mut self) -> Ticket {
         self.results.push(None);
         self.missing += 1;
-        self.first_part.wrapping_add(self.results.len() as u32 - 1)
+        let part = self.first_part.wrapping_add(self.results.len() as u32 - 1);
+        Ticket::TransactionPart { transaction: self.id, part }
     }
 
     /// Takes the result of this round's operation at `index`.

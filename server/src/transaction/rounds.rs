@@ -54,7 +54,6 @@ enum Stage {
 #[derive(Debug)]
 pub(super) struct Rounds {
     exchange: ExchangeHandle,
-    id: TransactionId,
     /// The id by which participants know it.
     attempt: TransactionId,
     view: View,
@@ -79,7 +78,6 @@ pub(super) struct Rounds {
 impl Rounds {
     pub(super) fn new(
         exchange: ExchangeHandle,
-        id: TransactionId,
         (isolation, locks): (Isolation, LockSet),
         watcher: Option<Watcher>,
         rollback: Rollback,
@@ -88,7 +86,6 @@ impl Rounds {
         let attempt = exchange.get().attempt;
         Self {
             exchange,
-            id,
             attempt,
             view,
             isolation,
@@ -257,8 +254,8 @@ impl Rounds {
         self.add(place, origin, task, ArgumentRange::default());
     }
 
-    /// Adds an operation that the event loop answers, and returns its number.
-    pub(super) fn add_part(&mut self) -> u32 {
+    /// Adds an operation that the event loop answers, and returns its ticket.
+    pub(super) fn add_part(&mut self) -> Ticket {
         let mut exchange = self.exchange.get();
         if self.len == 0 {
             exchange.begin_round();
@@ -276,8 +273,7 @@ impl Rounds {
             self.exchange.get().has_untracked_keys |= caller.tracks && reads;
             (caller.tracks, caller.no_loop) = (false, false);
         }
-        let ticket = Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
-        let request = Request { ticket, caller, slot, args };
+        let request = Request { ticket: self.add_part(), caller, slot, args };
         let counts_lookups = match &task {
             Task::Apply(operation) => operation.counts_lookups(),
             _ if self.exchange.get().counted_slots.contains(&slot) => false,
@@ -666,7 +662,7 @@ impl Rounds {
         let coordinator = self.view.member.ok_or(Abort::Unserved)?;
         let commit = Commit { id: CommitId { coordinator, attempt: self.attempt }, groups };
         let (exchange, consistency) = (&self.exchange, caller.consistency);
-        let atomic = AtomicCommit { exchange, asker: self.id, commit, consistency };
+        let atomic = AtomicCommit { exchange, commit, consistency };
         Ok((commit, atomic.decide(readers, writers).await))
     }
 
@@ -694,24 +690,21 @@ impl Rounds {
         let is_placed = entry.is_some() || !participants.iter().any(|it| it.has_changes);
         let is_awaited = self.has_written && is_placed && !self.view.is_replicated;
         let durability = self.view.promise.filter(|_| is_awaited);
-        let acknowledgement = |rounds: &mut Self| {
-            let (transaction, part) = (rounds.id, rounds.add_part());
-            let ticket = Ticket::TransactionPart { transaction, part };
-            Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
-        };
+        let request =
+            |ticket| Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() };
         for participant @ ParticipantStatus { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
             let must_wait = durability.is_none()
                 && first_writer.is_none_or(|it| it.shard == *shard)
                 && (self.view.is_replicated || self.view.promise.is_some() && *has_changes);
-            let acknowledgement = must_wait.then(|| acknowledgement(self));
+            let acknowledgement = must_wait.then(|| request(self.add_part()));
             let entry = entry.filter(|_| participant.fills_entry());
             let ending = Ending::Commit { entry, acknowledgement };
             self.exchange.push(Action::End(*shard, self.attempt, ending));
         }
         if let Some(durability) = durability {
-            let request = acknowledgement(self);
-            self.exchange.push(Action::AwaitLog(durability, request));
+            let acknowledgement = request(self.add_part());
+            self.exchange.push(Action::AwaitLog(durability, acknowledgement));
         }
     }
 

@@ -22,7 +22,7 @@ use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder};
 use velodrome_transactions::Reply;
 
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::{Caller, Message, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Message};
 use crate::mail::distributed::{KeysVersion, Read};
 use crate::mail::step::OpResult;
 use crate::planted::Bug;
@@ -39,7 +39,6 @@ const KEYS_MAX: usize = 2048;
 /// One such command.
 pub(super) struct ValidatedRead<'a> {
     exchange: &'a ExchangeHandle,
-    id: TransactionId,
     caller: Caller,
     spec: &'static Spec,
     keys: Keys<'a>,
@@ -70,11 +69,7 @@ impl Piece {
 
 impl<'a> ValidatedRead<'a> {
     /// `None` for other jobs, and if the client wants replicas to confirm its reads.
-    pub(super) fn of(
-        exchange: &'a ExchangeHandle,
-        id: TransactionId,
-        job: &'a Job,
-    ) -> Option<Self> {
+    pub(super) fn of(exchange: &'a ExchangeHandle, job: &'a Job) -> Option<Self> {
         let (spec, Command::MGet { keys } | Command::Exists { keys }) = job.command()? else {
             return None;
         };
@@ -103,7 +98,7 @@ impl<'a> ValidatedRead<'a> {
         }
         let applies = pieces.iter().any(|it| it.to != view.shard)
             && pieces.iter().all(|it| view.reaches(it.to));
-        applies.then_some(Self { exchange, id, caller, spec, keys, pieces, piece_of })
+        applies.then_some(Self { exchange, caller, spec, keys, pieces, piece_of })
     }
 
     /// Returns the reply; `None` if the command needs locks.
@@ -161,18 +156,9 @@ impl<'a> ValidatedRead<'a> {
                 .chain(indexes.iter().map(|at| self.keys.key((*at).into())));
             args.reserve(1 + indexes.len(), words.clone().map(<[u8]>::len).sum());
             args.push(words);
-            let ticket =
-                Ticket::TransactionPart { transaction: self.id, part: exchange.add_part() };
-            exchange.send(
-                *to,
-                Message::Read(Read {
-                    ticket,
-                    caller: self.caller,
-                    args,
-                    is_validation,
-                    waited: Default::default(),
-                }),
-            );
+            let (ticket, caller) = (exchange.add_part(), self.caller);
+            let read = Read { ticket, caller, args, is_validation, waited: Default::default() };
+            exchange.send(*to, Message::Read(read));
         }
         if self.exchange.unless_aborted(self.exchange.flush()).await.is_err() {
             return false;

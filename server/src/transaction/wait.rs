@@ -12,9 +12,7 @@ use velodrome_transactions::Reply;
 
 use crate::durability::aof::Durability;
 use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
-use crate::mail::batch::{
-    BatchOp, Caller, Message, NO_SLOT, OpKind, Request, Ticket, TransactionBatch, TransactionId,
-};
+use crate::mail::batch::{BatchOp, Caller, Message, NO_SLOT, OpKind, Request, TransactionBatch};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::step::Abort;
@@ -69,13 +67,8 @@ impl Wait {
         words
     }
 
-    /// Runs it for a client of a cluster, as transaction `id`.
-    pub(super) async fn run(
-        self,
-        exchange: &ExchangeHandle,
-        id: TransactionId,
-        caller: Caller,
-    ) -> Reply {
+    /// Runs it for a client of a cluster.
+    pub(super) async fn run(self, exchange: &ExchangeHandle, caller: Caller) -> Reply {
         let until_ms = self.until_ms(exchange.get().now_ms);
         let written = exchange.get().written_groups;
         let groups = if written.is_empty() { GroupSet::ALL } else { written };
@@ -102,7 +95,7 @@ impl Wait {
             };
             let unanswered = Counts { fsyncs: 0, replicas: replicas as i64 };
             let shards = view.primaries(groups);
-            let Some(replies) = self.ask(exchange, id, caller, &shards, until_ms).await else {
+            let Some(replies) = self.ask(exchange, caller, &shards, until_ms).await else {
                 exchange.perform(Action::Delay).await;
                 continue;
             };
@@ -147,7 +140,6 @@ impl Wait {
     async fn ask(
         self,
         exchange: &ExchangeHandle,
-        id: TransactionId,
         caller: Caller,
         shards: &[(u16, GroupSet)],
         until_ms: u64,
@@ -162,9 +154,8 @@ impl Wait {
             }
             let mut batch = TransactionBatch::default();
             let args = batch.args.push(words.iter().map(String::as_bytes));
-            let ticket =
-                Ticket::TransactionPart { transaction: id, part: exchange.get().add_part() };
-            let request = Request { ticket, caller, slot: NO_SLOT, args };
+            let request =
+                Request { ticket: exchange.get().add_part(), caller, slot: NO_SLOT, args };
             batch.ops.push(BatchOp { request, kind: OpKind::Run });
             let run = Message::Run { transaction: attempt, batch, unused_flag: false, offset: 0 };
             exchange.get().send(shard, run);

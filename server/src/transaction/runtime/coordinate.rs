@@ -163,7 +163,7 @@ impl Shard {
             Box::new(self.hand_over(*script, id, position))
         });
         let exchange = ExchangeHandle::new(Exchange::new(id, self.view(job.client_shard)));
-        let coordinator = Coordinator::new(exchange.clone(), self.worker.host().clone(), id);
+        let coordinator = Coordinator::new(exchange.clone(), self.worker.host().clone());
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(job.caller.db, spec, &command, command.block_ms()?))
         });
