@@ -421,17 +421,10 @@ impl Exchange {
         self.actions.push_back(Action::Send(to, message));
     }
 
-    /// Queues a message with operations that the round waits for only this long.
-    pub(super) fn send_optional(
-        &mut self,
-        to: u16,
-        message: Message,
-        parts: Vec<u32>,
-        wait_ms: u64,
-    ) {
+    /// Lets the round wait for these operations only this long.
+    pub(super) fn make_optional(&mut self, parts: impl Iterator<Item = u32>, wait_ms: u64) {
         self.round_until_ms = Some(self.now_ms + wait_ms);
         self.optional_parts.extend(parts);
-        self.actions.push_back(Action::Send(to, message));
     }
 
     /// Whether all answers that the future waits for have arrived.

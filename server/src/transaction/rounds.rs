@@ -379,11 +379,17 @@ impl Rounds {
                 continue;
             }
             assert!(step.locks.is_empty());
-            let optional = step.ops.iter().filter_map(|op| op.request.ticket.part()).collect();
-            let (transaction, batch) = (self.attempt, self.spelling.spell(&self.exchange, step));
-            let message = Message::Run { transaction, batch, unused_flag: false, offset: 0 };
-            self.exchange.get().send_optional(shard, message, optional, wait_ms);
+            let parts = step.ops.iter().filter_map(|op| op.request.ticket.part());
+            self.exchange.get().make_optional(parts, wait_ms);
+            let message = self.run_message(step);
+            self.exchange.push(Action::Send(shard, message));
         }
+    }
+
+    /// The message that runs a step as a transaction by itself.
+    fn run_message(&mut self, step: TransactionStep) -> Message {
+        let batch = self.spelling.spell(&self.exchange, step);
+        Message::Run { transaction: self.attempt, batch, unused_flag: false, offset: 0 }
     }
 
     /// Takes a result of the last round.
@@ -590,8 +596,7 @@ impl Rounds {
 
     fn send(&mut self, shard: u16, mut step: TransactionStep) {
         if !(self.is_isolated() && self.view.routes.is_local(shard)) {
-            let (transaction, batch) = (self.attempt, self.spelling.spell(&self.exchange, step));
-            let message = Message::Run { transaction, batch, unused_flag: false, offset: 0 };
+            let message = self.run_message(step);
             return self.exchange.get().send(shard, message);
         }
         let mut exchange = self.exchange.get();
