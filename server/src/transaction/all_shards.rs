@@ -275,7 +275,8 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
         // The node's level alone would let a quorum confirm a check, which changes nothing.
         let level = flushes_all_replicas(attempt, call).then_some(Consistency::All);
         let callers = (caller, level.or(caller.consistency));
-        primaries::gather(attempt, &shards, callers, call.args.iter()).await?
+        let parts = primaries::gather(attempt, &shards, callers, call.args.iter()).await?;
+        parts.into_iter().map(|part| part.0).collect()
     } else {
         let wait = Wait::of(&call.command).filter(|_| call.source != Source::Client);
         match wait.map(Wait::words_in_transaction) {

@@ -14,7 +14,7 @@ use crate::transaction::exchange::View;
 use crate::transaction::rounds::Origin;
 
 /// A shard's reply, or the large value in it if that is shared.
-pub(super) struct Part(Vec<u8>, Option<ZeroCopyValue>);
+pub(super) struct Part(pub(super) Vec<u8>, Option<ZeroCopyValue>);
 
 impl AsRef<[u8]> for Part {
     fn as_ref(&self) -> &[u8] {
@@ -22,26 +22,12 @@ impl AsRef<[u8]> for Part {
     }
 }
 
-/// Like [`gather_parts`], for a command whose replies share no value.
-pub(super) async fn gather<'a>(
-    attempt: &mut Attempt,
-    shards: &[u16],
-    callers: (Caller, Option<Consistency>),
-    words: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<Vec<Vec<u8>>, Failure> {
-    Ok(gather_parts(attempt, shards, callers, words)
-        .await?
-        .into_iter()
-        .map(|part| part.0)
-        .collect())
-}
-
 /// Runs a command on these shards, and returns their parts unless one is an error.
 ///
 /// Before and after it, each shard of a cluster checks that it is the primary of the groups that the
 /// coordinator expects, and has its replicas confirm that at `consistency`. If a failover or a
 /// migration has come between, the job runs again.
-pub(super) async fn gather_parts<'a>(
+pub(super) async fn gather<'a>(
     attempt: &mut Attempt,
     shards: &[u16],
     (caller, consistency): (Caller, Option<Consistency>),

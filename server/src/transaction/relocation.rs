@@ -27,7 +27,7 @@ use crate::mail::routes::Routes;
 use crate::mail::step::Abort;
 use crate::planted::Bug;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::primaries;
+use crate::transaction::primaries::{self, Part};
 
 const _: () = assert!(is_database_slot(database_slot(1)));
 
@@ -245,8 +245,8 @@ async fn sync(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
     }
     let others =
         cluster.groups.iter().map(|it| it.configuration.copies.len() as i64 / 2).min().unwrap_or(0);
-    let is_synced = |reply: &Vec<u8>| {
-        Encoded(reply).elements().zip([1, others]).all(|(it, min)| it.integer() >= min)
+    let is_synced = |reply: &Part| {
+        Encoded(&reply.0).elements().zip([1, others]).all(|(it, min)| it.integer() >= min)
     };
     let replies =
         ask(attempt, &shards, &["WAITAOF", "1", &others.to_string(), SYNC_TIMEOUT_MS]).await?;
@@ -258,19 +258,9 @@ async fn sync(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
 }
 
 /// Runs a command on shards that include all primaries.
-async fn ask(
-    attempt: &mut Attempt,
-    shards: &[u16],
-    words: &[&str],
-) -> Result<Vec<Vec<u8>>, Failure> {
-    let caller = attempt.origin.caller;
-    primaries::gather(
-        attempt,
-        shards,
-        (caller, caller.consistency),
-        words.iter().map(|it| it.as_bytes()),
-    )
-    .await
+async fn ask(attempt: &mut Attempt, shards: &[u16], words: &[&str]) -> Result<Vec<Part>, Failure> {
+    let (caller, words) = (attempt.origin.caller, words.iter().map(|it| it.as_bytes()));
+    primaries::gather(attempt, shards, (caller, caller.consistency), words).await
 }
 
 /// `SWAPDB` with a colocated database, whose keys change slots.
@@ -288,11 +278,9 @@ pub(super) async fn swap(
     attempt.origin.spec = None;
     for db in [one, other] {
         let caller = Caller { db, proto: Proto::Resp2, ..attempt.origin.caller };
-        for part in
-            primaries::gather(attempt, &shards, (caller, None), [&b"KEYS"[..], b"*"].into_iter())
-                .await?
-        {
-            keys.extend(Encoded(&part).elements().map(|key| key.bulk().to_vec()));
+        let words = ["KEYS", "*"].into_iter().map(str::as_bytes);
+        for part in primaries::gather(attempt, &shards, (caller, None), words).await? {
+            keys.extend(Encoded(&part.0).elements().map(|key| key.bulk().to_vec()));
         }
         attempt.exchange.get().reply_size.release_to(held);
     }

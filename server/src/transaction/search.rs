@@ -16,7 +16,7 @@ use crate::limits::DROP_INDEX_ROUNDS_MAX;
 use crate::mail::batch::Caller;
 use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::exchange::LocalCommand;
-use crate::transaction::primaries::{Part, gather_parts};
+use crate::transaction::primaries::{self, Part};
 use crate::transaction::rounds::Origin;
 
 /// Runs a command, and appends its reply.
@@ -145,7 +145,7 @@ async fn gather<'a>(
 ) -> Result<Vec<Part>, Failure> {
     let caller = attempt.origin.caller;
     let shards = attempt.rounds.view().routes.all_shards().to_vec();
-    gather_parts(attempt, &shards, (caller, caller.consistency), words).await
+    primaries::gather(attempt, &shards, (caller, caller.consistency), words).await
 }
 
 /// Deletes the documents of an index with `DEL`, a page from each shard at a time.
