@@ -50,9 +50,8 @@ pub(super) async fn run(
     }
     let is_local = call.command.route() != Route::AllShards;
 
-    let is_swap =
-        matches!(call.command, Command::SwapDb { .. }) && attempt.rounds.view().is_replicated;
     let view = attempt.rounds.view();
+    let is_swap = matches!(call.command, Command::SwapDb { .. }) && view.is_replicated;
     // Even a flush that finds no keys: the replica may still have some.
     if flushes_all_replicas(attempt, call)
         && GroupSet::ALL.iter().any(|group| lacks_replica(&view.routes, group))
@@ -76,6 +75,7 @@ pub(super) async fn run(
     if call.source != Source::Client && is_audited(call.spec) {
         attempt.exchange.push(Action::Audit(attempt.client.clone(), call.spec, call.source));
     }
+    let (caller, routes) = (&attempt.origin.caller, &attempt.rounds.view().routes);
     match &call.command {
         Command::Watch { keys } => {
             for (key, _) in keys.iter() {
@@ -97,32 +97,19 @@ pub(super) async fn run(
             let parts = count_receivers(attempt, call, *topic, channel).await;
             compose(attempt, call, parts, reply).await;
         }
-        Command::Client(command)
-            if clients::covers_nodes(
-                &call.command,
-                &attempt.origin.caller,
-                &attempt.rounds.view().routes,
-            ) =>
-        {
-            match command {
-                ClientCommand::Tracking(Tracking { redirect: Some(id), .. }) => {
-                    let args = Box::pin(clients::locate_target(attempt, call, *id)).await?;
-                    let start = reply.bytes.len();
-                    run_locally(attempt, LocalCommand::OnConnection(args), reply).await;
-                    adopt_client(attempt, &call.command, &reply.bytes[start..]);
-                }
-                _ => Box::pin(clients::run(attempt, call, reply)).await?,
+        Command::Client(command) if clients::covers_nodes(&call.command, caller, routes) => {
+            if let ClientCommand::Tracking(Tracking { redirect: Some(id), .. }) = command {
+                let args = Box::pin(clients::locate_target(attempt, call, *id)).await?;
+                run_for_client(attempt, call, LocalCommand::OnConnection(args), reply).await;
+            } else {
+                Box::pin(clients::run(attempt, call, reply)).await?;
             }
         }
         Command::Search(command) => Box::pin(search::run(attempt, call, *command, reply)).await?,
         Command::Scan(options) => scan::scan(attempt, call, options, reply).await?,
         Command::Remove(options) => Box::pin(scan::remove(attempt, call, options, reply)).await?,
         Command::Config(ConfigCommand::Set { pairs })
-            if cluster_wide_count(
-                &call.command,
-                &attempt.origin.caller,
-                &attempt.rounds.view().routes,
-            ) > 0 =>
+            if cluster_wide_count(&call.command, caller, routes) > 0 =>
         {
             Box::pin(configure_cluster(attempt, call, *pairs, reply)).await?;
         }
@@ -133,12 +120,7 @@ pub(super) async fn run(
                 true => LocalCommand::ForScript { args, proto, now_ms },
                 false => LocalCommand::OnConnection(args),
             };
-            let start = reply.bytes.len();
-            run_locally(attempt, command, reply).await;
-            if matches!(call.command, Command::Acl(_)) && call.source == Source::Multi {
-                run_locally(attempt, LocalCommand::ReadClient, reply).await;
-            }
-            adopt_client(attempt, &call.command, &reply.bytes[start..]);
+            run_for_client(attempt, call, command, reply).await;
         }
         _ => gather(attempt, call, reply).await?,
     }
@@ -177,11 +159,11 @@ async fn configure_cluster(
     pairs: Keys<'_>,
     reply: &mut Reply,
 ) -> Result<(), Failure> {
-    let (caller, mut outcome) = (attempt.origin.caller, Reply::default());
+    let caller = attempt.origin.caller;
     let (args, scope) = (ArgumentBuffer::of(call.args), caller.scope);
-    run_locally(attempt, LocalCommand::ConfigureCluster { args, scope }, &mut outcome).await;
-    if Encoded(&outcome.bytes).is_error() {
-        reply.extend(&outcome.bytes, None);
+    let outcome = attempt.run_locally(LocalCommand::ConfigureCluster { args, scope }).await;
+    if Encoded(&outcome).is_error() {
+        reply.extend(&outcome, None);
         return Ok(());
     }
     let own = pairs.iter().filter(|(name, _)| !is_cluster_wide(name, &caller));
@@ -203,21 +185,28 @@ fn flushes_all_replicas(attempt: &Attempt, call: &Call<'_>) -> bool {
         && concerns_keys(&call.command)
 }
 
-async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut Reply) {
-    reply.extend(&attempt.run_locally(command).await, None);
-}
-
-/// Applies what a command has changed in the connection to the rest of its transaction. After a
-/// restart, the connection also has the changes of later commands that can be repeated.
-fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
+/// Runs a command on the coordinator's shard, and applies what it has changed in the connection to
+/// the rest of its transaction. After a restart, the connection also has the changes of later
+/// commands that can be repeated.
+async fn run_for_client(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    local: LocalCommand,
+    reply: &mut Reply,
+) {
+    let answer = attempt.run_locally(local).await;
+    reply.extend(&answer, None);
+    if matches!(call.command, Command::Acl(_)) && call.source == Source::Multi {
+        attempt.run_locally(LocalCommand::ReadClient).await;
+    }
     let Some((caller, client)) = attempt.exchange.get().connection.take() else { return };
-    match command {
-        _ if reply.starts_with(b"-") => {}
+    match &call.command {
+        _ if answer.starts_with(b"-") => {}
         Command::Select { .. } => attempt.origin.caller.db = caller.db,
         Command::Client(ClientCommand::Caching { .. }) => {
             attempt.origin.caller.tracks = caller.tracks
         }
-        _ if is_irrevocable(command) => {
+        command if is_irrevocable(command) => {
             attempt.origin.caller = caller;
             // A user who has deleted itself keeps its restrictions until its connection closes.
             if client.user.is_some() {
@@ -234,8 +223,8 @@ fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
 async fn compose(attempt: &mut Attempt, call: &Call<'_>, parts: Vec<Vec<u8>>, reply: &mut Reply) {
     let proto = attempt.proto();
     if needs_shard(&call.command) || matches!(proto, Proto::Memcached(_)) {
-        let args = ArgumentBuffer::of(call.args);
-        return run_locally(attempt, LocalCommand::Compose { args, parts, proto }, reply).await;
+        let command = LocalCommand::Compose { args: ArgumentBuffer::of(call.args), parts, proto };
+        return reply.extend(&attempt.run_locally(command).await, None);
     }
     let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
     combine(&call.command, &parts, &mut reply.encoder(proto));
