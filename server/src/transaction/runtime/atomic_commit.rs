@@ -11,11 +11,10 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::{Ending, OpResult};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::env::Env;
 use crate::shard::gate::StorePermit;
 use crate::shard::store::Store;
 use crate::shard::store::replies::Confirms;
-use crate::transaction::participant::MOVES;
+use crate::transaction::participant::{MOVES, Participant};
 
 impl Shard {
     /// Runs one phase, and answers once a quorum has confirmed the answer.
@@ -33,18 +32,31 @@ impl Shard {
         let participant = store.replication().me.and_then(|me| id.participant(me, &env.routes));
         let refused = (Vote::No, GroupSet::default());
         let (vote, confirming) = match phase {
-            Phase::Validate => {
-                participant.and_then(|it| validate_participant(env, store, it)).unwrap_or(refused)
-            }
-            Phase::Prepare => participant
-                .and_then(|it| prepare_participant(env, store, it, Commit { id, groups }))
-                .unwrap_or(refused),
+            Phase::Validate => with_participant(store, participant, |store, it| {
+                Some((Vote::Yes, store.groups_to_validate(env, it)?))
+            })
+            .flatten()
+            .unwrap_or(refused),
+            Phase::Prepare => with_participant(store, participant, |store, it| {
+                it.is_intact().then(|| {
+                    store.prepare(env, it, Commit { id, groups });
+                    (Vote::Yes, it.journal().changed_groups())
+                })
+            })
+            .flatten()
+            .unwrap_or(refused),
             Phase::Forget => return store.forget_records(env, id, groups),
             _ if !groups.iter().all(|group| store.is_primary(group)) => {
                 return env.answer(from, ticket, Proto::Resp2, |out| out.error(MOVES));
             }
             Phase::Inquire => {
-                participant.into_iter().for_each(|it| fence(env, store, it));
+                // A participant that has not prepared must never do so.
+                with_participant(store, participant, |store, it| {
+                    if it.prepared.is_none() {
+                        store.roll_back(env, it);
+                        it.failure = Some(MOVES);
+                    }
+                });
                 (store.vote(id, groups), groups)
             }
             Phase::Settle { commits } => {
@@ -82,41 +94,15 @@ impl Shard {
     }
 }
 
-/// The vote, and the groups that must confirm it; `None` if the participant's reads are void.
-fn validate_participant(
-    env: &mut Env,
+/// Runs a phase on a participant; `None` if the store has no such participant.
+fn with_participant<R>(
     store: &mut Store,
-    id: TransactionId,
-) -> Option<(Vote, GroupSet)> {
-    let participant = store.participants().take(id)?;
-    let groups = store.groups_to_validate(env, &participant);
-    store.participants().put(id, participant);
-    Some((Vote::Yes, groups?))
-}
-
-/// The vote, and the groups that must confirm it; `None` if the participant cannot commit.
-fn prepare_participant(
-    env: &mut Env,
-    store: &mut Store,
-    id: TransactionId,
-    commit: Commit,
-) -> Option<(Vote, GroupSet)> {
+    id: Option<TransactionId>,
+    phase: impl FnOnce(&mut Store, &mut Participant) -> R,
+) -> Option<R> {
+    let id = id?;
     let mut participant = store.participants().take(id)?;
-    let is_intact = participant.is_intact();
-    if is_intact {
-        store.prepare(env, &mut participant, commit);
-    }
-    let groups = participant.journal().changed_groups();
+    let result = phase(store, &mut participant);
     store.participants().put(id, participant);
-    is_intact.then_some((Vote::Yes, groups))
-}
-
-/// Keeps a participant that has not prepared from ever doing so.
-fn fence(env: &mut Env, store: &mut Store, id: TransactionId) {
-    let Some(mut participant) = store.participants().take(id) else { return };
-    if participant.prepared.is_none() {
-        store.roll_back(env, &mut participant);
-        participant.failure = Some(MOVES);
-    }
-    store.participants().put(id, participant);
+    Some(result)
 }
