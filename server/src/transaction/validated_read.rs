@@ -57,13 +57,11 @@ struct Piece {
 }
 
 impl Piece {
-    /// The age of its values, and their reply. An earlier release gives no age.
+    /// The age of its values, and their reply.
     fn age_ns_and_reply(&self) -> (u64, Encoded<'_>) {
         let rest = &self.answer[VERSION_LEN..];
-        match (Encoded(rest).bulk().try_into(), rest.get(AGE_LEN..)) {
-            (Ok(age), Some(reply)) => (u64::from_le_bytes(age), Encoded(reply)),
-            _ => (0, Encoded(rest)),
-        }
+        let age_ns = Encoded(rest).bulk().try_into().map_or(0, u64::from_le_bytes);
+        (age_ns, Encoded(rest.get(AGE_LEN..).unwrap_or_default()))
     }
 }
 
