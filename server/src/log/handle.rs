@@ -83,6 +83,7 @@ impl NodeLog {
 }
 
 /// One shard's side of the log.
+#[derive(Default)]
 pub(crate) struct LogHandle {
     shared: Arc<NodeLog>,
     aof: Option<Arc<Aof>>,
@@ -112,23 +113,7 @@ pub(crate) struct LogHandle {
 impl LogHandle {
     pub(crate) fn new(shared: Arc<NodeLog>, shard: u16) -> Self {
         let permits = shared.log.lock().permits();
-        Self {
-            aof: shared.aof.clone(),
-            permits,
-            shared,
-            shard,
-            open: Entry::default(),
-            slots: Vec::new(),
-            items: Vec::new(),
-            waiters: Vec::new(),
-            permit: None,
-            writers: 0,
-            local_replies: 0,
-            acks: 0,
-            to_wake: ShardSet::default(),
-            assigned: ShardSet::default(),
-            due_ms: None,
-        }
+        Self { aof: shared.aof.clone(), permits, shared, shard, ..Self::default() }
     }
 
     /// Whether the node has persistence: snapshots, and an append-only log that may be disabled.
@@ -251,7 +236,7 @@ impl LogHandle {
         let found = condition.until_ms.is_none().then(|| self.waiters.iter().rposition(is_alike));
         match found.flatten() {
             Some(at) => &mut self.waiters[at],
-            None => self.waiters.push_mut(Waiter::new(shard, condition)),
+            None => self.waiters.push_mut(Waiter { shard, condition, ..Waiter::default() }),
         }
     }
 

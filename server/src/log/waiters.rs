@@ -24,16 +24,22 @@ pub(crate) struct Condition {
     pub(crate) until_ms: Option<u64>,
 }
 
+impl Default for Condition {
+    /// No wait at all.
+    fn default() -> Self {
+        Self { level: Level::One, needs_barrier: false, durability: None, until_ms: None }
+    }
+}
+
 impl Condition {
     /// The wait for the append-only log alone.
-    pub(crate) const fn logged(durability: Durability) -> Self {
-        let durability = Some(durability);
-        Self { level: Level::One, needs_barrier: false, durability, until_ms: None }
+    pub(crate) fn logged(durability: Durability) -> Self {
+        Self { durability: Some(durability), ..Self::default() }
     }
 }
 
 /// What one turn has deferred for one shard, on one condition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Waiter {
     pub(super) shard: u16,
     pub(super) condition: Condition,
@@ -57,24 +63,6 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(shard: u16, condition: Condition) -> Self {
-        let (replies, stored, acks, fsyncs, position, submission, replicas, is_unlogged) =
-            Default::default();
-        Self {
-            shard,
-            condition,
-            replies,
-            local_replies: 0,
-            stored,
-            acks,
-            fsyncs,
-            position,
-            submission,
-            replicas,
-            is_unlogged,
-        }
-    }
-
     /// Whether its wait for the append-only log is over. If not, that will wake its shard.
     fn poll(&mut self, aof: Option<&Aof>, now_ms: u64) -> bool {
         let Some((aof, wanted)) = aof.zip(self.condition.durability) else { return true };
