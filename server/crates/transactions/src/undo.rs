@@ -261,7 +261,7 @@ impl Undo {
 
 /// A large string or packed value that is edited in place. Edits of a string only overwrite and
 /// extend it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct EditedString {
     /// The original item's metadata.
     version: Version,
@@ -285,19 +285,7 @@ struct EditedString {
 impl EditedString {
     fn of(item: &Item<'_>) -> Self {
         let Item { value, version, expires_at_ms, client_flags, tag } = *item;
-        let (len, overwritten) = (value.len(), Vec::new());
-        Self {
-            version,
-            expires_at_ms,
-            client_flags,
-            tag,
-            len,
-            overwritten,
-            inverses: Vec::new(),
-            replaced: None,
-            saved_len: 0,
-            result: None,
-        }
+        Self { version, expires_at_ms, client_flags, tag, len: value.len(), ..Self::default() }
     }
 
     /// The original item, with these bytes as its value.
