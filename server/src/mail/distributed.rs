@@ -94,9 +94,8 @@ impl From<&LockSet> for RemoteLocks {
 
 impl From<RemoteLocks> for LockSet {
     fn from(RemoteLocks { slots, whole }: RemoteLocks) -> Self {
-        let mut locks: Self = slots.into_iter().map(|(slot, it)| (slot, Mode::of(it))).collect();
-        whole.into_iter().for_each(|it| locks.merge(&Self::whole(Mode::of(it))));
-        locks
+        let locks: Self = slots.into_iter().map(|(slot, it)| (slot, Mode::of(it))).collect();
+        locks.with_whole(whole.map(Mode::of))
     }
 }
 

@@ -113,8 +113,7 @@ impl Job {
                     whole = whole.max(locks.whole_mode()).max(irrevocable);
                     declared.note(&command);
                 }
-                declared.locks = all.into_iter().collect();
-                whole.into_iter().for_each(|mode| declared.locks.merge(&LockSet::whole(mode)));
+                declared.locks = LockSet::from_iter(all).with_whole(whole);
                 declared.locks_first |= queued.commands.is_empty();
             }
             Work::Serve(keys) => {

@@ -95,8 +95,8 @@ pub(super) fn plan(
     if !learnt.is_empty() {
         // Slots that have moved to another node meanwhile fail when they are used.
         let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.shard_of(*slot));
-        locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
-        learnt.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
+        let here: LockSet = learnt.slots().iter().filter(is_here).copied().collect();
+        locks.merge(&here.with_whole(learnt.whole_mode()));
     } else if !view.is_replicated && declared.filter.is_some() {
         if let Some((_, mode)) = locks.slots().get(SLOT_LOCKS_MAX) {
             locks = LockSet::whole(*mode);

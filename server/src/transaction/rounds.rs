@@ -420,11 +420,8 @@ impl Rounds {
             let at = shards.binary_search(&routes.shard_of(*slot)).expect("all shards are listed");
             shares[at].push((*slot, *mode));
         }
-        let locks_of = |slots: Vec<_>| {
-            let mut locks = LockSet::from_iter(slots);
-            self.locks.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-            locks.with_filter(self.locks.filter().cloned())
-        };
+        let (whole, filter) = (self.locks.whole_mode(), self.locks.filter());
+        let locks_of = |it| LockSet::from_iter(it).with_whole(whole).with_filter(filter.cloned());
         shards.into_iter().zip(shares.into_iter().map(locks_of)).collect()
     }
 

@@ -74,6 +74,12 @@ impl LockSet {
         Self { whole: Some(mode), ..Self::default() }
     }
 
+    /// Sets the lock on the whole shard.
+    #[must_use]
+    pub fn with_whole(self, whole: Option<Mode>) -> Self {
+        Self { whole, ..self }
+    }
+
     /// Sets the filter of the keys that the request accesses; see [`Locks::admits`].
     #[must_use]
     pub fn with_filter(self, filter: Option<Arc<KeyFilter>>) -> Self {

@@ -244,7 +244,5 @@ fn locks_of_ops(step: &TransactionStep, routes: &Routes) -> LockSet {
             _ => {}
         }
     }
-    let mut locks = LockSet::from_iter(slots);
-    whole.into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-    locks
+    LockSet::from_iter(slots).with_whole(whole)
 }
