@@ -6,7 +6,7 @@ use velodrome_acl::permission::Context;
 use velodrome_commands::{EachKey, Failure, SCAN_UNITS};
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{Command, Scan};
-use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
+use velodrome_protocol::resp::{ArgumentBuffer, Elements, Encoded};
 use velodrome_ring::colocation::Slots;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Transaction};
 
@@ -64,21 +64,18 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
     let page = read_page(attempt, call, options).await?;
-    let (keys, mut args) = (
-        [format!("*{}\r\n", page.count).as_bytes(), &page.keys].concat(),
-        ArgumentBuffer::default(),
-    );
-    args.push([&b"UNLINK"[..]].into_iter().chain(Encoded(&keys).elements().map(|key| key.bulk())));
+    let keys = Elements { count: page.count, rest: &page.keys }.map(Encoded::bulk);
+    let mut args = ArgumentBuffer::default();
+    args.push([&b"UNLINK"[..]].into_iter().chain(keys));
     let mut deleted = 0;
     // Without keys it is no command.
     if let Ok(unlink) = Call::decode(args.all(), call.source)
         && let Command::Del { keys } = unlink.command
     {
         let db = attempt.origin.caller.db;
-        if attempt.user().is_some_and(|it| {
-            it.authorize(unlink.spec, unlink.args, db, Context::TopLevel).is_err()
-        }) {
-            return Err(KEY_DENIED.into());
+        if let Some(user) = attempt.user() {
+            user.authorize(unlink.spec, unlink.args, db, Context::TopLevel)
+                .map_err(|_| KEY_DENIED)?;
         }
         deleted = bulk::for_each(attempt, EachKey::Delete, keys).await?;
     }
@@ -104,13 +101,11 @@ async fn read_page(
     options: &Scan<'_>,
 ) -> Result<Page, Failure> {
     // It promises no snapshot, so even in a script it covers other nodes.
-    let (scope, slots) =
-        (attempt.origin.caller.scope, slots_matching(options.pattern, attempt.slots()));
+    let seen = (attempt.origin.caller.scope, &slots_matching(options.pattern, attempt.slots()));
     let is_filtered = options.pattern.is_some() || options.type_name.is_some();
     let units_max = if is_filtered { SCAN_UNITS } else { usize::MAX };
     let (mut page, mut asked) = (Page::default(), 0);
-    let mut runs =
-        runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), (scope, &slots), 1);
+    let mut runs = runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), seen, 1);
     while let Some(last) = runs.last().copied() {
         let lacking = options.count.saturating_sub(page.count as u64).max(1);
         let parts = ask_runs(attempt, call, &runs, lacking).await?;
@@ -123,12 +118,7 @@ async fn read_page(
         }
         asked += runs.len();
         let affordable = units_max.saturating_sub(page.units) / (page.units / asked).max(1);
-        runs = runs_from(
-            attempt.rounds.view(),
-            next,
-            (scope, &slots),
-            affordable.clamp(1, 2 * runs.len()),
-        );
+        runs = runs_from(attempt.rounds.view(), next, seen, affordable.clamp(1, 2 * runs.len()));
         if page.count as u64 >= options.count || next.slot() < last.end || page.units >= units_max {
             break;
         }
