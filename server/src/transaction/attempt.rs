@@ -84,7 +84,7 @@ pub(super) struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Serving {
     /// Keys that may serve clients, in the order in which they changed.
-    keys: VecDeque<DbKey>,
+    pub(super) keys: VecDeque<DbKey>,
     /// The key whose clients are being served, and whether it has further ones.
     current: Option<(DbKey, bool)>,
     /// One of that key's clients was served or is gone, so others may get their turn.
@@ -128,15 +128,6 @@ impl Attempt {
             has_flushed: false,
             ignores_reply: false,
         }
-    }
-
-    /// Adds keys whose blocked clients are to be served.
-    pub(super) fn add_ready_keys(&mut self, keys: impl Iterator<Item = DbKey>) {
-        self.serving.keys.extend(keys);
-    }
-
-    pub(super) fn has_ready_keys(&self) -> bool {
-        !self.serving.keys.is_empty()
     }
 
     /// Runs the round, and collects its side effects in the order of its operations.
@@ -350,12 +341,10 @@ impl Transaction for Attempt {
             spec.keys_in(args).map(|(key, _)| self.shard_of(self.slots().of(key))).peekable();
         let keyless = shards.peek().is_none().then_some(view.shard);
         let mut local = shards.chain(keyless).filter(|shard| view.routes.is_local(*shard));
-        match is_kept_full {
-            true => local.next().map(|_| KEPT_FULL),
-            false => {
-                (takes_memory() && local.any(|it| self.host.is_full(it))).then_some(OUT_OF_MEMORY)
-            }
+        if is_kept_full {
+            return local.next().map(|_| KEPT_FULL);
         }
+        (takes_memory() && local.any(|it| self.host.is_full(it))).then_some(OUT_OF_MEMORY)
     }
 
     async fn abort_for_memory(&mut self) {
@@ -449,19 +438,15 @@ impl Transaction for Attempt {
     }
 
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
-        let took_ns = {
-            let mut exchange = self.exchange.get();
-            if call.is_script() {
-                exchange.script = None;
-                exchange.reply_size.end_script();
-            }
-            let is_from_script = call.source == Source::Script;
-            exchange.now_ns.saturating_sub(if is_from_script {
-                self.script_call_began_ns
-            } else {
-                self.call_began_ns
-            })
-        };
+        let mut exchange = self.exchange.get();
+        if call.is_script() {
+            exchange.script = None;
+            exchange.reply_size.end_script();
+        }
+        let is_from_script = call.source == Source::Script;
+        let began_ns = if is_from_script { self.script_call_began_ns } else { self.call_began_ns };
+        let took_ns = exchange.now_ns.saturating_sub(began_ns);
+        drop(exchange);
         self.finish_call(call, reply, Measured { took_ns, reply_bytes: reply.len() });
     }
 

@@ -105,7 +105,7 @@ impl Continuation {
         drop(exchange);
         attempt.rounds.resume(self.locks, self.has_written);
         attempt.side_effects = self.side_effects;
-        attempt.add_ready_keys(self.ready_keys.into_iter());
+        attempt.serving.keys.extend(self.ready_keys);
         self.interpreter
     }
 }
@@ -234,9 +234,9 @@ impl Coordinator {
                     exchange.delayed_since_ms = exchange.delayed_since_ms.or(Some(exchange.now_ms));
                     let until_ms = exchange.now_ms + exchange.view.retry_timeout_ms;
                     // Requests wait for as long as their database is closed.
-                    deadline_ms.take_if(|_| {
-                        exchange.view.routes.colocation.closed().contains(job.caller.db)
-                    });
+                    if exchange.view.routes.colocation.closed().contains(job.caller.db) {
+                        deadline_ms = None;
+                    }
                     if exchange.now_ms >= *deadline_ms.get_or_insert(until_ms) || job.is_repeated()
                     {
                         return error(unserved_error(job));
@@ -322,7 +322,7 @@ impl Coordinator {
             attempt.rounds.lock().await;
         }
         let (reply, waiting) = run_commands(attempt, job, script).await;
-        if attempt.has_ready_keys() {
+        if !attempt.serving.keys.is_empty() {
             Box::pin(attempt.serve_blocked()).await;
         }
         waiting.map_or(Outcome::Reply(reply), |args| Outcome::Parked(self.parked(job, args)))
@@ -474,7 +474,7 @@ async fn run_commands(
                 Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
             }
         }
-        Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
+        Work::Serve(keys) => attempt.serving.keys.extend(keys.iter().cloned()),
         Work::Relocate(databases) => {
             Box::pin(relocation::run(attempt, *databases, &mut reply)).await
         }

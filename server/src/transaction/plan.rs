@@ -52,7 +52,7 @@ pub(super) fn plan(
         if needs_all_primaries(command, scope, routes) && !routes.primaries().all(is_reached) {
             return Err(Abort::Unserved);
         }
-        let is_relaxed = job.caller.consistency.unwrap_or(view.consistency) == Consistency::One;
+        let is_relaxed = view.level_of(&job.caller) == Consistency::One;
         let is_snapshot = matches!(command, Command::DbSize | Command::Keys { .. })
             && scope == Scope::Cluster
             && !is_relaxed;
@@ -110,7 +110,7 @@ pub(super) fn plan(
 /// Whether a job needs no isolation across nodes: `WATCH`, memcached's `get`, and commands on
 /// independent keys at consistency level `one`.
 fn is_per_shard(job: &Job, view: &View) -> bool {
-    let is_relaxed = job.caller.consistency.unwrap_or(view.consistency) == Consistency::One
+    let is_relaxed = view.level_of(&job.caller) == Consistency::One
         || matches!(job.caller.proto, Proto::Memcached(_))
         || matches!(job.work, Work::Command { spec, .. } if spec.name == "watch");
     is_relaxed && job.has_independent_keys() && !job.blocks()
