@@ -147,11 +147,8 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
     steps::for_each(keys.len(), 0..keys.len(), add).await;
     for (shard, dealt) in (0..).zip(shards).filter(|(_, dealt)| dealt.keys > KEYS_PER_OP_MAX) {
         // Growing would copy them in one step. A key may have a value, and a command of its own.
-        attempt.rounds.reserve_arguments(
-            shard,
-            3 * dealt.keys,
-            dealt.bytes + NAME_LEN_MAX * dealt.keys,
-        );
+        let bytes = dealt.bytes + NAME_LEN_MAX * dealt.keys;
+        attempt.rounds.reserve_arguments(shard, 3 * dealt.keys, bytes);
     }
     pieces
 }

@@ -54,14 +54,8 @@ struct Move {
 
 /// On whose behalf the keys of this generation move.
 pub(crate) fn caller(generation: u32) -> Caller {
-    let client = CLIENT_BIT | u64::from(generation);
-    Caller {
-        client,
-        consistency: Some(Consistency::Quorum),
-        scope: Scope::Cluster,
-        no_touch: true,
-        ..Caller::internal()
-    }
+    let (client, consistency) = (CLIENT_BIT | u64::from(generation), Some(Consistency::Quorum));
+    Caller { client, consistency, scope: Scope::Cluster, no_touch: true, ..Caller::internal() }
 }
 
 /// The inverse of [`caller`]; `None` for a client.
@@ -168,35 +162,26 @@ async fn scan(
     runs: &mut Vec<Range<Cursor>>,
     colocates: bool,
 ) -> Result<Vec<Move>, Failure> {
-    let (asked, held) = (
-        runs.split_off(runs.len().saturating_sub(RUNS_MAX)),
-        attempt.exchange.get().reply_size.held(),
-    );
+    let asked = runs.split_off(runs.len().saturating_sub(RUNS_MAX));
+    let held = attempt.exchange.get().reply_size.held();
     for Range { start, .. } in &asked {
         let shard = attempt.rounds.view().routes.shard_of(start.slot() as u16);
         let words =
             format!("SCAN {} COUNT {} SLOT {}", start.0, PAGE_KEYS / asked.len(), start.slot());
-        attempt.rounds.add_command(
-            (shard, NO_SLOT),
-            attempt.origin,
-            words.split(' ').map(str::as_bytes),
-        );
+        let words = words.split(' ').map(str::as_bytes);
+        attempt.rounds.add_command((shard, NO_SLOT), attempt.origin, words);
     }
     let mut page = Vec::new();
     for (reply, run) in attempt.collect_replies().await.iter().zip(asked) {
         failure_of(reply).map_or(Ok(()), Err)?;
         let mut parts = Encoded(reply).elements();
-        let next = parts
-            .next()
-            .and_then(|it| it.text().parse().ok())
-            .ok_or("ERR a shard sent no cursor")?;
+        let next = parts.next().and_then(|it| it.text().parse().ok());
+        let next = next.ok_or("ERR a shard sent no cursor")?;
         runs.extend(Some(Cursor(next)..run.end).filter(|rest| next != 0 && !rest.is_empty()));
         for key in parts.flat_map(Encoded::elements).map(Encoded::bulk) {
-            page.extend(move_of(attempt.db(), key, colocates).map(|(from, to)| Move {
-                key: key.to_vec(),
-                from,
-                to,
-            }));
+            if let Some((from, to)) = move_of(attempt.db(), key, colocates) {
+                page.push(Move { key: key.to_vec(), from, to });
+            }
         }
     }
     attempt.exchange.get().reply_size.release_to(held);

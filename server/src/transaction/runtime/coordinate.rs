@@ -11,18 +11,16 @@ use velodrome_control::Operation;
 use velodrome_metrics::merge;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
-    AclCommand, Command, ConfigCommand, LatencyCommand, MemcachedCommand, Spec, flags,
+    AclCommand, Command, ConfigCommand, LatencyCommand, MemcachedCommand, Route, Spec, flags,
 };
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};
 use crate::cluster::ledger;
-use crate::limits::LARGE_RESULT_BYTES;
-use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::limits::{LARGE_RESULT_BYTES, REPLY_COPIED_BYTES_MAX};
 use crate::log::waiters::Condition;
-use crate::mail::batch::Scope;
-use crate::mail::batch::{Caller, Message, Request, SERVED_PART, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Message, Request, SERVED_PART, Scope, Ticket, TransactionId};
 use crate::mail::client::Identity;
 use crate::mail::deferred::DeferredReply;
 use crate::mail::distributed::Veto;
@@ -49,10 +47,10 @@ use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::runtime::direct::BegunScript;
+use crate::transaction::runtime::search::reply_proto;
 use crate::transaction::side_effects::SideEffects;
 use crate::transaction::spanning;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
-use velodrome_protocol::command::Route;
 
 impl Shard {
     /// Coordinates a client's request, or continues its script.
@@ -74,13 +72,9 @@ impl Shard {
         start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) -> Outcome {
-        let (caller, client, conn) =
-            (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
-        let caller = Caller {
-            proto: super::search::reply_proto(session, &work),
-            scope: self.scope_for(session, &work),
-            ..caller
-        };
+        let (client, conn) = (Some(session.client(self.env.id).clone()), session.conn());
+        let (proto, scope) = (reply_proto(session, &work), self.scope_for(session, &work));
+        let caller = Caller { proto, scope, ..session.caller() };
         let job = Job { work, caller, client_shard: self.env.id, client };
         let (id, start) = self.create(job, Recipient::Client { conn, reply_index: None }, start);
         self.worker.transaction(id).exchange.get().written_groups =
@@ -559,11 +553,12 @@ impl Shard {
         command: LocalCommand,
         wire: &mut impl Wire,
     ) {
-        let mut reply = Reply::default();
-        if !self.worker.transactions_mut().get(id).is_some_and(|it| it.exchange.get().awaits(part))
-        {
+        let Some(transaction) = self.worker.transactions_mut().get(id) else { return };
+        if !transaction.exchange.get().awaits(part) {
             return;
         }
+        let mut reply = Reply::default();
+        let ticket = Some(Ticket::TransactionPart { transaction: id, part });
         match command {
             LocalCommand::OnConnection(args) => {
                 if !self.run_for_exec((id, part), Some(&args), &mut reply, wire) {
@@ -587,19 +582,12 @@ impl Shard {
                     unreachable!("the call was decoded")
                 };
                 match admin::configure_cluster(self, pairs, scope) {
-                    Ok(operation) => {
-                        let ticket = Ticket::TransactionPart { transaction: id, part };
-                        return self.worker.operations_mut().push((Some(ticket), operation));
-                    }
+                    Ok(operation) => return self.worker.operations_mut().push((ticket, operation)),
                     Err(text) => reply.encoder(Proto::Resp2).error(&text),
                 }
             }
             LocalCommand::ChangeIndexes(edit) => {
-                let (ticket, operation) = (
-                    Ticket::TransactionPart { transaction: id, part },
-                    Operation::ChangeIndexes(edit),
-                );
-                return self.worker.operations_mut().push((Some(ticket), operation));
+                return self.worker.operations_mut().push((ticket, Operation::ChangeIndexes(edit)));
             }
             LocalCommand::Compose { args, parts, proto } => {
                 let command = Command::decode(args.all()).expect("the call was decoded");
@@ -738,40 +726,38 @@ impl Shard {
 
     /// Removes a transaction that has its reply. Returns who gets that.
     fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
-        let mut transaction = self.worker.transactions_mut().remove(id);
-        if let Some(blocking) = transaction.blocking.take() {
-            self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
+        let transaction = self.worker.transactions_mut().remove(id);
+        let (job, recipient) = (transaction.job.clone(), transaction.recipient);
+        if let Some(blocking) = &transaction.blocking {
+            self.store.unregister(&mut self.env, blocking, job.caller.client);
         }
-        if let Some(spec) = transaction.job.spec() {
+        if let Some(spec) = job.spec() {
             if reply.bytes.len() >= LARGE_RESULT_BYTES {
                 self.env.budget.record_reply(reply.bytes.len());
             }
-            self.record_reply(transaction.job.client_shard, spec, reply);
+            self.record_reply(job.client_shard, spec, reply);
             // One that ends at its first poll is counted like any other request.
-            let has_waited =
-                matches!(transaction.recipient, Recipient::Client { reply_index: Some(_), .. });
-            let is_internal = transaction.job.client.as_ref().is_some_and(|it| it.is_http)
-                && transaction.job.command().is_some_and(|(_, command)| is_about_node(&command));
+            let has_waited = matches!(recipient, Recipient::Client { reply_index: Some(_), .. });
+            let is_internal = job.client.as_ref().is_some_and(|it| it.is_http)
+                && job.command().is_some_and(|(_, command)| is_about_node(&command));
             if has_waited && !is_internal {
                 self.count_call(spec);
             }
         }
-        if let Work::Exec { watched, .. } = &transaction.job.work {
-            self.end_watch(watched, transaction.job.caller.client);
+        if let Work::Exec { watched, .. } = &job.work {
+            self.end_watch(watched, job.caller.client);
         }
-        if let Recipient::Client { conn, reply_index: Some(_) } = transaction.recipient
-            && matches!(transaction.job.work, Work::Command { spec, .. } if spec.name == "watch")
-            && let Some((_, Command::Watch { keys })) = transaction.job.command()
+        if let Recipient::Client { conn, reply_index: Some(_) } = recipient
+            && matches!(job.work, Work::Command { spec, .. } if spec.name == "watch")
+            && let Some((_, Command::Watch { keys })) = job.command()
         {
             // The keys may have moved, or the client may have ended its watch too early.
-            let watched =
-                places_of(transaction.job.caller.db, keys, &transaction.exchange.get().view.routes);
+            let watched = places_of(job.caller.db, keys, &transaction.exchange.get().view.routes);
             match self.worker.session(conn) {
                 Some(session) => session.watch(watched),
-                None => self.end_watch(&watched, transaction.job.caller.client),
+                None => self.end_watch(&watched, job.caller.client),
             }
         }
-        let (job, recipient) = (transaction.job.clone(), transaction.recipient);
         drop(transaction);
         if let Some(Job { work: Work::Command { args, .. }, .. }) = Rc::into_inner(job)
             && let Arguments::InPlace { request, .. } = args

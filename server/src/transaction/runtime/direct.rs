@@ -538,13 +538,8 @@ impl<'s, W: Wire> Direct<'s, W> {
                 let (mut bytes, mut ends) = (Vec::new(), SmallVec::<[usize; 16]>::from_elem(0, 1));
                 for at in stores {
                     let part = &mut Encoder::new(&mut bytes, Proto::Resp2);
-                    on_shard(
-                        self.shard.store_of(at).engine_mut(),
-                        &call.command,
-                        self.caller.db,
-                        &ctx,
-                        part,
-                    );
+                    let engine = self.shard.store_of(at).engine_mut();
+                    on_shard(engine, &call.command, self.caller.db, &ctx, part);
                     ends.push(bytes.len());
                 }
                 let parts = ends.windows(2).map(|it| Encoded(&bytes[it[0]..it[1]]));

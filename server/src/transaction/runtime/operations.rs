@@ -173,15 +173,8 @@ impl Shard {
         {
             return Ok(OpResult::LongValues);
         }
-        let begin = || {
-            store.long_operation(
-                participant,
-                (command, caller),
-                step.step.received.as_ref(),
-                &ctx,
-                wire,
-            )
-        };
+        let received = step.step.received.as_ref();
+        let begin = || store.long_operation(participant, (command, caller), received, &ctx, wire);
         if let Some(mut long) = step.long.take().or_else(begin) {
             admit_data_command((env, store), participant, op, call, minds_eviction)?;
             let result = store.run_long(env, participant, &mut long, (command, caller), &ctx, wire);
@@ -193,14 +186,8 @@ impl Shard {
         let began_ns = if is_timed { wire.now_ns() } else { 0 };
         let mut bytes = Vec::new();
         let mut out = Encoder::new(&mut bytes, caller.proto);
-        let ran = run_data_command(
-            (env, store),
-            participant,
-            op,
-            call,
-            (&ctx, minds_eviction),
-            &mut out,
-        )?;
+        let context = (&ctx, minds_eviction);
+        let ran = run_data_command((env, store), participant, op, call, context, &mut out)?;
         let value = match ran {
             Some(value) => value,
             None if let Command::Watch { keys } = command => {

@@ -88,9 +88,8 @@ impl Shard {
         };
         if self.env.routes.is_clustered() {
             let generation = generation_of(&job.caller).expect("it has that caller");
-            self.env
-                .control_requests
-                .push(ControlRequest::Relocated(Relocated { generation, end }));
+            let request = ControlRequest::Relocated(Relocated { generation, end });
+            self.env.control_requests.push(request);
         }
         self.env.node_state.loading.is_relocating.store(false, Ordering::Release);
     }

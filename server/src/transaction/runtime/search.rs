@@ -8,8 +8,7 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::job::Work;
-use crate::transaction::table::Recipient;
-use crate::transaction::table::Transaction;
+use crate::transaction::table::{Recipient, Transaction};
 
 const HUNG_UP: &str =
     "ERR the search was cancelled, because the client has closed its side of the connection";
@@ -36,11 +35,9 @@ impl Shard {
                 && matches!(it.recipient, Recipient::Client { conn, .. } if wire.has_hung_up(conn))
         };
         for id in self.worker.transactions().ids(is_abandoned) {
-            let exchange = self.worker.transaction(id).exchange.clone();
-            let (transaction, routes) = {
-                let exchange = exchange.get();
-                (exchange.attempt, exchange.view.routes.clone())
-            };
+            let exchange = self.worker.transaction(id).exchange.get();
+            let (transaction, routes) = (exchange.attempt, exchange.view.routes.clone());
+            drop(exchange);
             for &shard in routes.all_shards() {
                 self.send_for(id, shard, Message::Finish { transaction, commits: false }, wire);
             }

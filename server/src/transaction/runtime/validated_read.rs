@@ -24,13 +24,11 @@ const NEEDS_LOCKS: &str = "TRYAGAIN These keys must be read under locks";
 impl Shard {
     /// Serves a read of this shard's own coordinator. A loan must not overtake undelivered batches.
     pub(super) fn serve_own_read(&mut self, id: TransactionId, read: Read, wire: &impl Wire) {
-        match self.env.has_undelivered() {
-            true => self.env.mail.remote.push(Delivery {
-                from: self.env.id,
-                position: None,
-                batch: batch_of(read),
-            }),
-            false => self.serve_read(self.env.id, read, wire),
+        let from = self.env.id;
+        if self.env.has_undelivered() {
+            self.env.mail.remote.push(Delivery { from, position: None, batch: batch_of(read) });
+        } else {
+            self.serve_read(from, read, wire);
         }
         // The coordinator compares the age of the values with the time that all reads took.
         self.worker.transaction(id).exchange.get().now_ns = wire.now_ns();
@@ -47,11 +45,10 @@ impl Shard {
             }
             Err(_) => reply.encoder(read.caller.proto).error(NEEDS_LOCKS),
         }
-        match read.ticket.transaction_part().filter(|_| from == self.env.id) {
+        let (ticket, proto) = (read.ticket, read.caller.proto);
+        match ticket.transaction_part().filter(|_| from == self.env.id) {
             Some((id, part)) => self.take_result(id, part, OpResult::reply(reply.bytes.clone())),
-            None => self
-                .env
-                .answer(from, read.ticket, read.caller.proto, |out| out.encoded(&reply.bytes)),
+            None => self.env.answer(from, ticket, proto, |out| out.encoded(&reply.bytes)),
         }
         self.keep_reply(reply);
     }
