@@ -52,10 +52,10 @@ pub trait Transaction: FastPaths {
     fn take_large_values(&mut self) -> Vec<(usize, ZeroCopyValue)>;
 
     /// Promises that no operation follows the next round, which may therefore carry the commit.
-    fn expect_last_round(&mut self);
+    fn expect_last_round(&mut self) {}
 
     /// Says whether a script discards the reply to its next call, which may save a round trip.
-    fn ignore_reply(&mut self, is_ignored: bool);
+    fn ignore_reply(&mut self, _is_ignored: bool) {}
 
     /// Records the start of a command. Monitors and statistics see it at commit.
     fn begin_call(&mut self, call: &Call<'_>);

@@ -722,10 +722,6 @@ impl<W: Wire> Transaction for Direct<'_, W> {
         Vec::new()
     }
 
-    fn expect_last_round(&mut self) {}
-
-    fn ignore_reply(&mut self, _: bool) {}
-
     /// Any call but a script may be continued from its beginning, so it is shown at its end.
     fn begin_call(&mut self, call: &Call<'_>) {
         if call.is_script() {
