@@ -36,15 +36,9 @@ impl Counter {
     }
 }
 
-/// The number of the batches that were sent together.
-#[derive(Debug)]
+/// The number of the batches that were sent together. It begins as `INCOMPLETE`.
+#[derive(Debug, Default)]
 pub struct BatchNumber(AtomicU64);
-
-impl Default for BatchNumber {
-    fn default() -> Self {
-        Self(AtomicU64::new(INCOMPLETE))
-    }
-}
 
 impl BatchNumber {
     /// Numbers the batches, all of which must be in their mailboxes.
