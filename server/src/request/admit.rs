@@ -354,7 +354,7 @@ impl Shard {
 
     /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
     /// for dead.
-    fn is_paused_for(&mut self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
+    fn is_paused_for(&self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
         match self.worker.clients().pause.writes_only {
             true if spec.flags.contains(flags::WRITE) => {
                 !command.is_some_and(|it| self.has_no_writes(it))
@@ -369,15 +369,13 @@ impl Shard {
         }
     }
 
-    fn is_paused_for_exec(&mut self, queued: &MultiQueue) -> bool {
-        !self.worker.clients().pause.writes_only
-            || queued.commands.iter().any(|(spec, range)| {
-                self.is_paused_for(spec, spec.decode(queued.args.get(*range)).ok().as_ref())
-            })
+    fn is_paused_for_exec(&self, queued: &MultiQueue) -> bool {
+        let is_paused = |(spec, args)| self.is_paused_for(spec, spec.decode(args).ok().as_ref());
+        !self.worker.clients().pause.writes_only || queued.calls().any(is_paused)
     }
 
     /// Whether a command runs a script or function with the flag `no-writes`.
-    fn has_no_writes(&mut self, command: &Command<'_>) -> bool {
+    fn has_no_writes(&self, command: &Command<'_>) -> bool {
         matches!(command, Command::Eval { .. })
             && self.worker.host().script_of(command).is_ok_and(|script| script.read_only)
     }

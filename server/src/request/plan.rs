@@ -81,10 +81,6 @@ impl Shard {
                 session.wait_for_replies();
                 Plan::Wait
             }
-            Route::AllShards => {
-                session.end_wait_for_replies();
-                Plan::Transaction
-            }
             Route::Connection if !covers_nodes(command, &session.caller(), &self.env.routes) => {
                 Plan::Connection
             }
@@ -92,7 +88,7 @@ impl Shard {
                 session.wait_for_replies();
                 Plan::Wait
             }
-            Route::Connection => {
+            Route::AllShards | Route::Connection => {
                 session.end_wait_for_replies();
                 Plan::Transaction
             }
