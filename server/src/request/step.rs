@@ -25,7 +25,7 @@ use crate::shard::exports::{save_keys_if, save_written_keys};
 use crate::shard::gate::{Permit, StorePermit};
 use crate::shard::kept::may_exceed_quota;
 use crate::shard::store::Store;
-use crate::shard::store::operations::{Stop, Writes};
+use crate::shard::store::operations::{Stop, Writes, lacks_memory};
 use crate::shard::store::replica_memory::is_full_of_replicas;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::Participant;
@@ -281,9 +281,6 @@ pub(crate) fn apply(
     store.admit_operation(env, participant, op, operation, minds_eviction)?;
     let writes = if operation.writes() { Writes::OneKey } else { Writes::Nothing };
     let run = |engine: &mut Engine| operation.apply(engine, ctx, op.request.caller.proto);
-    let lacks_memory = |result: &Result<_, Failure>| {
-        result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
-    };
     let events_len = participant.journal().events.len();
     let output = store.run_journaled(env, participant, writes, run, lacks_memory);
     if op.spec.is_none() && operation.slot.is_some() {

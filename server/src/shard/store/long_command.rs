@@ -5,9 +5,9 @@
 //! without a lock. A removal, and a command of a packed type, proceed in steps under their lock.
 
 use velodrome_commands::{
-    self as commands, ExecContext, Failure, ItemTransfer, LongPacked, Output, PackedRun, Removal,
+    self as commands, ExecContext, ItemTransfer, LongPacked, Output, PackedRun, Removal,
 };
-use velodrome_engine::{Key, LargeRequest};
+use velodrome_engine::LargeRequest;
 use velodrome_protocol::command::{Command, Route};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;
@@ -18,7 +18,7 @@ use crate::session::wire::Wire;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-use crate::shard::store::operations::{Stop, Writes};
+use crate::shard::store::operations::{Stop, Writes, lacks_memory};
 use crate::transaction::participant::{LongOperation, Participant};
 
 impl Store {
@@ -57,8 +57,19 @@ impl Store {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
         let key = commands::hash_key(self.engine(), caller.db, bytes);
         if let LongOperation::Packed { work, began_ns } = long {
-            let call = (command, &key, caller);
-            return self.run_packed(env, participant, (work, *began_ns), call, ctx, wire);
+            step_packed(env, work, wire)?;
+            let writes = match command {
+                Command::Packed { command, .. } if command.writes => Writes::OneKey,
+                _ => Writes::Nothing,
+            };
+            let mut bytes = Vec::new();
+            let finish = |engine: &mut Engine| {
+                bytes.clear();
+                work.finish(engine, command, &key, ctx, &mut Encoder::new(&mut bytes, caller.proto))
+            };
+            let value = self.run_journaled(env, participant, writes, finish, lacks_memory);
+            let value = value.map_err(Stop::Failed)?;
+            return Ok(OpResult::Reply { bytes, value, took_ns: wire.now_ns() - *began_ns });
         }
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
@@ -105,40 +116,13 @@ impl Store {
         }
         match self.run_long(env, participant, long, (command, caller), ctx, wire)? {
             OpResult::Reply { bytes, value, .. } => {
-                let values = value.map(|value| (bytes.len(), value)).into_iter().collect();
-                let mut reply = Reply { bytes, values };
+                let mut reply = Reply { bytes, values: Vec::new() };
+                reply.extend(b"", value);
                 reply.flatten();
                 Ok(OpResult::Output(Ok(Output::Reply(reply.bytes))))
             }
             _ => unreachable!("a long operation ends with a reply"),
         }
-    }
-
-    fn run_packed(
-        &mut self,
-        env: &mut Env,
-        participant: &mut Participant,
-        (work, began_ns): (&mut LongPacked, u64),
-        (command, key, caller): (&Command<'_>, &Key<'_>, Caller),
-        ctx: &ExecContext,
-        wire: &impl Wire,
-    ) -> Result<OpResult, Stop> {
-        step_packed(env, work, wire)?;
-        let writes = match command {
-            Command::Packed { command, .. } if command.writes => Writes::OneKey,
-            _ => Writes::Nothing,
-        };
-        let mut bytes = Vec::new();
-        let finish = |engine: &mut Engine| {
-            bytes.clear();
-            work.finish(engine, command, key, ctx, &mut Encoder::new(&mut bytes, caller.proto))
-        };
-        let lacks_memory = |result: &Result<_, Failure>| {
-            result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
-        };
-        let value = self.run_journaled(env, participant, writes, finish, lacks_memory);
-        let value = value.map_err(Stop::Failed)?;
-        Ok(OpResult::Reply { bytes, value, took_ns: wire.now_ns() - began_ns })
     }
 }
 

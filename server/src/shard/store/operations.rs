@@ -65,6 +65,11 @@ pub(crate) enum Writes {
     },
 }
 
+/// Whether an operation has failed for lack of memory.
+pub(crate) fn lacks_memory<T>(result: &Result<T, Failure>) -> bool {
+    result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
+}
+
 impl Store {
     fn overdraft_bytes_max(&self) -> u64 {
         (self.engine.limits().memory_bytes_max / OVERDRAFT_SHARE).max(OVERDRAFT_BYTES_MIN)
