@@ -188,11 +188,12 @@ impl Readers {
         (self.bytes, self.reads) = (0, 0);
     }
 
-    /// Takes the shards whose clients must flush their caches, and the individual invalidations.
-    pub(crate) fn take_invalidations(&mut self) -> (Vec<u16>, Vec<(u16, Invalidation)>) {
-        let all =
+    /// Takes the invalidations with their destination shards. Those that flush a cache come first.
+    pub(crate) fn take_invalidations(&mut self) -> impl Iterator<Item = (u16, Invalidation)> {
+        let flushed =
             if std::mem::take(&mut self.all_invalid) { self.tracking_shards() } else { Vec::new() };
-        (all, std::mem::take(&mut self.invalidations))
+        let flushes = flushed.into_iter().map(|shard| (shard, Invalidation::All));
+        flushes.chain(std::mem::take(&mut self.invalidations))
     }
 
     /// The shards whose clients may have cached keys of this shard.
@@ -269,9 +270,9 @@ mod tests {
     }
 
     fn invalidated(readers: &mut Readers) -> Vec<u64> {
-        let (_, stale) = readers.take_invalidations();
+        let stale = readers.take_invalidations().filter(|it| !matches!(it.1, Invalidation::All));
         let client = |stale| if let Invalidation::Read { client, .. } = stale { client } else { 0 };
-        stale.into_iter().map(|(_, stale)| client(stale)).collect()
+        stale.map(|(_, stale)| client(stale)).collect()
     }
 
     #[test]

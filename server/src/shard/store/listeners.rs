@@ -189,13 +189,8 @@ impl Store {
 
     /// Sends invalidations to the shards whose clients may have cached the changed keys.
     fn send_invalidations(&mut self, env: &mut Env) {
-        let (flushed_shards, invalidations) =
-            self.engine.effects_mut().readers.take_invalidations();
-        for shard in flushed_shards {
-            env.send_invalidation(shard, Invalidation::All);
-        }
-        for (shard, invalidations) in invalidations {
-            env.send_invalidation(shard, invalidations);
+        for (shard, invalidation) in self.engine.effects_mut().readers.take_invalidations() {
+            env.send_invalidation(shard, invalidation);
         }
     }
 }

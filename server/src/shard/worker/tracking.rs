@@ -177,7 +177,7 @@ impl Worker {
     /// Flushes the caches that clients of other nodes keep by redirection to this shard.
     pub(crate) fn flush_own_targets(&mut self, env: &Env, wire: &mut impl Wire) {
         for conn in self.conns(|it| it.profile().is_remote_redirect_target) {
-            self.write_redirected(env, conn, None, wire);
+            self.write_invalidation(env, conn, None, wire);
         }
     }
 
@@ -206,8 +206,7 @@ impl Worker {
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto() == Proto::Resp3 {
-            write_invalidation(env, session, keys, wire);
-            self.note_queued(conn);
+            self.write_invalidation(env, conn, keys, wire);
         }
     }
 
@@ -226,12 +225,12 @@ impl Worker {
         let keys: Option<Vec<_>> = keys.map(|keys| keys.into_iter().map(|key| key.0).collect());
         let conn = session.conn();
         if keys.as_ref().is_none_or(|keys| !keys.is_empty()) {
-            self.write_redirected(env, conn, keys.as_deref(), wire);
+            self.write_invalidation(env, conn, keys.as_deref(), wire);
         }
     }
 
-    /// Writes an invalidation to a REDIRECT target. In RESP2 the target must have a subscription.
-    fn write_redirected(
+    /// Writes an invalidation to a connection. A REDIRECT target in RESP2 must have a subscription.
+    fn write_invalidation(
         &mut self,
         env: &Env,
         conn: ConnId,
@@ -239,10 +238,24 @@ impl Worker {
         wire: &mut impl Wire,
     ) {
         let listens = |it: &&mut Session| it.proto() != Proto::Resp2 || it.topics().is_some();
-        if let Some(session) = self.session(conn).filter(listens) {
-            write_invalidation(env, session, keys, wire);
-            self.note_queued(conn);
-        }
+        let Some(session) = self.session(conn).filter(listens) else { return };
+        let proto = session.proto();
+        push(session, wire, |out| {
+            if proto == Proto::Resp3 {
+                out.push(2);
+                out.bulk_str("invalidate");
+            } else {
+                out.push(3);
+                out.bulk_str("message");
+                out.bulk_str("__redis__:invalidate");
+            }
+            match keys {
+                Some(keys) => out.bulks(keys.iter()),
+                None => out.null(),
+            }
+        });
+        enforce_push_limit(env, session, wire);
+        self.note_queued(conn);
     }
 
     /// Notifies client `from` that its REDIRECT target has disconnected.
@@ -274,28 +287,4 @@ fn send_redirected(env: &mut Env, from: u64, to: u64, keys: Option<&[Arc<[u8]>]>
     } else if env.has_link(shard) || !env.routes.all_shards().contains(&shard) {
         env.send(env.id, Message::RedirectBroken { from, to });
     }
-}
-
-fn write_invalidation(
-    env: &Env,
-    session: &mut Session,
-    keys: Option<&[Arc<[u8]>]>,
-    wire: &mut impl Wire,
-) {
-    let proto = session.proto();
-    push(session, wire, |out| {
-        if proto == Proto::Resp3 {
-            out.push(2);
-            out.bulk_str("invalidate");
-        } else {
-            out.push(3);
-            out.bulk_str("message");
-            out.bulk_str("__redis__:invalidate");
-        }
-        match keys {
-            Some(keys) => out.bulks(keys.iter()),
-            None => out.null(),
-        }
-    });
-    enforce_push_limit(env, session, wire);
 }
