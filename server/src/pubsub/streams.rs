@@ -36,7 +36,7 @@ pub(crate) struct MessageRun {
 }
 
 /// One shard's messages to and from one other node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Stream {
     pub(crate) member: Member,
     pub(crate) outgoing: Outgoing,
@@ -101,15 +101,7 @@ impl MessageRun {
 impl Streams {
     pub(crate) fn of(&mut self, member: Member) -> &mut Stream {
         let at = self.all.iter().position(|it| it.member == member).unwrap_or_else(|| {
-            self.all.push(Stream {
-                member,
-                outgoing: Outgoing::default(),
-                incoming: Vec::new(),
-                outage: None,
-                needs_greeting: false,
-                needs_repetition: false,
-                next_question_ms: 0,
-            });
+            self.all.push(Stream { member, ..Stream::default() });
             self.all.len() - 1
         });
         &mut self.all[at]

@@ -188,7 +188,6 @@ impl NodeState {
             pulses: PerShard::new(shards),
             connections: PerShard::new(shards),
             drain: Drain::new(shards),
-            http_clients: HttpClients::default(),
             cross_shard_bytes: PerShard::new(shards),
             lock_waiters: PerShard::new(shards),
             monitors: PerShard::new(shards),
@@ -197,7 +196,6 @@ impl NodeState {
             full_below: PerShard::new(shards),
             heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
-            first_client_number: 0,
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
             ..Self::default()
         }
