@@ -145,12 +145,17 @@ impl Pool {
     /// Commits a donor shard to up to `bytes_max` of the outstanding memory request, and returns
     /// the amount.
     pub(super) fn promise(&self, requester: u16, bytes_max: u64) -> u64 {
-        let requested_bytes =
-            |word| (Self::requester_of(word) == Some(requester)).then_some(word & BYTES_MASK);
-        let rest = |word| Some(word - requested_bytes(word).filter(|it| *it > 0)?.min(bytes_max));
-        let promised = self.request.fetch_update(Relaxed, Relaxed, rest);
-        promised.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
+        take_tagged(&self.request, requester + 1, bytes_max)
     }
+}
+
+/// Takes up to `bytes_max` from a word `tag: 16 │ bytes: 48` if it has this tag, and returns the amount.
+fn take_tagged(word: &AtomicU64, tag: u16, bytes_max: u64) -> u64 {
+    let rest = |word| {
+        let bytes = UnassignedBytes::bytes_of(word, tag).filter(|bytes| *bytes > 0)?;
+        Some(word - bytes.min(bytes_max))
+    };
+    word.fetch_update(Relaxed, Relaxed, rest).map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
 }
 
 /// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
@@ -170,13 +175,7 @@ impl UnassignedBytes {
     /// Takes up to `bytes_max` of unassigned memory, and returns how much it took: nothing if the
     /// node's limit has changed since `generation`.
     pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
-        let generation_bits = u64::from(generation) << BYTES_BITS;
-        let rest = |word| {
-            let bytes = Self::bytes_of(word, generation).filter(|bytes| *bytes > 0)?;
-            Some(generation_bits | (bytes - bytes.min(bytes_max)))
-        };
-        let taken = self.0.fetch_update(Relaxed, Relaxed, rest);
-        taken.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
+        take_tagged(&self.0, generation, bytes_max)
     }
 
     /// Adds unassigned memory. Returns false if the node's limit has changed since `generation`.
@@ -243,14 +242,11 @@ pub(crate) struct PoolHandle {
 }
 
 impl PoolHandle {
-    pub(crate) fn new(pool: Arc<Pool>, fair_share_bytes: u64) -> Self {
-        Self { pool, fair_share_bytes, ..Self::default() }
-    }
-
-    /// Makes this the handle of one of `shards` shards.
-    pub(super) fn for_shard(self, shard: u16, shards: usize) -> Self {
-        self.pool.job_data.get_or_init(|| (0..shards).map(|_| CachePadded::default()).collect());
-        Self { shard: shard.into(), shards: shards as u64, ..self }
+    /// The handle of one of `shards` shards, which share `node_bytes`.
+    pub(super) fn new(pool: Arc<Pool>, shard: u16, shards: u64, node_bytes: u64) -> Self {
+        pool.job_data.get_or_init(|| (0..shards).map(|_| CachePadded::default()).collect());
+        let (shard, fair_share_bytes) = (shard.into(), node_bytes / shards);
+        Self { pool, fair_share_bytes, node_bytes, shards, shard, ..Self::default() }
     }
 
     /// Publishes the memory of this shard's kept items.
@@ -361,7 +357,7 @@ mod tests {
     #[test]
     pub(super) fn only_current_generation_takes_unassigned_memory() {
         let pool = Arc::<Pool>::default();
-        let [mut one, mut other] = [0; 2].map(|_| PoolHandle::new(Arc::clone(&pool), 64 * MIB));
+        let [mut one, mut other] = [0, 1].map(|it| PoolHandle::new(pool.clone(), it, 2, 128 * MIB));
         assert!(one.give(10 * MIB) && pool.granted.add(0, 4 * MIB));
         assert_eq!((other.take(1, u64::MAX), other.take(5 * MIB, MIB)), (MIB, MIB));
         let scale = Scale::new(2, MEMORY_BYTES_MIN, 128 * MIB, 66 * MIB);

@@ -88,10 +88,10 @@ impl Store {
     /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self, env: &Env) {
         let memory_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
-        let fair_share_bytes = memory_bytes / env.node_state.shard_count() as u64;
-        let pool = Arc::clone(&env.node_state.memory_pool);
-        self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes)
-            .for_shard(self.id, env.node_state.shard_count());
+        let (pool, shards) =
+            (Arc::clone(&env.node_state.memory_pool), env.node_state.shard_count());
+        self.engine.effects_mut().memory =
+            PoolHandle::new(pool, self.id, shards as u64, memory_bytes);
         kept::configure(&mut self.engine, env);
         self.spare_memory(env);
     }

@@ -46,6 +46,7 @@ mod snapshot;
 mod wait;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::cluster::ledger::Ledger;
 use crate::durability::aof::{Aof, Backpressure};
@@ -104,6 +105,7 @@ impl Store {
         engine.effects_mut().colocation = env.routes.colocation;
         engine.effects_mut().packed_settings = packed::settings(env);
         engine.effects_mut().refresh_listeners();
+        let memory_bytes = env.node_state.memory_bytes_max.load(Relaxed);
         let mut store = Self {
             id: env.id,
             handover: Handover::default(),
@@ -112,7 +114,7 @@ impl Store {
             next_flush_warning_ms: 0,
             needs_snapshot: false,
             reclaim_turns: 0,
-            node_limits: NodeLimits::of(&env.node_state, &env.config),
+            node_limits: NodeLimits::new(memory_bytes, env.config.max_items),
             memory_requests: MemoryRequests::default(),
             replication: Replication::default(),
             deferred_replies: DeferredReplies::default(),

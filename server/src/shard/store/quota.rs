@@ -9,16 +9,13 @@
 //! below what the shards need leaves each with its minimum.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
-use velodrome_config::Config;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
 use crate::limits::LIMIT_CHANGES_MAX;
 use crate::mail::batch::{Message, Quota};
 use crate::shard::env::Env;
 use crate::shard::memory_pool::Scale;
-use crate::shard::node_state::NodeState;
 use crate::shard::store::Store;
 
 /// The node's limits as this shard knows them, and the latest changes to the item limit.
@@ -33,11 +30,7 @@ pub(crate) struct NodeLimits {
 
 impl NodeLimits {
     /// The node's memory and item limits at startup.
-    pub(crate) fn of(node_state: &NodeState, config: &Config) -> Self {
-        Self::new(node_state.memory_bytes_max.load(Ordering::Relaxed), config.max_items)
-    }
-
-    fn new(memory_bytes: u64, items: Option<u64>) -> Self {
+    pub(super) fn new(memory_bytes: u64, items: Option<u64>) -> Self {
         Self { memory_bytes, items, item_generation: 0, item_changes: VecDeque::new() }
     }
 
