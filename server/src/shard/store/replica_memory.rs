@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect, Policy};
-use velodrome_ring::cluster::Cluster;
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
@@ -134,7 +133,7 @@ impl Store {
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
         self.engine.limit_large_values(value_bytes_max);
-        self.replicable_bytes_max = self.find_replicable_bytes(env, cluster);
+        self.limit_writes(env);
         kept::update_limit(&mut self.engine, env);
         let is_needed = |me| {
             self.replication.hosted.iter().any(|group| {
@@ -152,16 +151,11 @@ impl Store {
         *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
-    /// Adopts new replicas or memory limits before the next tick.
+    /// Limits writes to what a quorum can take as one entry. A replica that declined a larger one could never
+    /// acknowledge the writes behind it, not even those that would free memory. New replicas or memory limits
+    /// need this before the next tick.
     pub(crate) fn limit_writes(&mut self, env: &Env) {
-        if let Some(cluster) = &env.routes.cluster {
-            self.replicable_bytes_max = self.find_replicable_bytes(env, cluster);
-        }
-    }
-
-    /// What a quorum can take as one entry. A replica that declined a larger one could never acknowledge the
-    /// writes behind it, not even those that would free memory.
-    fn find_replicable_bytes(&self, env: &Env, cluster: &Cluster) -> u64 {
+        let Some(cluster) = &env.routes.cluster else { return };
         let node = &env.node_state;
         let groups = cluster.groups.iter().map(|group| &group.configuration);
         let limit = match node.vitals().quorum_memory_bytes(groups) {
@@ -172,7 +166,7 @@ impl Store {
         let is_pinned = self.can_reject_writes() && env.routes.are_together();
         let others = (0..).zip(node.gauges.iter()).filter(|it| is_pinned && it.0 != self.id);
         let taken = others.map(|(_, gauges)| gauges.accounted_bytes.load(Relaxed)).sum();
-        limit.saturating_sub(taken).max(REPLICA_OVERDRAFT_BYTES_MIN)
+        self.replicable_bytes_max = limit.saturating_sub(taken).max(REPLICA_OVERDRAFT_BYTES_MIN);
     }
 
     /// Whether one request or transaction that writes this much must be refused.
