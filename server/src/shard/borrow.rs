@@ -66,6 +66,12 @@ impl Shard {
         Ok(self.loans.store(&mut self.store, shard))
     }
 
+    /// A shard's store, if it is this one's, or borrowed.
+    #[inline]
+    pub(super) fn acquired_store(&self, shard: u16) -> Option<&Store> {
+        if shard == self.env.id { Some(&*self.store) } else { self.loans.get(shard) }
+    }
+
     /// Whether a shard's store is this one's, or borrowed.
     pub(crate) fn has_store(&self, shard: u16) -> bool {
         shard == self.env.id || self.loans.get(shard).is_some()

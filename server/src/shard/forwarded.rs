@@ -114,13 +114,9 @@ impl Shard {
                 prefetch(self.env.log.last_entry(key.slot));
             }
         }
-        let store_of =
-            |shard| if shard == self.env.id { Some(&*self.store) } else { self.loans.get(shard) };
-        Engine::prefetch_across(
-            keys.iter().flatten().filter_map(|key| {
-                Some((store_of(self.env.routes.shard_of(key.slot))?.engine(), key))
-            }),
-        );
+        let store_of = |slot| self.acquired_store(self.env.routes.shard_of(slot));
+        let keys = keys.iter().flatten();
+        Engine::prefetch_across(keys.filter_map(|key| Some((store_of(key.slot)?.engine(), key))));
     }
 
     /// Runs the request at index `at` of a batch.

@@ -371,13 +371,7 @@ impl Shard {
     fn prefetch_logs(&self, prepared: &mut [PreparedRequest<'_>]) {
         let accesses = prepared.iter_mut().filter_map(PreparedRequest::access);
         let own = self.store.replication();
-        let of_store = |shard| {
-            if shard == self.env.id {
-                Some(own)
-            } else {
-                Some(self.loans.get(shard)?.replication())
-            }
-        };
+        let of_store = |shard| Some(self.acquired_store(shard)?.replication());
         own.prefetch(&self.env, accesses.map(|(key, writes)| (key.slot, writes)), of_store);
     }
 
