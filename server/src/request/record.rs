@@ -20,8 +20,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
 use velodrome_transactions::{Reply, Source};
 
-use crate::mail::batch::makes_calls;
-use crate::mail::batch::{Message, NO_SLOT, Request};
+use crate::mail::batch::{Message, NO_SLOT, Request, makes_calls};
 use crate::mail::client::{Client, Identity};
 use crate::mail::packed_exec;
 use crate::mail::records::{Counted, Name, Record, Records, Tally, Timing};

@@ -68,7 +68,8 @@ impl Shard {
     /// Sends the replies whose changes have become durable. Those for this shard's clients need no
     /// position, so they skip the mailbox.
     pub(crate) fn send_durable_replies(&mut self, wire: &mut impl Wire) {
-        let ended = self.take_ended_waiters(wire);
+        let ended = self.env.log.take_ended(self.env.ctx.now_ms);
+        self.release_messages(wire);
         let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
         ended.into_iter().for_each(|waiter| self.store.end_wait(&mut self.env, waiter));
         if is_idle && let Some(batch) = self.env.take_batch(id) {

@@ -69,13 +69,11 @@ impl ShardHost {
             }
             ScriptRef::Sha1(sha1) => {
                 let mut machine = self.machine()?;
-                match machine.find(sha1) {
-                    Some(script) => Ok(script),
-                    None => {
-                        let source = scripts.get(sha1, script_store).ok_or(NO_SCRIPT)?;
-                        machine.load(&source).inspect(|script| scripts.touch(&script.name))
-                    }
+                if let Some(script) = machine.find(sha1) {
+                    return Ok(script);
                 }
+                let source = scripts.get(sha1, script_store).ok_or(NO_SCRIPT)?;
+                machine.load(&source).inspect(|script| scripts.touch(&script.name))
             }
             ScriptRef::Function(name) => {
                 Ok(self.functions()?.find(name).ok_or("ERR Function not found")?.clone())

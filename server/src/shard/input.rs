@@ -18,8 +18,7 @@ use crate::limits::{
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES, REQUESTS_PER_SHARD_MAX,
     VALUE_LEN_MIN,
 };
-use crate::mail::waiting::Reason;
-use crate::mail::waiting::Waited;
+use crate::mail::waiting::{Reason, Waited};
 use crate::session::Session;
 use crate::session::input::Inbound;
 use crate::session::output::cork_while_waiting;

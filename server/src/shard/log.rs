@@ -1,6 +1,5 @@
 //! A shard's part in the node's log (`log/`) during a turn.
 
-use crate::log::waiters::Waiter;
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -38,13 +37,6 @@ impl Shard {
         if !self.env.deferred_messages.is_empty() {
             self.worker.release_messages(&mut self.env, wire);
         }
-    }
-
-    /// The waiters whose replies may leave.
-    pub(super) fn take_ended_waiters(&mut self, wire: &mut impl Wire) -> Vec<Waiter> {
-        let ended = self.env.log.take_ended(self.env.ctx.now_ms);
-        self.release_messages(wire);
-        ended
     }
 
     fn take_log_notices(&mut self, wire: &mut impl Wire) {

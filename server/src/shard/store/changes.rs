@@ -70,7 +70,8 @@ impl Store {
             if let Err(error) = self.carry_out(env, group, action) {
                 let kept =
                     if is_range { Version::default() } else { replication_position.position };
-                self.rewind(group, kept);
+                self.replication.replica_mut(group).into_iter().for_each(|it| it.rewind(kept));
+                self.replication.unlogged_positions.add(group);
                 tracing::error!(group, refused = %error, "a replicated write failed: the group resynchronises");
                 break;
             }
@@ -80,11 +81,6 @@ impl Store {
             self.set_role(env, group, is_primary);
         }
         true
-    }
-
-    fn rewind(&mut self, group: u16, position: Version) {
-        self.replication.replica_mut(group).into_iter().for_each(|it| it.rewind(position));
-        self.replication.unlogged_positions.add(group);
     }
 
     /// Executes an action of a group's replica. Only storing a primary's changes can fail.

@@ -24,8 +24,7 @@ use crate::shard::exports;
 use crate::shard::store::Store;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
-use crate::transaction::sweep::slots_matching;
-use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep};
+use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep, slots_matching};
 
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
                                 1 GiB on one shard: write less at a time";

@@ -12,8 +12,7 @@ use crate::limits::{COMMANDS_PER_BATCH_MAX, RANGE_BYTES_MAX, RANGE_GROUPS_MAX};
 use crate::log::handle::SENDER;
 use crate::log::round::{Report, Task};
 use crate::mail::groups::SHARED_LOG;
-use crate::mail::replication::Change;
-use crate::mail::replication::PartAt;
+use crate::mail::replication::{Change, PartAt};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 

@@ -35,12 +35,6 @@ impl Store {
         in_ms
     }
 
-    fn await_slot(&mut self, env: &mut Env, slot: u16) {
-        if !self.snapshot_cursor.awaits_lock {
-            self.snapshot_cursor.awaits_lock = self.await_commit(env, slot, LockWaiter::Snapshot);
-        }
-    }
-
     /// Writes items at once, because it is the snapshot's turn for the slot that it waits for. The
     /// open entry must have the changes of all stores that this thread has acquired.
     pub(crate) fn resume_snapshot(&mut self, env: &mut Env, wire: &impl Wire) {
@@ -96,8 +90,11 @@ impl Store {
         let feed = Some(snapshots.feed()).filter(|it| it.has_capacity())?.clone();
         // A transaction's journal lacks what it changed before this store began to record.
         let uncommitted = self.participants().first_uncommitted_slot(export_slot(from));
-        if uncommitted == Some(export_slot(from)) {
-            self.await_slot(env, export_slot(from));
+        if let Some(slot) = uncommitted.filter(|it| *it == export_slot(from)) {
+            if !self.snapshot_cursor.awaits_lock {
+                self.snapshot_cursor.awaits_lock =
+                    self.await_commit(env, slot, LockWaiter::Snapshot);
+            }
             return Some(1);
         }
         let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);

@@ -183,7 +183,7 @@ impl Worker {
     ) {
         self.forwarding.local_count += usize::from(self.is_awaited(env, from, request.ticket));
         if self.forwarding.waiting_count >= RETRIES_WAITING_MAX {
-            return self.refuse_retry(env, from, request, UNSERVED);
+            return self.refuse_retry(env, from, request);
         }
         let request = *request;
         // Being requeued does not extend the deadline.
@@ -247,7 +247,7 @@ impl Worker {
             }
             waiting.until_ms = waiting.until_ms.max(queue.served_until_ms);
             if env.ctx.now_ms >= waiting.until_ms {
-                self.refuse_retry(env, key.from, &waiting.request, UNSERVED);
+                self.refuse_retry(env, key.from, &waiting.request);
             } else if !is_routable {
                 queue.waiting.push_front(waiting);
                 break;
@@ -320,7 +320,7 @@ impl Worker {
             // The request may yet run, and the later ones must not overtake it.
             self.forwarding.waiting_count -= queue.waiting.len();
             for waiting in std::mem::take(&mut queue.waiting) {
-                self.refuse_retry(env, key.from, &waiting.request, UNSERVED);
+                self.refuse_retry(env, key.from, &waiting.request);
             }
         } else if !reply.starts_with(b"-") {
             queue.served_until_ms = env.ctx.now_ms + env.node_state.retry_timeout_ms();
@@ -380,9 +380,9 @@ impl Worker {
         from == env.id && matches!(ticket, Ticket::Reply { .. })
     }
 
-    fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
-        env.metrics.calls.error(text.as_bytes());
-        let reply = Reply::of(request.caller.proto, |out| out.error(text)).bytes;
+    fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request) {
+        env.metrics.calls.error(UNSERVED.as_bytes());
+        let reply = Reply::of(request.caller.proto, |out| out.error(UNSERVED)).bytes;
         self.end_forwarding(env, from, request.ticket, &reply, None);
     }
 }

@@ -20,6 +20,7 @@ use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
+use crate::shard::worker::slow_clients::unread_bytes;
 use crate::transaction::side_effects::Monitored;
 
 /// Commands recorded for monitors and not sent yet.
@@ -185,9 +186,7 @@ impl Worker {
         let sees_shard =
             |it: &Session| env.routes.is_local(from) || it.options().scope == Scope::Cluster;
         for session in self.sessions_mut().filter(|it| it.profile().is_monitor && sees_shard(it)) {
-            if wire.unsent_bytes(session.conn()) + session.replies().ready_bytes()
-                > MONITOR_BYTES_MAX
-            {
+            if unread_bytes(session, wire) > MONITOR_BYTES_MAX {
                 session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;
             }

@@ -75,7 +75,7 @@ fn output_limit_of(env: &Env, session: &Session) -> OutputLimit {
     if session.topics().is_some() { limits.pubsub } else { limits.normal }
 }
 
-fn unread_bytes(session: &Session, wire: &impl Wire) -> usize {
+pub(super) fn unread_bytes(session: &Session, wire: &impl Wire) -> usize {
     wire.unsent_bytes(session.conn()) + session.replies().ready_bytes()
 }
 

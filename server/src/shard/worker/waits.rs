@@ -114,8 +114,7 @@ impl Worker {
     /// A link to this node has ended or begun, so it may have forgotten this shard's blocked
     /// clients. They try again at the next tick.
     pub(crate) fn register_waits_again(&mut self, env: &Env, node: Member) {
-        let routes = env.routes.clone();
-        let is_there = |shard: &u16| routes.peer(*shard).is_some_and(|it| it.member == node);
+        let is_there = |shard: &u16| env.routes.peer(*shard).is_some_and(|it| it.member == node);
         for id in self.transactions.ids(|it| it.blocking.is_some()) {
             let blocking =
                 self.transaction(id).blocking.as_mut().expect("it was selected for that");
