@@ -144,12 +144,8 @@ impl Shard {
         reserve: impl FnOnce(&mut Self, &mut Session) -> Ticket,
     ) {
         let mut bytes = Vec::new();
-        admin::run_on_connection(
-            self,
-            session,
-            command,
-            &mut Encoder::new(&mut bytes, session.proto()),
-        );
+        let held = &mut Encoder::new(&mut bytes, session.proto());
+        admin::run_on_connection(self, session, command, held);
         let changes = self.worker.take_subscription_changes(&self.env);
         if !changes.is_empty() {
             let reply = Some((reserve(self, session), bytes));

@@ -53,17 +53,14 @@ impl Shard {
             return false;
         }
         let slots = self.env.routes.slots(session.db());
-        let Some((to, slot)) = (match only_source(command)
-            .filter(|_| !uses_other_slots(command, slots))
-        {
+        let primary = match only_source(command).filter(|_| !uses_other_slots(command, slots)) {
             // Its result is no larger than the source, and often much smaller.
             Some(source) => self
                 .other_primary(session, spec, iter::once(slots.of(source)), true)
                 .and_then(|(to, _)| Some((to, slots_of(command, slots).next()?))),
             None => self.other_primary(session, spec, slots_of(command, slots), call.is_script()),
-        }) else {
-            return false;
         };
+        let Some((to, slot)) = primary else { return false };
         let is_sent = self.is_fence(session.db(), spec, command)
             && (self.env.routes.are_together() || !uses_other_slots(command, slots))
             && (call.is_script() || args.total_len_max() <= FENCE_BYTES_MAX)

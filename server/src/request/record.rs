@@ -220,10 +220,8 @@ impl Shard {
         }
         if self.env.thresholds_of(to).is_monitored {
             let (shown, peer) = (&rare.monitored, &client.identity.peer);
-            self.record(
-                to,
-                MonitorBuffer::record_of(&self.env, shown, rare.unmonitored, peer, exec),
-            );
+            let record = MonitorBuffer::record_of(&self.env, shown, rare.unmonitored, peer, exec);
+            self.record(to, record);
         }
         for Denial { reason, context, object, user, command } in rare.denials {
             let (client, user) = (client.identity.clone(), user.to_string());

@@ -315,13 +315,8 @@ impl Shard {
             self.worker.queue_retry(&mut self.env, from, request, spec, args);
         } else if needs_transaction {
             let call = Call::of_client(spec, command, args);
-            self.coordinate_request(
-                (from, None),
-                request,
-                &call,
-                (Start::At(position), None),
-                wire,
-            );
+            let start = Start::At(position);
+            self.coordinate_request((from, None), request, &call, (start, None), wire);
         }
         needs_transaction
     }

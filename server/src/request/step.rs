@@ -109,13 +109,10 @@ impl Step<'_> {
             _ if self.is_admitted => true,
             true => !commands::may_grow_database(self.spec),
             false => {
+                let db = commands::written_database(self.command, self.db);
                 !self.spec.flags.contains(flags::DENYOOM)
                     || error.starts_with(commands::OUT_OF_MEMORY.as_bytes())
-                        && (may_exceed_quota(engine)
-                            || is_full_of_replicas(
-                                engine,
-                                commands::written_database(self.command, self.db),
-                            ))
+                        && (may_exceed_quota(engine) || is_full_of_replicas(engine, db))
             }
         };
         if !(may_exceed && commands::is_out_of_memory(error)) {
@@ -196,13 +193,8 @@ impl Shard {
             }
             None => {
                 self.save_for_exports(step, permit);
-                commands::on_keys(
-                    &mut self.engines_of(&permit),
-                    step.command,
-                    step.db,
-                    step.ctx,
-                    out,
-                );
+                let engines = &mut self.engines_of(&permit);
+                commands::on_keys(engines, step.command, step.db, step.ctx, out);
                 None
             }
         };

@@ -21,10 +21,8 @@ impl Shard {
         }
         let (ticket, shard) = (self.reserve_reply(session), self.env.id);
         session.drain();
-        if let Err(text) =
-            (Export { mailboxes: self.env.mailboxes.clone(), shard, ticket, client: session.id() })
-                .start()
-        {
+        let (mailboxes, client) = (self.env.mailboxes.clone(), session.id());
+        if let Err(text) = (Export { mailboxes, shard, ticket, client }).start() {
             self.env.answer(shard, ticket, session.proto(), |out| out.error(&text));
         }
     }

@@ -68,12 +68,8 @@ impl Shard {
         if !self.coordinates(session, call, wire) {
             return Outcome::Ran;
         }
-        self.coordinate_from(
-            session,
-            self.work_of(call.spec, call.args),
-            (Start::Parked, None),
-            wire,
-        )
+        let work = self.work_of(call.spec, call.args);
+        self.coordinate_from(session, work, (Start::Parked, None), wire)
     }
 
     /// Whether this shard coordinates a command. If not, that is forwarded, answered or postponed.

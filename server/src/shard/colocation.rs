@@ -12,7 +12,7 @@ use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::transaction::job::{Job, Work};
 use crate::transaction::relocation::{caller, slots_to_leave};
-use crate::transaction::table::{Recipient, Start};
+use crate::transaction::table::{Recipient, Start, Transaction};
 
 impl Shard {
     /// Ends all that relies on the slots of keys, if the routes have closed or opened databases.
@@ -29,11 +29,9 @@ impl Shard {
                 || before.colocated().contains(*db) != next.colocated().contains(*db)
         };
         for db in (0..DATABASES_MAX as u8).filter(has_moved) {
-            consumers
-                .watch
-                .watched(db)
-                .iter()
-                .for_each(|(slot, key)| consumers.watch.changed(db, *slot, key));
+            for (slot, key) in &consumers.watch.watched(db) {
+                consumers.watch.changed(db, *slot, key);
+            }
         }
         if !next.closed().is_empty() {
             self.store.engine_mut().bump_versions_for_move(self.env.ctx.now_ms);
@@ -56,13 +54,8 @@ impl Shard {
                     let visit = &mut |key: &[u8], _: &Item<'_>, _| {
                         has_any |= move_of(db, key, colocates).is_some()
                     };
-                    cursor = self.store.engine_mut().scan_until(
-                        db,
-                        (from, slots.end),
-                        usize::MAX,
-                        0,
-                        visit,
-                    );
+                    let engine = self.store.engine_mut();
+                    cursor = engine.scan_until(db, (from, slots.end), usize::MAX, 0, visit);
                 }
             }
             self.env.node_state.loading.is_relocating.fetch_or(has_any, Ordering::AcqRel);
@@ -86,13 +79,8 @@ impl Shard {
     /// Starts the job if it is due and not running.
     pub(crate) fn relocate(&mut self, wire: &mut impl Wire) {
         let databases = self.databases_to_relocate();
-        if !databases.is_empty()
-            && self
-                .worker
-                .transactions()
-                .ids(|it| matches!(it.job.work, Work::Relocate(_)))
-                .is_empty()
-        {
+        let relocates = |it: &Transaction| matches!(it.job.work, Work::Relocate(_));
+        if !databases.is_empty() && self.worker.transactions().ids(relocates).is_empty() {
             let caller = caller(self.env.routes.colocation.generation());
             let job = Job { caller, ..Job::internal(Work::Relocate(databases), self.env.id) };
             self.coordinate_for(Recipient::Nobody, job, (Start::Later, None), wire);

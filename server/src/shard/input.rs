@@ -196,12 +196,8 @@ impl Shard {
             }
             budget -= requests.len();
             let shared = self.batch_buffers.share_if_many(&mut arguments);
-            commands += self.execute(
-                inputs,
-                shared.as_deref().unwrap_or(&arguments),
-                (&requests, is_contended),
-                wire,
-            );
+            let parsed = shared.as_deref().unwrap_or(&arguments);
+            commands += self.execute(inputs, parsed, (&requests, is_contended), wire);
             self.batch_buffers.end_sharing();
             if is_full(&requests, batch_max) {
                 self.env.budget.check_time(wire.now_ns());

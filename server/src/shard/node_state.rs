@@ -444,11 +444,8 @@ impl NodeState {
 
     /// The metrics that the shards have published.
     pub(crate) fn read_metrics(&self, at_ms: u64) -> MetricsReading {
-        let reading = MetricsReading::take(
-            &self.gauges,
-            self.memory_bytes_max.load(Ordering::Relaxed),
-            at_ms,
-        );
+        let memory_bytes_max = self.memory_bytes_max.load(Ordering::Relaxed);
+        let reading = MetricsReading::take(&self.gauges, memory_bytes_max, at_ms);
         let user_us =
             self.user_ns.lock().iter().map(|(user, ns)| (user.to_string(), ns / 1000)).collect();
         MetricsReading { user_us, is_draining: self.drain.time_left().is_some(), ..reading }

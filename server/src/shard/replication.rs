@@ -372,10 +372,8 @@ impl Replication {
     pub(crate) fn sample_lag(&mut self, env: &mut Env) {
         let mut all = Vec::new();
         self.for_each(env, |log, replica| all.extend(LogProgress::of(replica).map(|it| (log, it))));
-        self.lag.sample(
-            Moment { ms: env.ctx.now_ms, offset: env.node_state.offset() },
-            all.into_iter(),
-        );
+        let now = Moment { ms: env.ctx.now_ms, offset: env.node_state.offset() };
+        self.lag.sample(now, all.into_iter());
         env.node_state.set_lags(env.id, self.lag.by_replica().clone());
     }
 

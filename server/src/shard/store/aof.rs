@@ -131,12 +131,8 @@ impl Store {
     /// items of a snapshot. The node's log adds the positions of a shared log.
     pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
         let Some(cluster) = env.routes.cluster.as_ref().map(|it| it.id) else { return };
-        push_positions(
-            cluster,
-            self.replication.own_positions(self.replication.hosted),
-            false,
-            records,
-        );
+        let positions = self.replication.own_positions(self.replication.hosted);
+        push_positions(cluster, positions, false, records);
         for group in self.replication.hosted.iter() {
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }

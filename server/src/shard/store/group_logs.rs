@@ -152,12 +152,8 @@ impl Store {
         if is_due {
             self.replication.heartbeat_ms = env.ctx.now_ms;
             let beats = |it: &Replica<Change>| !it.is_quiet() || it.is_beat_due(env.ctx.now_ms);
-            let due = self
-                .replication
-                .own_logs()
-                .filter(|(_, it)| beats(it))
-                .map(|(group, _)| group)
-                .collect();
+            let due = self.replication.own_logs().filter(|(_, it)| beats(it));
+            let due = due.map(|(group, _)| group).collect();
             self.replication.changed.merge(due);
         }
         is_due

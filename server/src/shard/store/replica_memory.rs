@@ -99,11 +99,8 @@ impl Store {
 
     /// What this store can take of the shared log.
     pub(super) fn log_capacity(&self, env: &Env) -> Capacity {
-        let bytes = self.capacity_for_writes(
-            env,
-            FIRST_GROUP,
-            self.overdraft() + self.in_flight_bytes(env),
-        );
+        let overdraft = self.overdraft() + self.in_flight_bytes(env);
+        let bytes = self.capacity_for_writes(env, FIRST_GROUP, overdraft);
         Capacity { bytes, key_len_max: self.engine.key_len_max() }
     }
 
@@ -129,20 +126,16 @@ impl Store {
         let Some(cluster) = &env.routes.cluster else { return };
 
         let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
-        let groups = led.map(|(group, _)| &cluster.groups[usize::from(group)].configuration);
+        let configuration_of = |group: u16| &cluster.groups[usize::from(group)].configuration;
+        let groups = led.map(|(group, _)| configuration_of(group));
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
         self.engine.limit_large_values(value_bytes_max);
         self.limit_writes(env);
         kept::update_limit(&mut self.engine, env);
         let is_needed = |me| {
-            self.replication.hosted.iter().any(|group| {
-                vitals.needs_memory_of(
-                    cluster,
-                    &cluster.groups[usize::from(group)].configuration,
-                    me,
-                )
-            })
+            let mut hosted = self.replication.hosted.iter().map(configuration_of);
+            hosted.any(|it| vitals.needs_memory_of(cluster, it, me))
         };
         let is_renewed = self.engine.replica_headroom() >= 0
             || self.can_reject_writes() && self.replication.me.is_some_and(is_needed);
@@ -280,17 +273,11 @@ impl Store {
     pub(crate) fn replica_is_short(&mut self, env: &Env, from: u16, shortfall_bytes: u64) {
         let now_ms = env.ctx.now_ms;
         let lag = || {
-            env.routes
-                .peer(from)
-                .and_then(|it| env.node_state.lags().remove(&it.member))
-                .unwrap_or_default()
+            let peer = env.routes.peer(from);
+            peer.and_then(|it| env.node_state.lags().remove(&it.member)).unwrap_or_default()
         };
-        let excess_bytes = self.replication.shortages.receive(
-            now_ms,
-            (from, shortfall_bytes),
-            self.engine.stored_bytes(),
-            lag,
-        );
+        let (report, stored_bytes) = ((from, shortfall_bytes), self.engine.stored_bytes());
+        let excess_bytes = self.replication.shortages.receive(now_ms, report, stored_bytes, lag);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
             let freed_bytes = self.engine.evict_bytes(excess_bytes - evicted, now_ms);

@@ -91,12 +91,8 @@ impl Store {
         if self.records_changes {
             let receipt = self.replicate_request(env, &request.caller, |it, env| {
                 let mut groups = Groups::new();
-                it.note_reads(
-                    env,
-                    &request.caller,
-                    &slots_in(command, request.slot, env.routes.slots(request.caller.db)),
-                    &mut groups,
-                );
+                let slots = slots_in(command, request.slot, env.routes.slots(request.caller.db));
+                it.note_reads(env, &request.caller, &slots, &mut groups);
                 groups
             });
             return self.reply_after(env, &receipt, to, request, start, tail);
@@ -153,12 +149,8 @@ impl Store {
         if receipt.only_reads && receipt.durability.is_none() {
             reply.uncertain_error = UNREAD;
         }
-        self.replication.reply_when(
-            env,
-            (receipt, caller),
-            reply,
-            (self.id, &mut self.deferred_replies),
-        );
+        let stored = (self.id, &mut self.deferred_replies);
+        self.replication.reply_when(env, (receipt, caller), reply, stored);
     }
 
     /// Sends what has waited in the node's log.

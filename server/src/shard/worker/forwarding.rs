@@ -194,11 +194,8 @@ impl Worker {
             _ => env.ctx.now_ms + env.node_state.retry_timeout_ms(),
         };
         let key = self.forwarding.queue_of(from, &request).unwrap_or_else(|| {
-            let slot = if is_displaced(&env.routes, &request, spec, args) {
-                ANY_SLOT
-            } else {
-                request.slot
-            };
+            let is_moving = is_displaced(&env.routes, &request, spec, args);
+            let slot = if is_moving { ANY_SLOT } else { request.slot };
             QueueKey { slot, ..QueueKey::of(from, &request) }
         });
         let (queue, args) =

@@ -113,10 +113,8 @@ impl Worker {
     pub(crate) fn review_monitors(&self, env: &mut Env) {
         if env.thresholds.is_monitored {
             env.node_state.remote_monitors(env.ctx.now_ms);
-            if self
-                .sessions()
-                .any(|it| it.profile().is_monitor && it.options().scope == Scope::Cluster)
-            {
+            let mut monitors = self.sessions().filter(|it| it.profile().is_monitor);
+            if monitors.any(|it| it.options().scope == Scope::Cluster) {
                 Self::monitor_nodes(env);
             }
         }

@@ -83,10 +83,8 @@ impl Worker {
         if session.topics().is_none() {
             env.node_state.subscribers.add(env.id, 1);
         }
-        let (conn, topics) = (
-            session.conn(),
-            session.topics_mut().get_or_insert_with(|| Topics::new(env.ctx.now_ms).into()),
-        );
+        let conn = session.conn();
+        let topics = session.topics_mut().get_or_insert_with(|| Topics::new(env.ctx.now_ms).into());
         let kind = ["subscribe", "psubscribe", "ssubscribe"][topic as usize];
         for name in names.iter() {
             subscriptions.add(conn, topics, topic, name);
