@@ -397,8 +397,7 @@ impl Shard {
 /// Whether a command could cause messages before other nodes know of its client's last subscription.
 #[cold]
 fn overtakes_subscription(session: &Session, spec: &Spec) -> bool {
-    !session.replies().is_empty()
-        && session.last_command().is_some_and(is_subscription)
+    session.pipeline().confirmation.is_some_and(|index| session.replies().awaits(index))
         && !is_subscription(spec)
 }
 

@@ -171,7 +171,9 @@ impl Shard {
     /// Reserves the place of the reply to SUBSCRIBE or UNSUBSCRIBE, which CLIENT REPLY does not concern.
     fn reserve_confirmation(&mut self, session: &mut Session) -> Ticket {
         self.env.mail.outstanding += 1;
-        Ticket::Reply { conn: session.conn(), reply_index: session.reserve_push(self.env.id) }
+        let reply_index = session.reserve_push(self.env.id);
+        session.pipeline_mut().confirmation = Some(reply_index);
+        Ticket::Reply { conn: session.conn(), reply_index }
     }
 
     /// Replies to a client whose operation another thread has completed.
@@ -220,9 +222,10 @@ impl Shard {
     /// messages to deliver.
     fn postpones(&self, session: &Session, command: &Command<'_>) -> bool {
         match command {
+            // A run of them need not wait for each other.
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => {
-                !session.replies().is_empty()
-                    && !session.last_command().is_some_and(is_subscription)
+                let last_index = session.replies().next_index().wrapping_sub(1);
+                !session.replies().is_empty() && session.pipeline().confirmation != Some(last_index)
             }
             Command::Acl(_)
             | Command::Script(_)

@@ -250,6 +250,8 @@ pub(crate) struct Pipeline {
     pub(crate) last_send: u64,
     /// The last command was a transaction that had to wait, so the next one probably is too.
     pub(crate) ran_transaction: bool,
+    /// The index of the reply to the last SUBSCRIBE or UNSUBSCRIBE that other nodes had to confirm.
+    pub(crate) confirmation: Option<u32>,
 }
 
 #[derive(Debug)]

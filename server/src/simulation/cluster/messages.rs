@@ -16,14 +16,20 @@ const WRITES: [(&str, &str); 5] = [
     (r#"EVAL "redis.call('INCR','a') redis.call('PUBLISH','news','done')" 1 a"#, "incrby done"),
 ];
 
-/// A cluster with keyspace notifications, its primary, and a subscriber there and on another node.
-fn subscribed(seed: u64, shards: usize) -> (Sim, usize, [TestConn; 2]) {
+/// A cluster with keyspace notifications, and its primary.
+fn notifying(seed: u64, shards: usize) -> (Sim, usize) {
     let (mut sim, primary) = cluster(seed, shards);
     for shard in sim.shards_of(primary) {
         shard.env.config.keyspace_events = EventClasses::parse("KA").unwrap();
         shard.store.consumers_mut().events.classes = shard.env.config.keyspace_events;
         shard.store.consumers_mut().refresh_listeners();
     }
+    (sim, primary)
+}
+
+/// The same, with a subscriber there and on another node.
+fn subscribed(seed: u64, shards: usize) -> (Sim, usize, [TestConn; 2]) {
+    let (mut sim, primary) = notifying(seed, shards);
     let subscribers = [primary, (primary + 1) % 3].map(|at| {
         let (client, bytes) = (sim.connect_to(at), Chunk::copied(b"PSUBSCRIBE [_n]*\n"));
         sim.wire_of(client).events.push_back(Event::Received { conn: client.conn, bytes });
@@ -62,6 +68,35 @@ fn messages_wait_for_the_quorum_and_keep_their_order() {
             let all = format!("{} ", received(&mut sim, remote));
             let (before, after) = all.split_once("later ").unwrap();
             assert_eq!([before, after].concat().trim(), payloads);
+        }
+    }
+}
+
+#[test]
+fn a_subscription_keeps_its_place_in_a_pipeline() {
+    const PIPELINES: [(&str, bool); 3] = [
+        ("SET a 1\nSUBSCRIBE __keyspace@0__:a\n", false),
+        ("SUBSCRIBE x\nSUBSCRIBE __keyspace@0__:b\nSET b 1\n", true),
+        ("SET c 1\nUNSUBSCRIBE __keyspace@0__:c\n", true),
+    ];
+    for seed in 0..12 {
+        let (mut sim, primary) = notifying(seed, [1, 4][seed as usize % 2]);
+        let client = sim.connect_to((primary + seed as usize % 3) % 3);
+        let mut exchange = |requests: &str| {
+            let bytes = Chunk::copied(requests.as_bytes());
+            sim.wire_of(client).events.push_back(Event::Received { conn: client.conn, bytes });
+            sim.advance_time(CONTROL_MS);
+            String::from_utf8(sim.wire_of(client).take(client.conn, usize::MAX)).unwrap()
+        };
+        exchange("HELLO 3\nSUBSCRIBE __keyspace@0__:c\n");
+        for (requests, is_notified) in PIPELINES {
+            let replies = exchange(requests);
+            assert!(replies.contains("+OK"), "seed {seed}: {replies}");
+            assert_eq!(
+                replies.contains("message"),
+                is_notified,
+                "seed {seed}: {requests}{replies}"
+            );
         }
     }
 }
