@@ -18,29 +18,19 @@ use crate::errors::{CODES_MAX, ErrorCounts};
 /// Shortest time over which a rate is measured.
 const RATE_MS_MIN: u64 = 1000;
 
+/// Takes three lists: the metrics that shards add up, their maxima, and the sums by database.
 macro_rules! metrics {
-    ($($(#[$doc:meta])* $name:ident,)+; $($(#[$doc_max:meta])* $max:ident,)+) => {
+    (
+        $($(#[$doc:meta])* $name:ident,)+;
+        $($(#[$doc_max:meta])* $max:ident,)+;
+        $($(#[$doc_db:meta])* $by_db:ident,)+
+    ) => {
         /// The shared metrics of one shard.
         #[derive(Debug, Default)]
         pub struct Gauges {
             $($(#[$doc])* pub $name: AtomicU64,)+
             $($(#[$doc_max])* pub $max: AtomicU64,)+
-            /// Keys in each database, excluding replica slots, which `items` includes.
-            pub keys: Counters<DATABASES_MAX>,
-            /// Items with a TTL in each database.
-            pub expires: Counters<DATABASES_MAX>,
-            /// The estimated sum of their TTLs.
-            pub ttl_sum_ms: Counters<DATABASES_MAX>,
-            /// Hashes with a field that has a TTL in each database.
-            pub hashes_with_field_ttl: Counters<DATABASES_MAX>,
-            /// Memory of each database, including replica slots.
-            pub database_bytes: Counters<DATABASES_MAX>,
-            /// Items evicted from each database.
-            pub database_evicted: Counters<DATABASES_MAX>,
-            /// Hits and misses in each database.
-            pub database_hits: Counters<DATABASES_MAX>,
-            /// See `database_hits`.
-            pub database_misses: Counters<DATABASES_MAX>,
+            $($(#[$doc_db])* pub $by_db: Counters<DATABASES_MAX>,)+
             /// Calls of each command.
             pub calls: CallGauges,
             /// Failed calls of each command.
@@ -69,22 +59,7 @@ macro_rules! metrics {
         pub struct Snapshot {
             $($(#[$doc])* pub $name: u64,)+
             $($(#[$doc_max])* pub $max: u64,)+
-            /// Keys in each database, excluding replica slots, which `items` includes.
-            pub keys: [u64; DATABASES_MAX],
-            /// Items with a TTL in each database.
-            pub expires: [u64; DATABASES_MAX],
-            /// The estimated sum of their TTLs.
-            pub ttl_sum_ms: [u64; DATABASES_MAX],
-            /// Hashes with a field that has a TTL in each database.
-            pub hashes_with_field_ttl: [u64; DATABASES_MAX],
-            /// Memory of each database, including replica slots.
-            pub database_bytes: [u64; DATABASES_MAX],
-            /// Items evicted from each database.
-            pub database_evicted: [u64; DATABASES_MAX],
-            /// Hits and misses in each database.
-            pub database_hits: [u64; DATABASES_MAX],
-            /// See `database_hits`.
-            pub database_misses: [u64; DATABASES_MAX],
+            $($(#[$doc_db])* pub $by_db: [u64; DATABASES_MAX],)+
             /// Command latency, including queue time.
             pub total: Buckets,
             /// Execution time only.
@@ -100,14 +75,7 @@ macro_rules! metrics {
                 let metrics = &Snapshot { commands_per_s, published_ms: now_ms, ..*metrics };
                 $(self.$name.store(metrics.$name, Ordering::Relaxed);)+
                 $(self.$max.store(metrics.$max, Ordering::Relaxed);)+
-                self.keys.publish(metrics.keys);
-                self.expires.publish(metrics.expires);
-                self.ttl_sum_ms.publish(metrics.ttl_sum_ms);
-                self.hashes_with_field_ttl.publish(metrics.hashes_with_field_ttl);
-                self.database_bytes.publish(metrics.database_bytes);
-                self.database_evicted.publish(metrics.database_evicted);
-                self.database_hits.publish(metrics.database_hits);
-                self.database_misses.publish(metrics.database_misses);
+                $(self.$by_db.publish(metrics.$by_db);)+
                 self.total.publish(metrics.total.0);
                 self.executed.publish(metrics.executed.0);
                 self.errors.publish(metrics.errors.0);
@@ -118,14 +86,7 @@ macro_rules! metrics {
                 Snapshot {
                     $($name: self.$name.load(Ordering::Relaxed),)+
                     $($max: self.$max.load(Ordering::Relaxed),)+
-                    keys: self.keys.read(),
-                    expires: self.expires.read(),
-                    ttl_sum_ms: self.ttl_sum_ms.read(),
-                    hashes_with_field_ttl: self.hashes_with_field_ttl.read(),
-                    database_bytes: self.database_bytes.read(),
-                    database_evicted: self.database_evicted.read(),
-                    database_hits: self.database_hits.read(),
-                    database_misses: self.database_misses.read(),
+                    $($by_db: self.$by_db.read(),)+
                     total: Buckets(self.total.read()),
                     executed: Buckets(self.executed.read()),
                     errors: ErrorCounts(self.errors.read()),
@@ -140,14 +101,7 @@ macro_rules! metrics {
                 $(self.$name += other.$name;)+
                 $(self.$max = self.$max.max(other.$max);)+
                 for db in 0..DATABASES_MAX {
-                    self.keys[db] += other.keys[db];
-                    self.expires[db] += other.expires[db];
-                    self.ttl_sum_ms[db] = self.ttl_sum_ms[db].saturating_add(other.ttl_sum_ms[db]);
-                    self.hashes_with_field_ttl[db] += other.hashes_with_field_ttl[db];
-                    self.database_bytes[db] += other.database_bytes[db];
-                    self.database_evicted[db] += other.database_evicted[db];
-                    self.database_hits[db] += other.database_hits[db];
-                    self.database_misses[db] += other.database_misses[db];
+                    $(self.$by_db[db] = self.$by_db[db].saturating_add(other.$by_db[db]);)+
                 }
                 self.total.merge(&other.total);
                 self.executed.merge(&other.executed);
@@ -322,6 +276,23 @@ metrics! {
     step_tables,
     /// Maximum index entries moved by one step.
     step_entries,
+    ;
+    /// Keys in each database, excluding replica slots, which `items` includes.
+    keys,
+    /// Items with a TTL in each database.
+    expires,
+    /// The estimated sum of their TTLs.
+    ttl_sum_ms,
+    /// Hashes with a field that has a TTL in each database.
+    hashes_with_field_ttl,
+    /// Memory of each database, including replica slots.
+    database_bytes,
+    /// Items evicted from each database.
+    database_evicted,
+    /// Hits and misses in each database.
+    database_hits,
+    /// See `database_hits`.
+    database_misses,
 }
 
 /// An array of metrics that other threads can read.
