@@ -109,8 +109,7 @@ pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>
     for CommandStats { spec, calls, executed, .. } in commands {
         out.field(spec.full_name).map(2);
         out.field("calls").integer(calls as i64);
-        out.bulk_str("histogram_usec");
-        write_doubling(&executed, calls, out);
+        write_doubling(&executed, calls, out.field("histogram_usec"));
     }
 }
 

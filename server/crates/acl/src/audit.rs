@@ -67,26 +67,17 @@ impl DenialLog {
             out.array(2);
             out.integer(entry.sequence as i64);
             out.map(10);
-            out.bulk_str("count");
-            out.integer(entry.count as i64);
-            out.bulk_str("reason");
-            out.bulk_str(entry.reason);
-            out.bulk_str("context");
-            out.bulk_str(entry.context);
-            out.bulk_str("object");
-            out.bulk(&entry.object);
-            out.bulk_str("username");
-            out.bulk_str(&entry.user);
-            out.bulk_str("age-seconds");
-            out.double(ctx.now_ms.saturating_sub(entry.created_ms) as f64 / 1000.0);
-            out.bulk_str("client-info");
-            out.bulk_str(entry.client.trim_end());
-            out.bulk_str("entry-id");
-            out.integer(entry.id as i64);
-            out.bulk_str("timestamp-created");
-            out.integer(ctx.to_wall_ms(entry.created_ms) as i64);
-            out.bulk_str("timestamp-last-updated");
-            out.integer(ctx.to_wall_ms(entry.updated_ms) as i64);
+            out.field("count").integer(entry.count as i64);
+            out.field("reason").bulk_str(entry.reason);
+            out.field("context").bulk_str(entry.context);
+            out.field("object").bulk(&entry.object);
+            out.field("username").bulk_str(&entry.user);
+            out.field("age-seconds")
+                .double(ctx.now_ms.saturating_sub(entry.created_ms) as f64 / 1000.0);
+            out.field("client-info").bulk_str(entry.client.trim_end());
+            out.field("entry-id").integer(entry.id as i64);
+            out.field("timestamp-created").integer(ctx.to_wall_ms(entry.created_ms) as i64);
+            out.field("timestamp-last-updated").integer(ctx.to_wall_ms(entry.updated_ms) as i64);
         }
     }
 

@@ -160,13 +160,11 @@ pub fn merge(parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
         if at == 2 {
             write_slots(slots, out);
         }
-        out.bulk_str(name);
-        out.integer(value as i64);
+        out.field(name).integer(value as i64);
     }
     for (name, metric, unit) in rankings {
         let ranked = ranking(&keys, metric, count as usize);
-        out.bulk_str(name);
-        out.array(2 * ranked.len());
+        out.field(name).array(2 * ranked.len());
         for (key, cost) in ranked {
             out.bulk(key);
             out.integer(cost[metric].div_ceil(unit) as i64);
@@ -181,8 +179,7 @@ fn write_slots(slots: Encoded<'_>, out: &mut Encoder<'_>) {
         slots.extend(0..=LAST_SLOT);
     }
     let ranges: Vec<&[i64]> = slots.chunk_by(|one, next| one.saturating_add(1) == *next).collect();
-    out.bulk_str("selected-slots");
-    out.array(ranges.len());
+    out.field("selected-slots").array(ranges.len());
     for range in ranges {
         out.array(range.len().min(2));
         range.iter().take(1).chain(range[1..].last()).for_each(|slot| out.integer(*slot));

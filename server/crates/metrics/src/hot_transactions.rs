@@ -53,8 +53,7 @@ impl HotTransactions {
             out.array(3);
             out.bulk_str(&entry.name);
             out.integer(entry.total() as i64);
-            out.array(entry.example_keys.len());
-            entry.example_keys.iter().for_each(|key| out.bulk(key));
+            out.bulks(entry.example_keys.iter());
         }
     }
 

@@ -144,8 +144,7 @@ impl SlowLog {
             out.integer(entry.id as i64);
             out.integer(entry.at_s as i64);
             out.integer(entry.amount as i64);
-            out.array(entry.excerpt.0.len());
-            entry.excerpt.0.iter().for_each(|arg| out.bulk(arg));
+            out.bulks(entry.excerpt.0.iter());
             entry.client.iter().for_each(|text| out.bulk_str(text));
         }
     }
