@@ -9,8 +9,8 @@ use crate::selector::Selector;
 use crate::user::{User, is_word};
 
 /// A user's line.
-struct Definition {
-    user: User,
+pub(crate) struct Definition {
+    pub(crate) user: User,
     /// Whether several `db=` rules were joined into one list.
     joins_databases: bool,
 }
@@ -28,7 +28,7 @@ pub fn read(path: &Path) -> Result<String, String> {
         format!("{file}: line {line}: invalid UTF-8: save the file in that encoding")
     })?;
     let definitions =
-        definitions(&text, &Selector::default()).map_err(|error| format!("{file}: {error}"))?;
+        parse(&text, &Selector::default()).map_err(|error| format!("{file}: {error}"))?;
     for Definition { user, .. } in definitions.iter().filter(|it| it.joins_databases) {
         tracing::warn!(
             user = &*user.name,
@@ -42,11 +42,7 @@ pub fn read(path: &Path) -> Result<String, String> {
 ///
 /// # Errors
 /// Names the line that is invalid.
-pub(crate) fn parse(text: &str, initial: &Selector) -> Result<Vec<User>, String> {
-    Ok(definitions(text, initial)?.into_iter().map(|definition| definition.user).collect())
-}
-
-fn definitions(text: &str, initial: &Selector) -> Result<Vec<Definition>, String> {
+pub(crate) fn parse(text: &str, initial: &Selector) -> Result<Vec<Definition>, String> {
     let (mut definitions, mut seen) = (Vec::new(), HashSet::new());
     for (index, line) in text.lines().enumerate() {
         // Concatenated files have a byte-order mark each.
@@ -127,7 +123,9 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                parse(&format!("user ann {rules}"), &Selector::default()).unwrap()[0].permissions(),
+                parse(&format!("user ann {rules}"), &Selector::default()).unwrap()[0]
+                    .user
+                    .permissions(),
                 expected
             );
         }
