@@ -202,18 +202,14 @@ fn read_snapshot<D: Disk>(
     let file = disk.open(&name)?;
     let mut reader = Reader::new(disk, &file)?;
     recovered.snapshot_bytes = reader.len;
-    let (mut next, mut last) = (1, None);
+    let (mut next, mut synced) = (1, None);
     if let Some(header) = reader.header()?.filter(|header| header.first_frame == first) {
-        last = reader.read_frames(header.run_id, 1, &mut next, on_chunk)?;
+        synced = reader.read_frames(header.run_id, 1, &mut next, on_chunk)?;
     }
-    match last {
-        // An empty frame ends it.
-        Some(LastFrame { is_empty: true, synced }) => Ok(synced),
-        _ => {
-            recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: true });
-            Ok(0)
-        }
+    if synced.is_none() {
+        recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: true });
     }
+    Ok(synced.unwrap_or(0))
 }
 
 /// After recovery, removes invalid and obsolete data from the disk, so that the append-only log can
@@ -252,12 +248,6 @@ pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
     disk.sync(&file)
 }
 
-/// The last frame of a file.
-struct LastFrame {
-    is_empty: bool,
-    synced: u64,
-}
-
 /// Reads one file in chunks.
 struct Reader<'a, D: Disk> {
     disk: &'a D,
@@ -283,25 +273,23 @@ impl<'a, D: Disk> Reader<'a, D> {
     }
 
     /// Reads frames while their number matches `next`, incrementing it. Only frames from `from` on
-    /// are passed to `on_chunk`. Returns the last frame.
+    /// are passed to `on_chunk`. If the last frame is empty, which ends a snapshot, returns the
+    /// synced frame that it names.
     fn read_frames(
         &mut self,
         run_id: u64,
         from: u64,
         next: &mut u64,
         on_chunk: &mut ChunkSink<'_>,
-    ) -> io::Result<Option<LastFrame>> {
-        let mut last = None;
+    ) -> io::Result<Option<u64>> {
+        let mut synced = None;
         let mut bytes: Vec<u8> = Vec::new();
         let mut read_len = READ_BYTES;
         loop {
             let (buffered_len, left) = (bytes.len(), (self.len - self.offset) as usize);
             bytes.resize(left.min(read_len), 0);
-            self.disk.read(
-                self.file,
-                self.offset + buffered_len as u64,
-                &mut bytes[buffered_len..],
-            )?;
+            let offset = self.offset + buffered_len as u64;
+            self.disk.read(self.file, offset, &mut bytes[buffered_len..])?;
             let (mut at, mut frames) = (0, Vec::new());
             let needed = loop {
                 match FrameRead::read(run_id, &bytes[at..]) {
@@ -310,10 +298,7 @@ impl<'a, D: Disk> Reader<'a, D> {
                         if *next >= from {
                             frames.push(start..start + frame.records.len());
                         }
-                        last = Some(LastFrame {
-                            is_empty: frame.records.is_empty(),
-                            synced: frame.synced,
-                        });
+                        synced = frame.records.is_empty().then_some(frame.synced);
                         at += frame.len;
                         *next += 1;
                     }
@@ -326,13 +311,11 @@ impl<'a, D: Disk> Reader<'a, D> {
             rest.extend_from_slice(&bytes[at..]);
             self.offset += at as u64;
             if !frames.is_empty() {
-                on_chunk(
-                    FrameChunk { bytes, frames, reader: Some(self.buffers.0.clone()) },
-                    self.offset,
-                )?;
+                let reader = Some(self.buffers.0.clone());
+                on_chunk(FrameChunk { bytes, frames, reader }, self.offset)?;
             }
             if needed > left - at {
-                return Ok(last);
+                return Ok(synced);
             }
             bytes = rest;
             read_len = needed.max(READ_BYTES);
