@@ -29,18 +29,13 @@ pub struct SnapshotInfo {
 
 /// Lists the latest snapshot, if there is one, and then the named ones.
 pub fn list(directory: &Path) -> io::Result<Vec<SnapshotInfo>> {
-    let mut found = Vec::new();
-    if let Some(path) = latest(directory)? {
-        found.push((None, path));
-    }
-    for name in names(&saved_dir(directory))? {
-        found.push((Some(name.clone()), saved_dir(directory).join(name)));
-    }
-    let saved = found.into_iter().map(|(name, path)| {
+    let info = |name, path: PathBuf| {
         let file = fs::metadata(path)?;
         Ok(SnapshotInfo { name, bytes: file.len(), at: file.modified()? })
-    });
-    saved.collect()
+    };
+    let (latest, saved_dir) = (latest(directory)?, saved_dir(directory));
+    let named = names(&saved_dir)?.into_iter().map(|it| info(Some(it.clone()), saved_dir.join(it)));
+    latest.map(|path| info(None, path)).into_iter().chain(named).collect()
 }
 
 /// When the latest snapshot was written, if there is one, and the size of the append-only log.
