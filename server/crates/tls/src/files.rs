@@ -10,11 +10,14 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    WantsVerifier,
+};
 use velodrome_config::{ClientCertificates, TlsFiles, TlsProtocols};
 
 use super::certificate::Certificate;
-use super::peers::{AnyNameVerifier, PeerConfig, Trusted};
+use super::peers::{AnyNameVerifier, PeerConfig};
 use super::rejections::{LoggingVerifier, SUPPORTED_KEYS, explain};
 use super::{Identity, p521};
 
@@ -107,10 +110,7 @@ pub fn client_config(
     client_cert: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
     let roots = self::authorities("--cacert", authorities)?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
-    let builder =
-        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let builder = builder.with_root_certificates(roots);
+    let builder = client_builder()?.with_root_certificates(roots);
     let Some((certificate, key)) = client_cert else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
@@ -127,17 +127,15 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
     };
     let chain = chain("tls-cert-file", certificate)?;
     let key = private_key("tls-key-file", key)?;
-    let provider = Arc::new(provider());
-    let verifier = AnyNameVerifier {
-        trusted: Trusted::Certificate(chain[0].clone()),
-        provider: provider.clone(),
-    };
-    let builder = ClientConfig::builder_with_provider(provider);
-    let builder =
-        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let verifier = Arc::new(AnyNameVerifier::Certificate(chain[0].clone()));
+    let builder = client_builder()?.dangerous().with_custom_certificate_verifier(verifier);
     let config = builder.with_client_auth_cert(chain, key);
     config.map(Arc::new).map_err(|error| format!("tls-cert-file: {}", explain(&error)))
+}
+
+fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, String> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
+    builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())
 }
 
 /// The cipher suites in order of preference. A TLS 1.2 connection with AES ends after 16 million

@@ -22,6 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use super::Certificates;
+use super::p521::PROVIDER;
 use super::rejections::{LoggingVerifier, explain};
 
 /// A connection to another node.
@@ -50,8 +51,7 @@ impl PeerConfig {
         let mut accept = accept.with_single_cert(chain.clone(), key.clone_key())?;
         accept.session_storage = Arc::new(NoServerSessionStorage {});
         accept.send_tls13_tickets = 0;
-        let trusted = Trusted::Authorities(authorities);
-        let verifier = Arc::new(AnyNameVerifier { trusted, provider: provider.clone() });
+        let verifier = Arc::new(AnyNameVerifier::Authorities(authorities));
         let connect =
             ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         let connect = connect.dangerous().with_custom_certificate_verifier(verifier);
@@ -129,20 +129,13 @@ pub fn into_parts(stream: PeerStream) -> io::Result<(OwnedFd, Option<rustls::Con
     Ok((stream.into_std()?.into(), session))
 }
 
-/// Which certificates are trusted.
+/// Accepts any trusted certificate, without hostname verification.
 #[derive(Debug)]
-pub(super) enum Trusted {
+pub(super) enum AnyNameVerifier {
     /// Any certificate signed by one of these CAs.
     Authorities(Arc<RootCertStore>),
     /// Only this pinned certificate.
     Certificate(CertificateDer<'static>),
-}
-
-/// Accepts any trusted certificate, without hostname verification.
-#[derive(Debug)]
-pub(super) struct AnyNameVerifier {
-    pub(super) trusted: Trusted,
-    pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl ServerCertVerifier for AnyNameVerifier {
@@ -154,24 +147,19 @@ impl ServerCertVerifier for AnyNameVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authorities = match &self.trusted {
-            Trusted::Authorities(authorities) => authorities,
-            Trusted::Certificate(known) if known == certificate => {
-                return Ok(ServerCertVerified::assertion());
-            }
-            Trusted::Certificate(_) => {
+        match self {
+            Self::Authorities(authorities) => verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(certificate)?,
+                authorities,
+                intermediates,
+                now,
+                PROVIDER.signature_verification_algorithms.all,
+            )?,
+            Self::Certificate(known) if known == certificate => {}
+            Self::Certificate(_) => {
                 return Err(Error::General("the node presents a different certificate".into()));
             }
-        };
-        let certificate = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            authorities,
-            intermediates,
-            now,
-            algorithms,
-        )?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -181,7 +169,7 @@ impl ServerCertVerifier for AnyNameVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
+        let algorithms = &PROVIDER.signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
@@ -191,11 +179,11 @@ impl ServerCertVerifier for AnyNameVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
+        let algorithms = &PROVIDER.signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        PROVIDER.signature_verification_algorithms.supported_schemes()
     }
 }
