@@ -11,6 +11,7 @@ mod invitation;
 mod listeners;
 mod monitor;
 mod pacing;
+mod periodic;
 mod redis_data;
 pub(crate) mod replay;
 mod shutdown;
@@ -47,7 +48,6 @@ use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
 use velodrome_storage::writer::Writer;
-use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
 use crate::allocator::malloc;
@@ -62,6 +62,7 @@ use crate::mail::event::ShardEvent;
 use crate::node::context::{NodeContext, random_u64};
 use crate::node::listeners::Listener;
 use crate::node::monitor::Monitor;
+use crate::node::periodic::Periodic;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
@@ -75,9 +76,9 @@ pub struct Node {
     control: Option<Control>,
     /// `None` if it has no port.
     http: Option<Http>,
-    monitor: Monitor,
+    monitor: Periodic,
     /// `None` without certificates.
-    _certificates: Option<CertificateWatcher>,
+    _certificates: Option<Periodic>,
     signals: StopSignals,
     /// Keeps the data directory locked.
     _data_dir: Option<DataDir>,
@@ -197,8 +198,11 @@ impl Node {
         }
         control.iter().for_each(Control::start_joining);
         announce(&context, &plan);
-        let watch = |_| CertificateWatcher::start(node_state.certificates.clone());
-        let _certificates = node_state.certificates.identity().ok().map(watch).transpose()?;
+        let certificates = node_state.certificates.clone();
+        let watch = |_| Periodic::start("certificates", move || certificates.reload_if_changed());
+        let watcher = node_state.certificates.identity().ok().map(watch).transpose();
+        let _certificates = watcher
+            .map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
         notify_systemd(NotifyState::Ready);
         Ok(Self {
             context,

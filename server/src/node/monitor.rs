@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use velodrome_config::{Config, cluster_wide, version};
 use velodrome_control::{ControlHandle, ControlHealth, PathQuality};
@@ -20,17 +19,11 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_storage::saved;
 
+use crate::node::periodic::Periodic;
 use crate::shard::node_state::NodeState;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// A handle to the thread, which exits when the handle is dropped.
-pub(super) struct Monitor {
-    _stop: Sender<()>,
-}
-
 /// The state of the thread.
-struct MonitorThread {
+pub(super) struct Monitor {
     node_state: Arc<NodeState>,
     /// `None` on a standalone node.
     control: Option<ControlHandle>,
@@ -47,8 +40,8 @@ impl Monitor {
         node_state: Arc<NodeState>,
         control: Option<ControlHandle>,
         clock: Clock,
-    ) -> Result<Self, String> {
-        let mut thread = MonitorThread {
+    ) -> Result<Periodic, String> {
+        let mut monitor = Self {
             loaded_snapshot_at_ms: node_state.config().data_dir.as_deref().and_then(snapshot_at_ms),
             reading: node_state.read_metrics(clock.now_ms()),
             health: Health::default(),
@@ -56,20 +49,11 @@ impl Monitor {
             control,
             clock,
         };
-        thread.evaluate();
-        let (stop, stopped) = channel();
-        let body = move || {
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                thread.evaluate();
-            }
-        };
-        let spawned = std::thread::Builder::new().name("monitor".to_owned()).spawn(body);
-        spawned.map_err(|error| format!("cannot start the monitor thread: {error}"))?;
-        Ok(Self { _stop: stop })
+        monitor.evaluate();
+        Periodic::start("monitor", move || monitor.evaluate())
+            .map_err(|error| format!("cannot start the monitor thread: {error}"))
     }
-}
 
-impl MonitorThread {
     fn evaluate(&mut self) {
         let config = self.node_state.config();
         let cluster = self.node_state.cluster(&config);
@@ -112,11 +96,10 @@ impl MonitorThread {
         let versions: BTreeMap<_, _> = versions.into_iter().filter_map(named).collect();
         let vitals = node_state.vitals();
         let replicas = cluster.nodes.iter().map(|(node, it)| {
-            (
-                it.info.name.clone(),
-                (vitals.state_of(cluster, *node), vitals.lag_of(cluster, it.info.member)),
-            )
+            let state = (vitals.state_of(cluster, *node), vitals.lag_of(cluster, it.info.member));
+            (it.info.name.clone(), state)
         });
+        let persistence = |directory| self.persistence(directory, slowest_write_us);
         let election = control.election.as_deref().filter(|_| is_member && !lacks_leader);
         Observation {
             wall_ms: wall_ms(),
@@ -131,10 +114,7 @@ impl MonitorThread {
             overridden_flags: cluster_wide::overridden(cluster),
             paths: paths.collect(),
             versions,
-            persistence: config
-                .data_dir
-                .as_deref()
-                .map(|it| self.persistence(it, slowest_write_us)),
+            persistence: config.data_dir.as_deref().map(persistence),
             backup: node_state.last_backup.status(),
             certificate_expires_s: node_state.certificates.expires_s(),
         }

@@ -11,9 +11,7 @@ pub mod peers;
 mod rejections;
 
 use std::io;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use rustls::{ServerConfig, ServerConnection};
 use velodrome_config::{Config, TlsFiles};
@@ -23,9 +21,6 @@ use self::files::FileStamps;
 pub use self::files::{client_config, own_client_config};
 use self::peers::PeerConfig;
 pub use self::rejections::explain;
-
-/// How often the files are checked for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The TLS configuration for each kind of connection.
 #[derive(Clone, Debug)]
@@ -48,6 +43,8 @@ pub struct Certificates(Mutex<Current>);
 struct Current {
     files: TlsFiles,
     stamps: FileStamps,
+    /// The stamps at the last check for changes.
+    checked: FileStamps,
     /// `None` as long as no certificate is configured.
     identity: Option<Identity>,
 }
@@ -65,7 +62,7 @@ impl Certificates {
         }
         let stamps = FileStamps::of(&config.tls);
         let identity = files::read(&config.tls)?;
-        *current = Current { files: config.tls.clone(), stamps, identity };
+        *current = Current { files: config.tls.clone(), checked: stamps.clone(), stamps, identity };
         Ok(())
     }
 
@@ -104,13 +101,13 @@ impl Certificates {
         peers.ok_or_else(|| io::Error::other("tls-cluster: set tls-ca-cert-file"))
     }
 
-    /// Reloads the files if they have changed. `previous` has the stamps of the last check.
-    fn reload_if_changed(&self, previous: &mut FileStamps) {
+    /// Reloads the files if they have changed. It must be called at regular intervals.
+    pub fn reload_if_changed(&self) {
         let files = self.lock().files.clone();
         let stamps = FileStamps::of(&files);
         // Several files are not replaced atomically, so wait until they are stable for one
         // interval.
-        let is_settled = std::mem::replace(previous, stamps.clone()) == stamps;
+        let is_settled = std::mem::replace(&mut self.lock().checked, stamps.clone()) == stamps;
         if !is_settled || self.lock().stamps == stamps {
             return;
         }
@@ -132,29 +129,5 @@ impl Certificates {
 
     fn lock(&self) -> MutexGuard<'_, Current> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Watches the certificate files until it is dropped.
-pub struct CertificateWatcher {
-    _stop: Sender<()>,
-}
-
-impl CertificateWatcher {
-    /// Starts watching the files.
-    ///
-    /// # Errors
-    /// If the thread cannot be spawned.
-    pub fn start(certificates: Arc<Certificates>) -> Result<Self, String> {
-        let (stop, stopped) = channel::<()>();
-        let body = move || {
-            let mut previous = certificates.lock().stamps.clone();
-            while stopped.recv_timeout(RELOAD_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                certificates.reload_if_changed(&mut previous);
-            }
-        };
-        let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(body);
-        thread.map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
-        Ok(Self { _stop: stop })
     }
 }
