@@ -16,11 +16,10 @@ use velodrome_control::settings::SettingsReport;
 use velodrome_control::status::{self, RaftStatus};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
-use velodrome_protocol::resp::{Encoded, Encoder};
+use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::{Cluster, Group, NodeInfo, Primaries, SLOTS_PER_GROUP};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
-use crate::admin::cluster_stats::of_cluster;
 use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology, needs_replicas};
 use crate::admin::{NO_CLUSTER, container_help, json};
 use crate::cluster::long_id;
@@ -73,17 +72,9 @@ impl<'a> ClientView<'a> {
         // A client on a Unix socket runs on this machine.
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
         let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
-        let (cluster, me) = cluster_and_self(shard);
-        let topology = shard.env.node_state.cluster_topology();
-        Self {
-            node_state: &shard.env.node_state,
-            cluster,
-            topology,
-            me,
-            reached,
-            port,
-            is_encrypted: session.profile().is_encrypted,
-        }
+        let (node_state, is_encrypted) = (&*shard.env.node_state, session.profile().is_encrypted);
+        let (cluster, topology) = (reported_cluster(shard), node_state.cluster_topology());
+        Self { node_state, cluster, topology, me: node_state.node, reached, port, is_encrypted }
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
@@ -142,11 +133,10 @@ impl<'a> ClientView<'a> {
             |endpoint, is_down| Entry { endpoint, is_down, ranges: Vec::new(), primary: None };
         let mut entries = Vec::new();
         for (node, state) in &self.cluster.nodes {
+            let entry = |core| entry((*node, core), state.is_down);
             match self.core_ports(&state.info).len() as u16 {
-                0 => entries.push(entry((*node, None), state.is_down)),
-                cores => {
-                    entries.extend((0..cores).map(|it| entry((*node, Some(it)), state.is_down)))
-                }
+                0 => entries.push(entry(None)),
+                cores => entries.extend((0..cores).map(Some).map(entry)),
             }
         }
         for (range, endpoint) in self.ranges() {
@@ -279,12 +269,8 @@ impl<'a> ClientView<'a> {
     /// CLUSTER MYSHARDID, which a primary shares with its replicas.
     fn shard_id(&self) -> String {
         let own = self.own_endpoint();
-        id(self
-            .entries()
-            .iter()
-            .find(|it| it.endpoint == own)
-            .and_then(|it| it.primary)
-            .unwrap_or(own))
+        let entry = self.entries().into_iter().find(|it| it.endpoint == own);
+        id(entry.and_then(|it| it.primary).unwrap_or(own))
     }
 
     /// The text of CLUSTER INFO, which begins with the state.
@@ -338,15 +324,9 @@ pub(crate) fn moved(shard: &Shard, session: &Session, slot: u16) -> Option<Strin
     ClientView::of(shard, session).moved(slot)
 }
 
-/// Writes the reply to CLUSTER STATS from the replies of all shards of all nodes.
-pub(crate) fn cluster_stats(shard: &Shard, shard_replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let reported = shard_replies.iter().map(|reply| reply.bulk());
-    out.bulk_str(&of_cluster(&cluster_and_self(shard).0, reported));
-}
-
-/// The cluster as reported to clients, and this node's id.
-pub(crate) fn cluster_and_self(shard: &Shard) -> (Arc<Cluster>, NodeId) {
-    (shard.env.node_state.cluster(&shard.env.config), shard.env.node_state.node)
+/// The cluster as reported to clients.
+pub(super) fn reported_cluster(shard: &Shard) -> Arc<Cluster> {
+    shard.env.node_state.cluster(&shard.env.config)
 }
 
 /// The node id reported to clients: 40 digits, of which the first 16 are the node's own id.

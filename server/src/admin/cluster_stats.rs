@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use velodrome_metrics::calls::{DELETES, SETS};
 use velodrome_monitoring::cluster_stats::{ClusterStats, NodeStats, StatsCounters};
 use velodrome_protocol::command::find;
+use velodrome_protocol::resp::{Encoded, Encoder};
 use velodrome_ring::cluster::Cluster;
 
 use crate::admin::json;
@@ -43,11 +44,14 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
     json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })
 }
 
+/// Writes the reply to CLUSTER STATS from the replies of all shards of all nodes.
+pub(crate) fn cluster_stats(shard: &Shard, shard_replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
+    let cluster = shard.env.node_state.cluster(&shard.env.config);
+    out.bulk_str(&of_cluster(&cluster, shard_replies.iter().map(|reply| reply.bulk())));
+}
+
 /// Sums the shards' metrics by node, and also lists the nodes that did not reply.
-pub(crate) fn of_cluster<'a>(
-    cluster: &Cluster,
-    shard_replies: impl Iterator<Item = &'a [u8]>,
-) -> String {
+fn of_cluster<'a>(cluster: &Cluster, shard_replies: impl Iterator<Item = &'a [u8]>) -> String {
     let unreachable = cluster.nodes.values().map(|state| {
         let (name, id) = (state.info.name.clone(), state.info.member.node.to_string());
         NodeStats { name, id, is_reachable: false, counters: None }

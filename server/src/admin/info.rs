@@ -12,7 +12,7 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::NodeId;
 
-use crate::admin::cluster::cluster_and_self;
+use crate::admin::cluster::reported_cluster;
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
 use crate::admin::sentinel::SentinelView;
@@ -85,7 +85,7 @@ pub(crate) fn info<'a>(
     let is_for_exporter = (asks_for(b"all") || asks_for(b"everything")) && !asks_for(b"keyspace");
     let mut key_counts = KeyCounts::of(&sum);
     if scope == Scope::Cluster && is_requested(requested, "Keyspace", true) && !is_for_exporter {
-        let (cluster, _) = cluster_and_self(shard);
+        let cluster = reported_cluster(shard);
         key_counts = key_counts.with_peers(&shard.env.node_state, &cluster, &of_peers);
     }
     let context = InfoContext {

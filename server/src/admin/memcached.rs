@@ -11,7 +11,7 @@ use velodrome_protocol::memcached::ReplyFormat;
 use velodrome_protocol::resp::{Encoded, Encoder};
 
 use crate::admin::After;
-use crate::admin::cluster::{ClientView, cluster_and_self};
+use crate::admin::cluster::{ClientView, reported_cluster};
 use crate::admin::hello::log_in;
 use crate::session::Session;
 use crate::shard::Shard;
@@ -64,7 +64,7 @@ pub(crate) fn run_on_connection(
 /// ElastiCache auto-discovery: a version that increases with each change, and `host|address|port`
 /// of every node.
 fn nodes(shard: &Shard, view: &ClientView<'_>, out: &mut Vec<u8>) {
-    let (cluster, _) = cluster_and_self(shard);
+    let cluster = reported_cluster(shard);
     let nodes = cluster.nodes.iter();
     let nodes = nodes.filter(|(_, node)| !node.is_down && node.info.memcached_port > 0);
     let nodes = nodes.map(|(id, node)| {

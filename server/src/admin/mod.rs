@@ -41,8 +41,9 @@ use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::host::NO_SCRIPT;
 
-pub(crate) use cluster::{cluster_stats, moved, operation_of};
+pub(crate) use cluster::{moved, operation_of};
 pub(crate) use cluster_settings::{adopt_settings, configure_cluster};
+pub(crate) use cluster_stats::cluster_stats;
 pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info, observe_refusal};
 pub(crate) use functions::change_of;
 pub(crate) use info::info;

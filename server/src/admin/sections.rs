@@ -17,7 +17,7 @@ use velodrome_monitoring::names::write_report_line;
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 
-use crate::admin::cluster::cluster_and_self;
+use crate::admin::cluster::reported_cluster;
 use crate::admin::sentinel::SentinelView;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{LastSnapshot, SnapshotHost, Snapshots};
@@ -354,7 +354,7 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
-    let (env, (cluster, _)) = (&context.shard.env, cluster_and_self(context.shard));
+    let (env, cluster) = (&context.shard.env, reported_cluster(context.shard));
     let is_replica = context.sentinel.is_some_and(SentinelView::reports_replica);
     field(text, "role", if is_replica { "slave" } else { "master" });
     if let Some(primary) = cluster.sole_primary() {
@@ -445,7 +445,7 @@ pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
-    let (cluster, _) = cluster_and_self(context.shard);
+    let cluster = reported_cluster(context.shard);
     let nodes = cluster.nodes.values();
     field(text, "cluster_state", if cluster.unserved_groups() == 0 { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());
