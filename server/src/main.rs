@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::{Action, Config, INVITATION_VAR, rules, version};
+use velodrome_config::{Action, Config, INVITATION_VAR, version};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::{logging, privileges, resolver};
@@ -76,13 +76,7 @@ fn start() -> Result<(), Failure> {
 /// Reads the users and certificates, as a start would.
 fn check_files(config: &Config) -> Result<(), String> {
     Certificates::default().configure(config)?;
-    let users = LatestUsers::load(
-        config.requirepass.as_deref(),
-        config.acl_file.clone(),
-        config.grants_channels(),
-    )?;
-    let has_password = users.get().anonymous_user().is_none();
-    rules::exposed_without_password(&config.bind, has_password, config.insecure).map_or(Ok(()), Err)
+    LatestUsers::of(config)?.get().refuse_exposure(config)
 }
 
 /// Re-executes this process as a member of the cluster of `nodes`. Returns only on failure.

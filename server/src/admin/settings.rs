@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
-use velodrome_config::{Config, MemoryLimit, redis_names, rules};
+use velodrome_config::{Config, MemoryLimit, redis_names};
 use velodrome_control::Operation;
 use velodrome_engine::Policy;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
@@ -117,12 +117,8 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
             .excessive_reserves(bytes)
             .map_or(Ok(()), |reason| Err(failure("reserve-databases", reason)))?;
     }
-    let has_password = node_state.users.get().anonymous_user().is_none();
-    if config.bind != before.bind
-        && let Some(reason) =
-            rules::exposed_without_password(&config.bind, has_password, config.insecure)
-    {
-        return Err(failure("bind", reason));
+    if config.bind != before.bind {
+        node_state.users.get().refuse_exposure(config).map_err(|reason| failure("bind", reason))?;
     }
     if config.appendonly && !before.appendonly && node_state.aof.is_none() {
         let reason = "this node cannot enable the append-only log now: start it with --data-dir \

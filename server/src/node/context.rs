@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use velodrome_acl::new_secret;
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::{Config, rules};
+use velodrome_config::Config;
 use velodrome_control::default_name;
 use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
@@ -93,21 +93,11 @@ impl NodeContext {
         node_state.memory_bytes_max = memory_bytes_max.into();
         node_state.set_config(&config);
         node_state.startup_config.clone_from(&config);
-        node_state.users = LatestUsers::load(
-            config.requirepass.as_deref(),
-            config.acl_file.clone(),
-            config.grants_channels(),
-        )?
-        .into();
+        node_state.users = LatestUsers::of(&config)?.into();
         node_state.script_store = Registry::load(config.data_dir.as_deref())?.into();
         node_state.indexes = Registry::load(config.data_dir.as_deref())?.into();
         node_state.last_backup = LastBackup::load(config.data_dir.as_deref()).into();
-        let has_password = node_state.users.get().anonymous_user().is_none();
-        if let Some(reason) =
-            rules::exposed_without_password(&config.bind, has_password, config.insecure)
-        {
-            return Err(reason);
-        }
+        node_state.users.get().refuse_exposure(&config)?;
         let mailboxes = Arc::new(Mailboxes::new(shards));
         if config.is_durable() {
             let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use velodrome_config::{Config, rules};
 use velodrome_protocol::command::AclCommand;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::UserList;
@@ -194,6 +195,13 @@ impl Users {
         Some(self.default_user()).filter(|user| user.is_nopass && user.is_enabled)
     }
 
+    /// Fails if `config` would let other hosts connect without a password.
+    pub fn refuse_exposure(&self, config: &Config) -> Result<(), String> {
+        let has_password = self.anonymous_user().is_none();
+        let reason = rules::exposed_without_password(&config.bind, has_password, config.insecure);
+        reason.map_or(Ok(()), Err)
+    }
+
     /// The users, ordered by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.users.values()
@@ -363,6 +371,11 @@ impl LatestUsers {
             tracing::warn!("requirepass has no effect: the ACL file defines the user {DEFAULT}");
         }
         Ok(latest)
+    }
+
+    /// The same with the settings of `config`.
+    pub fn of(config: &Config) -> Result<Self, String> {
+        Self::load(config.requirepass.as_deref(), config.acl_file.clone(), config.grants_channels())
     }
 
     /// The settings that this node's users came from. In a cluster, others may be in force.
