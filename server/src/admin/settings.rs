@@ -72,12 +72,9 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
 /// Listens on the addresses of `bind`. The first shard does so for all.
 fn listen(shard: &Shard, config: &Config) -> Result<(), String> {
     let (node_state, mailboxes) = (&shard.env.node_state, &shard.env.mailboxes);
-    let configs = (&node_state.startup_config, config);
-    node_state
-        .added_addresses
-        .lock()
-        .configure(configs, mailboxes)
-        .map_err(|it| failure("bind", it))
+    let mut addresses = node_state.added_addresses.lock();
+    let configured = addresses.configure((&node_state.startup_config, config), mailboxes);
+    configured.map_err(|it| failure("bind", it))
 }
 
 /// The configuration that CONFIG SET asks for, or its error reply.
@@ -109,13 +106,8 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
     }
     let shares = |it: &Config| (it.reserves.clone(), it.keep_databases, it.keep_memory);
     if shares(config) != shares(before) {
-        let bytes = match config.max_memory == before.max_memory {
-            true => node_state.memory_bytes_max.load(Ordering::Relaxed),
-            false => memory_bytes_max(&shard.env.node_state, config),
-        };
-        config
-            .excessive_reserves(bytes)
-            .map_or(Ok(()), |reason| Err(failure("reserve-databases", reason)))?;
+        let excess = config.excessive_reserves(memory_bytes_after(shard, config));
+        excess.map_or(Ok(()), |reason| Err(failure("reserve-databases", reason)))?;
     }
     if config.bind != before.bind {
         node_state.users.get().refuse_exposure(config).map_err(|reason| failure("bind", reason))?;
@@ -167,10 +159,7 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     let (before, node_state) = (&shard.env.config, shard.env.node_state.clone());
     let max_items_changed = config.max_items != before.max_items;
     let max_memory_changed = config.max_memory != before.max_memory;
-    let memory_bytes = match max_memory_changed {
-        true => memory_bytes_max(&shard.env.node_state, &config),
-        false => node_state.memory_bytes_max.load(Ordering::Relaxed),
-    };
+    let memory_bytes = memory_bytes_after(shard, &config);
     let mut limits = *shard.store.engine().limits();
     limits.value_len_max = config.value_len_max;
     let mut setting_name = "proto-max-bulk-len";
@@ -217,6 +206,14 @@ pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
 
 pub(super) fn failure(setting: &str, reason: impl Display) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
+}
+
+/// The node's memory limit once `config` applies.
+fn memory_bytes_after(shard: &Shard, config: &Config) -> u64 {
+    match config.max_memory == shard.env.config.max_memory {
+        true => shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed),
+        false => memory_bytes_max(&shard.env.node_state, config),
+    }
 }
 
 /// The node's memory limit in bytes. `auto` gives the same limit as at startup.
