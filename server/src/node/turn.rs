@@ -610,35 +610,31 @@ impl<W: Wire> Turn<W> {
         let (shard, mailboxes) = (self.shard.env.id, self.mailboxes.clone());
         let is_flush = matches!(operation, Operation::ChangeScripts(ProgramEdit::FlushScripts, _));
         let flushed = is_flush.then(|| self.shard.env.node_state.clone());
-        let notify = move |outcome| match (ticket, outcome) {
-            (Some(ticket), outcome) => {
+        let on_done = move |outcome| {
+            flushed.iter().for_each(|node_state| node_state.scripts.finish_flush());
+            if let Some(ticket) = ticket {
                 if mailboxes.notify(shard, ShardEvent::Reply { ticket, outcome }).is_err() {
                     tracing::error!(shard, "dropped an admin reply: the event queue is full");
                 }
+            } else if let Err(reason) = outcome {
+                tracing::info!(reason, "cannot persist scripts");
             }
-            (None, Err(reason)) => tracing::info!(reason, "cannot persist scripts"),
-            (None, Ok(_)) => {}
-        };
-        let on_done = move |outcome| {
-            flushed.iter().for_each(|node_state| node_state.scripts.finish_flush());
-            notify(outcome);
         };
         if let Some(control) = &self.control {
             return control.submit_operation(operation, Box::new(on_done));
         }
         let node_state = self.shard.env.node_state.clone();
-        let task = move || match operation {
-            Operation::Users(edit) => on_done(node_state.users.edit(&edit)),
-            Operation::ChangeScripts(change, done) => {
-                on_done(node_state.script_store.apply(change).map(|()| done))
-            }
-            Operation::ChangeIndexes(edit) => {
-                on_done(node_state.indexes.apply(edit).map(|()| SimpleReply::Ok))
-            }
-            Operation::Rewrite { .. } => {
-                on_done(node_state.rewrite_config(&|_| true).map(|()| SimpleReply::Ok))
-            }
-            _ => on_done(Err(WAITING.to_owned())),
+        let task = move || {
+            let ok = |()| SimpleReply::Ok;
+            on_done(match operation {
+                Operation::Users(edit) => node_state.users.edit(&edit),
+                Operation::ChangeScripts(change, done) => {
+                    node_state.script_store.apply(change).map(|()| done)
+                }
+                Operation::ChangeIndexes(edit) => node_state.indexes.apply(edit).map(ok),
+                Operation::Rewrite { .. } => node_state.rewrite_config(&|_| true).map(ok),
+                _ => Err(WAITING.to_owned()),
+            })
         };
         match &self.blocking_tasks {
             Some(blocking_tasks) => {
