@@ -185,10 +185,8 @@ fn settings(shard: &Shard, stat: &mut Stat<'_>) {
     stat("evictions", &if config.eviction.can_reject_writes() { "off" } else { "on" });
     stat("num_threads", &shard.env.node_state.shard_count());
     stat("cas_enabled", &"yes");
-    stat(
-        "auth_enabled_sasl",
-        &if shard.worker.access().users.anonymous_user().is_none() { "yes" } else { "no" },
-    );
+    let needs_login = shard.worker.access().users.anonymous_user().is_none();
+    stat("auth_enabled_sasl", &if needs_login { "yes" } else { "no" });
     stat("item_size_max", &config.value_len_max);
     stat("flush_enabled", &"yes");
 }

@@ -194,10 +194,8 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         }
         Command::Gauges => {
             let diagnosis = node_state.health().diagnosis(&node_state.name);
-            out.bulk_str(&json(&GaugesReply {
-                reading: node_state.read_metrics(ctx.now_ms),
-                diagnosis,
-            }));
+            let reading = node_state.read_metrics(ctx.now_ms);
+            out.bulk_str(&json(&GaugesReply { reading, diagnosis }));
         }
         Command::Latency(LatencyCommand::Commands) => {
             let commands = by_command(&node_state.gauges).map(CommandLatency::from);
@@ -319,10 +317,8 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
     out.array(1 + usize::from(lists_http));
     if lists_http {
         let node_state = &shard.env.node_state;
-        out.bulks(
-            [node_state.name.clone(), node_state.http_clients.list(shard.env.ctx.now_ms)]
-                .into_iter(),
-        );
+        let clients = node_state.http_clients.list(shard.env.ctx.now_ms);
+        out.bulks([&node_state.name, &clients].into_iter());
     }
     out.array(2);
     out.bulk_str(&shard.env.node_state.name);

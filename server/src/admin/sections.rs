@@ -490,14 +490,10 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn shards(text: &mut String, context: &InfoContext<'_>) {
     for (id, shard) in context.shards.iter().enumerate() {
+        let Snapshot { sessions, items, accounted_bytes, quota_bytes, commands, turns, .. } = shard;
         let value = format!(
-            "connections={},keys={},bytes={},quota={},commands={},turns={}",
-            shard.sessions,
-            shard.items,
-            shard.accounted_bytes,
-            shard.quota_bytes,
-            shard.commands,
-            shard.turns
+            "connections={sessions},keys={items},bytes={accounted_bytes},quota={quota_bytes},\
+             commands={commands},turns={turns}"
         );
         field(text, &format!("shard{id}"), value);
     }

@@ -83,11 +83,8 @@ impl<'a> SentinelView<'a> {
             out.bulk_str("slave");
             out.bulk_str(host);
             out.integer(port.into());
-            out.bulk_str(if self.reaches(self.topology.master()) {
-                "connected"
-            } else {
-                "connect"
-            });
+            let is_connected = self.reaches(self.topology.master());
+            out.bulk_str(if is_connected { "connected" } else { "connect" });
             out.integer(self.own_offset().cast_signed());
         } else {
             let replicas = self.own_replicas();
@@ -197,12 +194,8 @@ impl<'a> SentinelView<'a> {
     /// The live replicas, if this node is their master.
     fn own_replicas(&self) -> Vec<&NodeInfo> {
         let is_master = self.topology.master().node() == self.env.node_state.node;
-        let replicas = self
-            .topology
-            .replicas()
-            .iter()
-            .filter(|it| is_master && it.is_up() && self.is_replica(it.node()));
-        replicas.map(|it| &it.info).collect()
+        let replicas = self.topology.replicas().iter().filter(|it| is_master && it.is_up());
+        replicas.filter(|it| self.is_replica(it.node())).map(|it| &it.info).collect()
     }
 
     /// A link closes long before its node is declared down. Meanwhile node-redis must not be sent
@@ -235,6 +228,7 @@ impl<'a> SentinelView<'a> {
         let master_port = master_port.to_string();
         out.array(self.topology.replicas().len());
         for replica in self.topology.replicas() {
+            let offset = self.env.node_state.offset_of(replica.info.member);
             let fields = [
                 ("info-refresh", "0"),
                 ("role-reported", "slave"),
@@ -244,10 +238,7 @@ impl<'a> SentinelView<'a> {
                 ("master-host", master_host),
                 ("master-port", &master_port),
                 ("slave-priority", "100"),
-                (
-                    "slave-repl-offset",
-                    &self.env.node_state.offset_of(replica.info.member).to_string(),
-                ),
+                ("slave-repl-offset", &offset.to_string()),
                 ("replica-announced", "1"),
             ];
             let address = self.addresses.data(&replica.info);

@@ -76,10 +76,8 @@ impl Addresses {
 
     /// The same for a cluster client.
     pub(crate) fn cluster<'a>(&self, node: &'a NodeInfo) -> (&'a str, u16) {
-        (
-            &node.client_host,
-            if self.is_encrypted { node.cluster_tls_port } else { node.cluster_port },
-        )
+        let port = if self.is_encrypted { node.cluster_tls_port } else { node.cluster_port };
+        (&node.client_host, port)
     }
 
     /// The host and port of a node as a Sentinel.

@@ -39,11 +39,8 @@ fn add_cluster(all: &mut Families, Scrape { cluster, health, .. }: &Scrape<'_>) 
     let Observation { awaits_cluster, lacks_leader, versions, .. } = &health.observation;
     let help =
         "Slots that lack a live primary, or a majority of replicas that are live and not sick";
-    all.gauge("velodrome_slots_unserved", help).set(if *awaits_cluster {
-        SLOT_COUNT
-    } else {
-        cluster.unserved_slots
-    } as u64);
+    let unserved = if *awaits_cluster { SLOT_COUNT } else { cluster.unserved_slots };
+    all.gauge("velodrome_slots_unserved", help).set(unserved as u64);
     let help =
         "Lowest number of replicas of any key that are live and not sick, including the primary";
     all.gauge("velodrome_replicas_min", help).set(cluster.replicas_min as u64);

@@ -381,11 +381,8 @@ fn add_queues(all: &mut Families, scrape: &Scrape<'_>) {
         .each(&queues, |it| it.blocked_clients as f64);
     all.gauge("velodrome_queue_group_lag", "Stream entries not yet delivered to a consumer group")
         .each(&groups, |it| it.lag as f64);
-    all.gauge(
-        "velodrome_queue_group_pending",
-        "Entries that a consumer group has not acknowledged",
-    )
-    .each(&groups, |it| it.pending as f64);
+    let help = "Entries that a consumer group has not acknowledged";
+    all.gauge("velodrome_queue_group_pending", help).each(&groups, |it| it.pending as f64);
     all.gauge("velodrome_queue_group_consumers", "Consumers in a consumer group")
         .each(&groups, |it| it.consumer_count as f64);
 }
