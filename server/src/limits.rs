@@ -372,6 +372,8 @@ pub(crate) const PARALLEL_EFFECTS_MIN: usize = 128;
 
 /// How long a request waits for its key to be served again.
 pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;
+/// The same limit while too few nodes remain to commit a failover.
+pub(crate) const NO_QUORUM_WAIT_MS_MAX: u64 = 300;
 /// What a connection keeps of its reads on other nodes. Older ones cannot be repeated.
 pub(crate) const SENT_READS_BYTES_MAX: usize = 256 << 10;
 /// The capacity that it keeps for them while none is outstanding.
@@ -391,9 +393,6 @@ pub(crate) const INQUIRY_INTERVAL_MS: u64 = 200;
 /// A participant that has had locks for this long asks its remote coordinator whether they are
 /// still needed.
 pub(crate) const PROBE_AFTER_MS: u64 = 500;
-
-/// The same limit while too few nodes remain to commit a failover.
-pub(crate) const NO_QUORUM_WAIT_MS_MAX: u64 = 300;
 
 /// Requests that may wait on one shard for their keys to be served again.
 pub(crate) const RETRIES_WAITING_MAX: usize = 16_384;

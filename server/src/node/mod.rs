@@ -369,11 +369,11 @@ impl control::Shards for NodeContext {
         self.node_state.review_readiness();
     }
 
-    /// The time spent on each replication group, in microseconds.
     fn cross_group_writes(&self) -> Vec<u64> {
         self.node_state.cross_group_writes.iter().map(|it| it.load(Ordering::Relaxed)).collect()
     }
 
+    /// The time spent on each replication group, in microseconds.
     fn costs_us(&self) -> Vec<u64> {
         self.node_state.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
     }

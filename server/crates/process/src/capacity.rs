@@ -46,9 +46,9 @@ pub fn check(
     }
     // The shards would detect this too, but their threads might lack the memory to report it.
     if let Some(allowed) = getrlimit(Resource::As).current.filter(|it| memory_bytes > *it) {
-        let (requested_gib, allowed) = (memory_bytes >> 20, allowed >> 20);
+        let (requested_mib, allowed) = (memory_bytes >> 20, allowed >> 20);
         return Err(format!(
-            "--max-memory: {requested_gib} MiB exceeds this process's virtual memory limit of {allowed} \
+            "--max-memory: {requested_mib} MiB exceeds this process's virtual memory limit of {allowed} \
              MiB: lower it, or raise ulimit -v"
         ));
     }
