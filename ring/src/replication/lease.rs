@@ -86,16 +86,13 @@ impl Leases {
             if planted(Fault::LateCount) { now_ms } else { promise.asked_ms.min(now_ms) };
         let until_ms = since_ms + LEASE_MS - margin_ms;
         let seals = if planted(Fault::OutdatedPromise) { 0 } else { promise.seals };
-        let received = self.received_from(grantor);
+        let known = self.received.iter_mut().find(|received| received.grantor == grantor);
+        let received = match known {
+            Some(received) => received,
+            None => self.received.push_mut(ReceivedLease { grantor, until_ms: 0, pending: None }),
+        };
         received.pending = Some((seals, until_ms));
-        let known_seals = self.seals;
-        self.received_from(grantor).activate(known_seals);
-    }
-
-    /// Treats the lease of `grantor` as unlimited, for a replica that grants no leases. Reads
-    /// may then be stale after a failover.
-    pub fn do_without(&mut self, grantor: u16) {
-        self.received_from(grantor).until_ms = u64::MAX;
+        received.activate(self.seals);
     }
 
     /// The expiry time of the read lease received from the shard at address `grantor`.
@@ -105,17 +102,6 @@ impl Leases {
             .iter()
             .find(|received| received.grantor == grantor)
             .map_or(0, |received| received.until_ms)
-    }
-
-    fn received_from(&mut self, grantor: u16) -> &mut ReceivedLease {
-        let at =
-            self.received.iter().position(|received| received.grantor == grantor).unwrap_or_else(
-                || {
-                    self.received.push(ReceivedLease { grantor, until_ms: 0, pending: None });
-                    self.received.len() - 1
-                },
-            );
-        &mut self.received[at]
     }
 }
 
