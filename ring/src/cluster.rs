@@ -302,24 +302,17 @@ impl Cluster {
                 let state = self
                     .current_state_mut(member)
                     .filter(|state| state.is_down && !state.is_replaced);
-                state
-                    .map(|state| state.is_replaced = true)
-                    .is_some_and(|()| self.update_placement())
+                state.map(|state| state.is_replaced = true).is_some() && self.update_placement()
             }
             Change::Yield { member, is_yielding } => {
                 let state =
                     self.current_state_mut(member).filter(|state| state.is_yielding != is_yielding);
                 state.map(|state| state.is_yielding = is_yielding).is_some()
             }
-            Change::Leave(node) => {
-                let state = self.nodes.get_mut(&node).filter(|state| !state.is_leaving);
-                state.map(|state| state.is_leaving = true).is_some_and(|()| self.update_placement())
-            }
-            Change::Stay(node) => {
-                let state = self.nodes.get_mut(&node).filter(|state| state.is_leaving);
-                state
-                    .map(|state| state.is_leaving = false)
-                    .is_some_and(|()| self.update_placement())
+            Change::Leave(node) | Change::Stay(node) => {
+                let is_leaving = matches!(change, Change::Leave(_));
+                let state = self.nodes.get_mut(&node).filter(|it| it.is_leaving != is_leaving);
+                state.map(|it| it.is_leaving = is_leaving).is_some() && self.update_placement()
             }
             Change::Forget(node) => {
                 self.clear_cores(node);
