@@ -604,6 +604,12 @@ impl Cluster {
         self.nodes.get(&member.node).is_some_and(|it| it.info.member == member && !it.is_down)
     }
 
+    /// Whether a member is live, and is not handing over its primaries.
+    #[must_use]
+    pub fn may_be_primary(&self, member: Member) -> bool {
+        self.is_live(member) && !self.nodes[&member.node].is_yielding
+    }
+
     /// Whether a member is the primary of any group.
     #[must_use]
     pub fn is_primary(&self, member: Member) -> bool {
@@ -741,8 +747,7 @@ impl Cluster {
     /// the node that has won most of them.
     fn choose_sole_primary(&self) -> Option<NodeId> {
         let configurations = || self.groups.iter().map(|group| &group.configuration);
-        let is_up = |member: Member| self.is_member(member) && !self.nodes[&member.node].is_down;
-        let is_electing = configurations().any(|it| !it.primary.is_some_and(is_up));
+        let is_electing = configurations().any(|it| !it.primary.is_some_and(|it| self.is_live(it)));
         let current = self.placement.sole_primary().filter(|_| !self.is_new());
         let candidates = self.placement.members().iter().filter_map(|node| self.nodes.get(node));
         let best = candidates.max_by_key(|&NodeState { info, is_down, is_yielding, .. }| {

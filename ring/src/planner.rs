@@ -245,9 +245,8 @@ impl Planner {
             (cluster.sole_primary()?.member, cluster.first_configuration().primary?);
         let stays = target != actual
             && cluster.shares_log()
-            && cluster.is_live(actual)
+            && cluster.may_be_primary(actual)
             && cluster.placement.members().contains(&actual.node)
-            && !cluster.nodes[&actual.node].is_yielding
             && self.vitals.state_of(cluster, target.node) == SyncState::Lagging;
         stays.then(|| Change::Lead((0..GROUP_COUNT as u16).map(|it| (it, actual.node)).collect()))
     }
@@ -332,7 +331,7 @@ impl<'a> GroupView<'a> {
     }
 
     fn is_up(&self, member: Member) -> bool {
-        self.cluster.is_member(member) && !self.cluster.nodes[&member.node].is_down
+        self.cluster.is_live(member)
     }
 
     /// Whether this replica's node has restarted, left or exceeded the replacement timeout.
@@ -397,10 +396,6 @@ impl<'a> GroupView<'a> {
         replicas.chain(filler.filter(|_| needs_filler)).collect()
     }
 
-    fn may_be_primary(&self, member: Member) -> bool {
-        self.is_up(member) && !self.cluster.nodes[&member.node].is_yielding
-    }
-
     fn live_targets(&self) -> Vec<Member> {
         self.targets.iter().copied().filter(|&target| self.is_up(target)).collect()
     }
@@ -446,7 +441,7 @@ impl<'a> GroupView<'a> {
         limiter: &mut MigrationLimiter,
     ) -> Option<Proposal> {
         let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
-        let yields = !self.may_be_primary(primary);
+        let yields = !self.cluster.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
         if desired_primary != primary
             && designated != Some(desired_primary)
@@ -475,7 +470,7 @@ impl<'a> GroupView<'a> {
     fn desired_primary(&self, primary: Member, spreads: bool, vitals: &ClusterVitals) -> Member {
         let eligible = |&replica: &Member| {
             self.configuration.copies.contains(&replica)
-                && self.may_be_primary(replica)
+                && self.cluster.may_be_primary(replica)
                 && (replica == primary
                     || vitals.is_in_sync(self.cluster, self.configuration, replica))
         };

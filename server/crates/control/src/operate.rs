@@ -272,14 +272,10 @@ async fn change_indexes(
 /// Whether another live replica could serve a group that this node is the primary of, or may have
 /// been until the election that is in progress.
 pub(crate) fn can_hand_over(cluster: &Cluster, member: Member) -> bool {
-    let can_serve = |replica: &Member| {
-        let state = cluster.nodes.get(&replica.node).filter(|state| state.info.member == *replica);
-        state.is_some_and(|state| !state.is_down && !state.is_yielding)
-    };
     cluster.groups.iter().map(|group| &group.configuration).any(|group| {
         group.primary.is_none_or(|primary| primary == member)
             && group.copies.contains(&member)
-            && group.copies.iter().any(|replica| *replica != member && can_serve(replica))
+            && group.copies.iter().any(|it| *it != member && cluster.may_be_primary(*it))
     })
 }
 
