@@ -804,55 +804,46 @@ pub fn core_in_order(group: u16, cores: u16) -> u16 {
 
 /// Each node's target groups and the current load of its cores. Primary groups are balanced
 /// separately from the others, because they cause most of the work.
-struct CoreAllocator {
-    target_groups: BTreeMap<(NodeId, bool), Vec<u16>>,
-    core_loads: BTreeMap<(NodeId, bool), Vec<usize>>,
+struct CoreAllocator(BTreeMap<(NodeId, bool), Share>);
+
+/// A node's primary groups, or its other groups.
+#[derive(Default)]
+struct Share {
+    target_groups: Vec<u16>,
+    core_loads: BTreeMap<u16, usize>,
 }
 
 impl CoreAllocator {
     fn new(cluster: &Cluster) -> CoreAllocator {
-        let mut allocator =
-            CoreAllocator { target_groups: BTreeMap::new(), core_loads: BTreeMap::new() };
+        let mut shares = BTreeMap::<_, Share>::new();
         for (group, state) in (0..).zip(&cluster.groups) {
             let owners = cluster.placement.group_owners(group);
+            let key = |node| (node, owners.first() == Some(&node));
             for &node in owners {
-                let is_primary = owners.first() == Some(&node);
-                allocator.target_groups.entry((node, is_primary)).or_default().push(group);
+                shares.entry(key(node)).or_default().target_groups.push(group);
             }
             for &(node, core) in &state.cores {
-                allocator.count((node, owners.first() == Some(&node)), core);
+                *shares.entry(key(node)).or_default().core_loads.entry(core).or_default() += 1;
             }
         }
-        allocator
+        CoreAllocator(shares)
     }
 
     /// Assigns `group` to the core that an even, ordered division gives it, or to the least loaded
     /// core if that one already has its share.
     fn take(&mut self, group: u16, node: NodeId, cores: u16) -> u16 {
-        let is_primary = |groups: &Vec<u16>| groups.binary_search(&group).is_ok();
-        let key = (node, self.target_groups.get(&(node, true)).is_some_and(is_primary));
-        let target_groups = self.target_groups.get(&key).map_or(&[][..], Vec::as_slice);
-        let core_loads = |core: u16| {
-            let core_loads =
-                self.core_loads.get(&key).and_then(|core_loads| core_loads.get(usize::from(core)));
-            core_loads.copied().unwrap_or_default()
-        };
+        let has_group = |share: &Share| share.target_groups.binary_search(&group).is_ok();
+        let is_primary = self.0.get(&(node, true)).is_some_and(has_group);
+        let Share { target_groups, core_loads } = self.0.entry((node, is_primary)).or_default();
+        let load = |core: &u16| core_loads.get(core).copied().unwrap_or_default();
         let in_order = target_groups
             .binary_search(&group)
             .map(|index| (index * usize::from(cores) / target_groups.len()) as u16)
             .ok()
-            .filter(|&core| core_loads(core) < target_groups.len().div_ceil(usize::from(cores)));
-        let core =
-            in_order.or_else(|| (0..cores).min_by_key(|&core| core_loads(core))).unwrap_or(0);
-        self.count(key, core);
+            .filter(|core| load(core) < target_groups.len().div_ceil(usize::from(cores)));
+        let core = in_order.or_else(|| (0..cores).min_by_key(load)).unwrap_or(0);
+        *core_loads.entry(core).or_default() += 1;
         core
-    }
-
-    /// Counts one more group on `core`. `key` is the node, and whether it is the group's primary.
-    fn count(&mut self, key: (NodeId, bool), core: u16) {
-        let core_loads = self.core_loads.entry(key).or_default();
-        core_loads.resize(core_loads.len().max(usize::from(core) + 1), 0);
-        core_loads[usize::from(core)] += 1;
     }
 }
 
