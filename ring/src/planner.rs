@@ -57,7 +57,7 @@ const MERGE_AGAIN_MS: u64 = 5_000;
 const MERGE_DOUBLINGS_MAX: u32 = 7;
 
 /// Plans cluster changes. Its only state is timers, so a new leader can start with a fresh one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Planner {
     nodes_expected: usize,
     replace_after_ms: u64,
@@ -100,16 +100,7 @@ impl Planner {
     /// node that is down are replaced after `replace_after_ms`.
     #[must_use]
     pub fn new(nodes_expected: usize, replace_after_ms: u64) -> Planner {
-        Planner {
-            nodes_expected,
-            replace_after_ms,
-            started_ms: None,
-            down_since_ms: BTreeMap::new(),
-            yields_since_ms: BTreeMap::new(),
-            sealed_since_ms: BTreeMap::new(),
-            merges: (0, 0),
-            vitals: Arc::default(),
-        }
+        Planner { nodes_expected, replace_after_ms, ..Planner::default() }
     }
 
     /// Takes the members' latest vitals.
@@ -204,13 +195,9 @@ impl Planner {
     fn plan_nodes(&mut self, now_ms: u64, cluster: &Cluster, changes: &mut Vec<Change>) {
         let states = || cluster.nodes.values();
         let down = states().filter(|state| state.is_down && !state.is_replaced);
-        let overdue =
-            track_durations(&mut self.down_since_ms, now_ms, down.map(|state| state.info.member));
-        for (member, down_ms) in overdue {
-            if down_ms >= self.replace_after_ms {
-                changes.push(Change::Replace(member));
-            }
-        }
+        let down = down.map(|state| state.info.member);
+        let overdue = overdue_members(&mut self.down_since_ms, now_ms, self.replace_after_ms, down);
+        changes.extend(overdue.map(Change::Replace));
         let candidates = states().filter(|state| !state.is_yielding).map(|state| state.info.member);
         for member in candidates.filter(|member| self.vitals.is_sick(*member)) {
             let groups = cluster.groups.iter().map(|group| &group.configuration);
@@ -222,11 +209,8 @@ impl Planner {
         let yielding = states().filter(|state| state.is_yielding && !state.is_down);
         let yielding =
             yielding.map(|state| state.info.member).filter(|it| !self.vitals.is_sick(*it));
-        for (member, yielding_ms) in track_durations(&mut self.yields_since_ms, now_ms, yielding) {
-            if yielding_ms >= YIELD_MS_MAX {
-                changes.push(Change::Yield { member, is_yielding: false });
-            }
-        }
+        let overdue = overdue_members(&mut self.yields_since_ms, now_ms, YIELD_MS_MAX, yielding);
+        changes.extend(overdue.map(|member| Change::Yield { member, is_yielding: false }));
         for state in states().filter(|state| state.is_leaving) {
             let node = state.info.member.node;
             let uses = |configuration: &Configuration| {
@@ -292,16 +276,15 @@ impl Planner {
     }
 }
 
-/// Updates `known` to exactly `members`, and returns how long each has been in it continuously.
-fn track_durations(
+/// Updates `known` to exactly `members`, and returns those that have been in it for `limit_ms` or longer.
+fn overdue_members(
     known: &mut BTreeMap<Member, u64>,
     now_ms: u64,
+    limit_ms: u64,
     members: impl Iterator<Item = Member>,
-) -> Vec<(Member, u64)> {
-    let next: BTreeMap<Member, u64> =
-        members.map(|member| (member, *known.get(&member).unwrap_or(&now_ms))).collect();
-    *known = next;
-    known.iter().map(|(&member, &since_ms)| (member, now_ms - since_ms)).collect()
+) -> impl Iterator<Item = Member> {
+    *known = members.map(|member| (member, *known.get(&member).unwrap_or(&now_ms))).collect();
+    known.iter().filter(move |(_, since_ms)| now_ms - **since_ms >= limit_ms).map(|(it, _)| *it)
 }
 
 /// A replica whose data is still there after too many have restarted or were lost.
