@@ -310,46 +310,36 @@ impl<E: Clone + Weight> Replica<E> {
     /// from a member.
     #[must_use]
     pub fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
-        match &self.role {
-            Role::Follower(..) => 0,
-            Role::Primary(primary) => primary.leased_until_ms(promised),
-        }
+        let Role::Primary(primary) = &self.role else { return 0 };
+        primary.leased_until_ms(promised)
     }
 
     /// Whether a quorum has every write so far. If not, the reply to a read may have to be
     /// deferred, because the value read could still be lost.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
-        match &self.role {
-            Role::Follower(..) => false,
-            Role::Primary(primary) => primary.is_confirmed(),
-        }
+        let Role::Primary(primary) = &self.role else { return false };
+        primary.is_confirmed()
     }
 
     /// The sequence number of the last effect that no failover can lose. `None` unless this is a
     /// primary whose epoch a quorum has joined.
     #[must_use]
     pub fn commit_index(&self) -> Option<u64> {
-        match &self.role {
-            Role::Follower(..) => None,
-            Role::Primary(primary) => primary.commit_index(),
-        }
+        let Role::Primary(primary) = &self.role else { return None };
+        primary.commit_index()
     }
 
     /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
     pub fn may_lose(&self, predicate: impl Fn(&E) -> bool) -> bool {
-        match &self.role {
-            Role::Follower(..) => true,
-            Role::Primary(primary) => primary.may_lose(predicate),
-        }
+        let Role::Primary(primary) = &self.role else { return true };
+        primary.may_lose(predicate)
     }
 
     /// Checks a write before it is applied, and returns the version to apply it with.
     pub fn prepare(&self, now_ms: u64, level: Level) -> Result<Version, Refusal> {
-        match &self.role {
-            Role::Follower(..) => Err(Refusal::NotPrimary),
-            Role::Primary(primary) => primary.prepare(now_ms, level),
-        }
+        let Role::Primary(primary) = &self.role else { return Err(Refusal::NotPrimary) };
+        primary.prepare(now_ms, level)
     }
 
     /// Replicates an effect without waiting for acknowledgements; use `confirm` to wait. Does
@@ -379,26 +369,18 @@ impl<E: Clone + Weight> Replica<E> {
     /// Waits for acknowledgements: request `ticket` completes once every write so far is replicated
     /// at consistency level `level`.
     pub fn confirm(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
-        match &mut self.role {
-            Role::Follower(..) => Err(Refusal::NotPrimary),
-            Role::Primary(primary) => {
-                let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
-                primary.wait(ticket, level, false, until_ms)
-            }
-        }
+        let Role::Primary(primary) = &mut self.role else { return Err(Refusal::NotPrimary) };
+        let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
+        primary.wait(ticket, level, false, until_ms)
     }
 
     /// Issues a read barrier, like Raft's `ReadIndex`. Confirms what the caller has just read: a
     /// value, a miss, or the failure of a conditional write. Not needed at `Level::One`, where any
     /// replica's data is acceptable.
     pub fn read(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
-        match &mut self.role {
-            Role::Follower(..) => Err(Refusal::NotPrimary),
-            Role::Primary(primary) => {
-                let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
-                primary.wait(ticket, level, true, until_ms)
-            }
-        }
+        let Role::Primary(primary) = &mut self.role else { return Err(Refusal::NotPrimary) };
+        let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
+        primary.wait(ticket, level, true, until_ms)
     }
 
     /// Implements `WAIT`: completes `ticket` once `count` other replicas have every write so far.
@@ -409,10 +391,8 @@ impl<E: Clone + Weight> Replica<E> {
         count: usize,
         until_ms: u64,
     ) -> Result<(), Refusal> {
-        match &mut self.role {
-            Role::Follower(..) => Err(Refusal::NotPrimary),
-            Role::Primary(primary) => primary.wait(ticket, Level::Copies(count), false, until_ms),
-        }
+        let Role::Primary(primary) = &mut self.role else { return Err(Refusal::NotPrimary) };
+        primary.wait(ticket, Level::Copies(count), false, until_ms)
     }
 
     /// Completes the waiting requests for whose ticket `is_cancelled` holds, as `Uncertain`.
