@@ -14,10 +14,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use velodrome_process::clock::wall_ms;
 use velodrome_ring::NodeId;
 
 use super::handshake::{Hello, Purpose};
-use super::local::{LocalNode, lock, random, wall_ms};
+use super::local::{LocalNode, lock, random};
 use super::peer::connect;
 use crate::features::Features;
 

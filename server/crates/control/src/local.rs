@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use hashbrown::HashMap;
 use openraft::Raft;
@@ -11,6 +11,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_config::ClusterSecrets;
+use velodrome_process::clock::wall_ms;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
@@ -621,10 +622,4 @@ fn is_hostname(address: &str) -> bool {
 
 pub(crate) fn random() -> Result<u64, String> {
     getrandom::u64().map_err(|error| format!("the system random number generator failed: {error}"))
-}
-
-/// The wall-clock time as Unix milliseconds.
-pub(crate) fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }
