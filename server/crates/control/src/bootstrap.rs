@@ -53,12 +53,12 @@ const NAME_TAKEN: &str =
 /// Returns a message that tells the operator what to change.
 pub(crate) async fn join_or_create(
     local: &Arc<LocalNode>,
-    found: Option<(Owner, RaftLog)>,
+    found: Option<RaftLog>,
 ) -> Result<RaftContext, String> {
     let may_create = local.config.join.is_empty();
     let addresses = if may_create { &local.config.peers } else { &local.config.join };
-    if let Some((owner, raft_log)) = found
-        && let Some(context) = resume(local, owner, raft_log, addresses).await?
+    if let Some(raft_log) = found
+        && let Some(context) = resume(local, raft_log, addresses).await?
     {
         return Ok(context);
     }
@@ -232,7 +232,7 @@ async fn join(
         _ = fs::remove_file(directory.join(LEFT_MARKER));
     }
     tracing::info!("joined the cluster of {address}");
-    start_raft(local, cluster, raft_id, member, raft_log).await.map(Ok)
+    start_raft(local, member, raft_log).await.map(Ok)
 }
 
 /// The cluster state of a member that has a leader.
@@ -269,7 +269,7 @@ fn is_new(local: &LocalNode) -> bool {
 async fn create_cluster(local: &Arc<LocalNode>, others: usize) -> Result<RaftContext, String> {
     let cluster = calls::new_cluster_id()?;
     let raft_log = create_raft_log(local, cluster, FOUNDER)?;
-    let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
+    let mut context = start_raft(local, local.info.member, raft_log).await?;
     context.nodes_expected = others + 1;
     let info = local.advertised_info();
     let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
@@ -328,14 +328,13 @@ fn restore(local: &LocalNode, raft_log: &RaftLog) -> Result<StateMachine, String
 /// Starts Raft with the given Raft log.
 async fn start_raft(
     local: &Arc<LocalNode>,
-    cluster: u128,
-    raft_id: u64,
     member: Member,
     raft_log: RaftLog,
 ) -> Result<RaftContext, String> {
+    let Owner { cluster, raft_id, .. } = raft_log.owner();
     let machine = restore(local, &raft_log)?;
     local.set_cluster_id(cluster);
-    let raft = raft::start(local, cluster, raft_id, raft_log.clone(), machine.clone()).await?;
+    let raft = raft::start(local, &raft_log, &machine).await?;
     let context = RaftContext {
         cluster,
         member,
@@ -354,12 +353,12 @@ async fn start_raft(
 ///
 /// # Errors
 /// Returns a message that tells the operator what to change.
-pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String> {
+pub(crate) fn load(local: &LocalNode) -> Result<Option<RaftLog>, String> {
     let Some(directory) = local.config.data_dir.as_deref() else { return Ok(None) };
     let recovered =
         RaftLog::load(local.node(), directory).map_err(|error| data_dir_error(local, &error))?;
-    if let Some((owner, raft_log)) = &recovered {
-        local.set_cluster_id(owner.cluster);
+    if let Some(raft_log) = &recovered {
+        local.set_cluster_id(raft_log.owner().cluster);
         let latest = restore(local, raft_log)?.latest();
         local.set_last_cluster(&latest);
         users::assume(local, &latest);
@@ -371,12 +370,10 @@ pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String
 /// it rejoins as a new incarnation. Returns `None` if the cluster has removed it meanwhile.
 async fn resume(
     local: &Arc<LocalNode>,
-    owner: Owner,
     raft_log: RaftLog,
     addresses: &[String],
 ) -> Result<Option<RaftContext>, String> {
-    let Owner { cluster, raft_id, .. } = owner;
-    let mut context = start_raft(local, cluster, raft_id, local.info.member, raft_log).await?;
+    let mut context = start_raft(local, local.info.member, raft_log).await?;
     let latest = context.machine.latest();
     if let Some(own) = latest.nodes.get(&local.node()) {
         context.member = own.info.member;
@@ -399,7 +396,7 @@ async fn resume(
     }
     loop {
         let action = tokio::select! {
-            member = rejoin(local, raft_id) => {
+            member = rejoin(local, context.raft_id) => {
                 return Ok(Some(RaftContext { member: member?, is_rejoining: false, ..context }));
             }
             action = recovery::wait_until_needed(local, &context) => action,

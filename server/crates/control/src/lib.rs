@@ -115,7 +115,7 @@ use self::message::LeaderCommand;
 pub use self::name::default_name;
 use self::probes::Now;
 pub use self::probes::PathQuality;
-use self::raft_log::{Owner, RaftLog};
+use self::raft_log::RaftLog;
 use self::recovery::RecoveryAction;
 use self::registry::{IndexRegistry, ScriptStore};
 pub use self::users::Unapplied;
@@ -416,7 +416,7 @@ impl Ports {
 async fn run(
     local: Arc<LocalNode>,
     ports: Ports,
-    recovered: Option<(Owner, RaftLog)>,
+    recovered: Option<RaftLog>,
     requests: mpsc::Receiver<ControlRequest>,
     stop: Arc<Notify>,
 ) {
@@ -451,7 +451,7 @@ async fn run(
 async fn participate(
     local: &Arc<LocalNode>,
     gossip: &Arc<UdpSocket>,
-    mut recovered: Option<(Owner, RaftLog)>,
+    mut recovered: Option<RaftLog>,
     mut requests: mpsc::Receiver<ControlRequest>,
 ) -> Result<(), String> {
     local.is_loaded.notified().await;

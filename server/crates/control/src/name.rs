@@ -26,8 +26,8 @@ pub fn default_name(
 }
 
 fn stored_name(directory: &Path) -> Option<String> {
-    let (owner, raft_log) = RaftLog::read(directory).ok()??;
-    let unused = Layout { copies: 1, virtual_nodes: 1 };
+    let raft_log = RaftLog::read(directory).ok()??;
+    let (owner, unused) = (raft_log.owner(), Layout { copies: 1, virtual_nodes: 1 });
     let cluster = StateMachine::new(unused, raft_log).ok()?.latest();
     Some(cluster.nodes.get(&owner.node)?.info.name.clone())
 }

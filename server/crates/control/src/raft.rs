@@ -17,7 +17,7 @@ use velodrome_ring::NodeId;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
-use super::raft_log::RaftLog;
+use super::raft_log::{Owner, RaftLog};
 use super::recovery::LEADER_TIMEOUT;
 use super::state_machine::{RaftNode, StateMachine, Types};
 use super::vitals::is_raft_hung;
@@ -38,11 +38,10 @@ type Error<E = openraft::error::Infallible> = RPCError<u64, RaftNode, RaftError<
 /// Starts a Raft node.
 pub(crate) async fn start(
     local: &Arc<LocalNode>,
-    cluster: u128,
-    raft_id: u64,
-    raft_log: RaftLog,
-    machine: StateMachine,
+    raft_log: &RaftLog,
+    machine: &StateMachine,
 ) -> Result<Raft<Types>, String> {
+    let Owner { cluster, raft_id, .. } = raft_log.owner();
     let config = Config {
         cluster_name: "velodrome".to_owned(),
         // See `election.rs`.
@@ -57,7 +56,8 @@ pub(crate) async fn start(
         ..Config::default()
     };
     let network = Network { local: local.clone(), cluster };
-    let raft = Raft::new(raft_id, Arc::new(config), network, raft_log, machine).await;
+    let raft =
+        Raft::new(raft_id, Arc::new(config), network, raft_log.clone(), machine.clone()).await;
     raft.map_err(|error| format!("Raft could not start: {error}"))
 }
 

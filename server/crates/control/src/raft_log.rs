@@ -75,21 +75,24 @@ impl RaftLog {
     }
 
     /// Loads the Raft log of `node` from its data directory.
-    pub(crate) fn load(node: NodeId, directory: &Path) -> io::Result<Option<(Owner, RaftLog)>> {
-        let found = RaftLog::read(directory)?.filter(|(owner, _)| owner.node == node);
-        if let Some((_, raft_log)) = &found {
+    pub(crate) fn load(node: NodeId, directory: &Path) -> io::Result<Option<RaftLog>> {
+        let found = RaftLog::read(directory)?.filter(|it| it.owner().node == node);
+        if let Some(raft_log) = &found {
             lock(&raft_log.0).open(Some(directory))?;
         }
         Ok(found)
     }
 
     /// Reads the Raft log of any node. Changes to the result do not reach the file.
-    pub(crate) fn read(directory: &Path) -> io::Result<Option<(Owner, RaftLog)>> {
+    pub(crate) fn read(directory: &Path) -> io::Result<Option<RaftLog>> {
         let Some(records) = journal::read::<Record>(directory)? else { return Ok(None) };
         let mut store = LogStore::default();
         records.into_iter().for_each(|record| store.apply(record));
-        let owner = Some(store.owner).filter(|owner| owner.raft_id != 0);
-        Ok(owner.map(|owner| (owner, RaftLog(Arc::new(Mutex::new(store))))))
+        Ok((store.owner.raft_id != 0).then(|| RaftLog(Arc::new(Mutex::new(store)))))
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        lock(&self.0).owner
     }
 
     /// Deletes the file. This Raft id is never used again.

@@ -252,9 +252,7 @@ pub(crate) async fn recover(
             sleep(RESTART_DELAY).await;
         }
     }
-    let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());
-    let raft =
-        super::raft::start(local, context.cluster, context.raft_id, raft_log, machine).await?;
+    let raft = super::raft::start(local, &context.raft_log, &context.machine).await?;
     let context = RaftContext { raft, ..context.clone() };
     tokio::spawn(super::election::run(local.clone(), context.clone()));
     local.set_context(Some(context.clone()));
