@@ -279,29 +279,28 @@ async fn create_cluster(local: &Arc<LocalNode>, others: usize) -> Result<RaftCon
     let elected =
         context.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
     elected.map_err(|error| failed(error.to_string()))?;
-    let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
-    context.write(local, begin_change.into()).await.map_err(failed)?;
+    let mut changes = vec![Change::Begin { id: cluster, layout: local.config.layout }];
     if local.config.primaries == Primaries::Together {
         let no_settings = Change::Settings(SettingsEdit::Set(Default::default()));
-        for change in [Change::Primaries(Primaries::Together), Change::AllowSharedLog, no_settings]
-        {
-            context.write(local, change.into()).await.map_err(failed)?;
-        }
+        changes.extend([
+            Change::Primaries(Primaries::Together),
+            Change::AllowSharedLog,
+            no_settings,
+        ]);
     }
+    context.write_all(local, changes).await.map_err(failed)?;
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;
-    let flags = Change::Flags(context.member, local.config.flags.clone());
-    context.write(local, flags.into()).await.map_err(failed)?;
-    context.write(local, Change::Busy(Default::default()).into()).await.map_err(failed)?;
-    let users = Change::Users(local.config.users.get().to_cluster());
-    context.write(local, users.into()).await.map_err(failed)?;
-    for change in local.config.scripts.get().edits() {
-        context.write(local, Change::EditPrograms(change).into()).await.map_err(failed)?;
-    }
+    let mut changes = vec![
+        Change::Flags(context.member, local.config.flags.clone()),
+        Change::Busy(Default::default()),
+        Change::Users(local.config.users.get().to_cluster()),
+    ];
+    changes.extend(local.config.scripts.get().edits().map(Change::EditPrograms));
     for (name, definition) in local.config.indexes.get().iter() {
-        let create = IndexEdit::Create(name.to_vec(), definition.clone());
-        context.write(local, Change::Indexes(create).into()).await.map_err(failed)?;
+        changes.push(Change::Indexes(IndexEdit::Create(name.to_vec(), definition.clone())));
     }
+    context.write_all(local, changes).await.map_err(failed)?;
     local.set_last_cluster(&context.machine.cluster());
     tracing::info!("created a new cluster");
     Ok(context)

@@ -1,8 +1,6 @@
 //! The Raft leader's duties: admitting nodes, marking nodes down, and committing
 //! the planner's changes.
 
-use crate::growth;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +14,7 @@ use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
-use super::{balance, recovery, voters, weights};
+use super::{balance, growth, recovery, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,40 +34,33 @@ pub(crate) async fn execute(
     local: &Arc<LocalNode>,
     context: &RaftContext,
     command: LeaderCommand,
-) -> Response {
+) -> Result<Response, String> {
     // Each attempt would leave an entry for a forced quorum to commit, and the survivors compare their
     // Raft logs to decide which of them forces one.
     if !local.has_leader(context, recovery::LEADER_TIMEOUT) {
-        return Response::Failed(NO_LEADER.to_owned());
+        return Err(NO_LEADER.to_owned());
     }
     match command {
         LeaderCommand::Join { info, process, raft_id } => {
             join(local, context, info, process, raft_id).await
         }
         LeaderCommand::Commit(changes) => {
-            for change in changes {
-                if let Err(error) = context.write(local, change.into()).await {
-                    return Response::Failed(error);
-                }
-            }
-            Response::Done
+            context.write_all(local, changes).await.map(|()| Response::Done)
         }
-        LeaderCommand::Apply(change) => match context.write(local, change.into()).await {
-            Ok(_) => Response::Applied { revision: context.machine.cluster().revision },
-            Err(error) => Response::Failed(error),
-        },
+        LeaderCommand::Apply(change) => {
+            context.write(local, change.into()).await?;
+            Ok(Response::Applied { revision: context.machine.cluster().revision })
+        }
         LeaderCommand::Retire { raft_id } => {
             local.retire(raft_id);
             // Another membership change may be in progress.
             for _ in 0..RETIRE_ATTEMPTS {
                 if voters::reconcile(local, context).await.is_ok() {
-                    return Response::Done;
+                    return Ok(Response::Done);
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            voters::reconcile(local, context)
-                .await
-                .map_or_else(Response::Failed, |()| Response::Done)
+            voters::reconcile(local, context).await.map(|()| Response::Done)
         }
     }
 }
@@ -82,27 +73,20 @@ async fn join(
     info: NodeInfo,
     process: Process,
     raft_id: Option<u64>,
-) -> Response {
+) -> Result<Response, String> {
     if context.machine.has_left(info.member.node) {
-        return Response::Failed(format!(
-            "{HAS_LEFT}; `velodrome cluster stay {}` takes it back",
-            info.name
-        ));
+        return Err(format!("{HAS_LEFT}; `velodrome cluster stay {}` takes it back", info.name));
     }
     if process_of(local, context, info.member.node).await.is_some_and(|other| other != process) {
-        return Response::NameTaken;
+        return Ok(Response::NameTaken);
     }
     let (mut member, name) = (info.member, info.name.clone());
-    match context.write(local, Proposal { change: Change::Join(info), raft_id }).await {
-        Ok(index) => {
-            if member.incarnation == 0 {
-                member.incarnation = index;
-            }
-            tracing::info!("node {name} joins the cluster");
-            Response::Joined { cluster: context.cluster, member, raft_id: raft_id.unwrap_or(index) }
-        }
-        Err(error) => Response::Failed(error),
+    let index = context.write(local, Proposal { change: Change::Join(info), raft_id }).await?;
+    if member.incarnation == 0 {
+        member.incarnation = index;
     }
+    tracing::info!("node {name} joins the cluster");
+    Ok(Response::Joined { cluster: context.cluster, member, raft_id: raft_id.unwrap_or(index) })
 }
 
 /// The process that is running as this member, if there is one.
@@ -208,11 +192,8 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
         term.settled_revision = is_settled.then_some(cluster.revision);
         changes.extend(plan.changes);
     }
-    for change in changes {
-        if let Err(error) = context.write(local, change.into()).await {
-            tracing::warn!(%error, "could not commit a cluster change");
-            return;
-        }
+    if let Err(error) = context.write_all(local, changes).await {
+        tracing::warn!(%error, "could not commit a cluster change");
     }
 }
 

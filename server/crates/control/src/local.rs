@@ -564,7 +564,8 @@ impl LocalNode {
         let Some(context) = self.context() else { return failed("this node has not joined yet") };
         let Some((leader, leader_node)) = context.leader() else { return failed(NO_LEADER) };
         if leader == context.raft_id {
-            return super::leader::execute(self, &context, command).await;
+            let executed = super::leader::execute(self, &context, command).await;
+            return executed.unwrap_or_else(Response::Failed);
         }
         if forwarded {
             return failed("the leader has just changed");
@@ -605,6 +606,18 @@ impl RaftContext {
             Err(error) if error.forward_to_leader().is_some() => Err(deposed.to_owned()),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// Commits these changes in order, up to the first failure.
+    pub(crate) async fn write_all(
+        &self,
+        local: &LocalNode,
+        list: Vec<Change>,
+    ) -> Result<(), String> {
+        for change in list {
+            self.write(local, change.into()).await?;
+        }
+        Ok(())
     }
 }
 
