@@ -54,7 +54,7 @@ pub(crate) async fn report(local: &Arc<LocalNode>, context: &RaftContext) -> Res
     if is_reported(&cluster) || !cluster.is_member(member) {
         return Ok(());
     }
-    local.commit(vec![Change::Flags(member, flags.clone())]).await?;
+    local.commit(Change::Flags(member, flags.clone())).await?;
     let applied = timeout(APPLY_TIMEOUT, context.machine.wait_until(is_reported)).await;
     applied.map_err(|_| NOT_APPLIED.to_owned())
 }

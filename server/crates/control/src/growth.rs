@@ -53,7 +53,7 @@ pub(crate) async fn report_busy(local: &Arc<LocalNode>, context: &RaftContext) {
 
 /// Opens the closed databases. If that fails, their shard reports again.
 pub(crate) async fn open(local: Arc<LocalNode>, report: Relocated) {
-    if let Err(error) = local.commit(vec![Change::Relocated(report)]).await {
+    if let Err(error) = local.commit(Change::Relocated(report)).await {
         tracing::debug!(error, "could not open the closed databases");
     }
 }

@@ -562,7 +562,7 @@ async fn hand_over(local: &Arc<LocalNode>) {
     let Some(context) = local.context().filter(|it| !it.is_rejoining) else { return };
     lock(&local.vitals).end_recovery();
     let yields = Change::Yield { member: context.member, is_yielding: true };
-    if let Err(error) = local.commit(vec![yields]).await {
+    if let Err(error) = local.commit(yields).await {
         tracing::warn!(error, "could not hand over this node's primaries");
     }
     context.machine.wait_until(|cluster| !operate::can_hand_over(cluster, context.member)).await;

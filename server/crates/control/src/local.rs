@@ -545,9 +545,9 @@ impl LocalNode {
         lock(&self.abandoned).contains(&node)
     }
 
-    /// Commits changes through the current leader.
-    pub(crate) async fn commit(self: &Arc<LocalNode>, changes: Vec<Change>) -> Result<(), String> {
-        match self.send_to_leader(LeaderCommand::Commit(changes), false).await {
+    /// Commits a change through the current leader.
+    pub(crate) async fn commit(self: &Arc<LocalNode>, change: Change) -> Result<(), String> {
+        match self.send_to_leader(LeaderCommand::Commit(vec![change]), false).await {
             Response::Done => Ok(()),
             Response::Failed(reason) => Err(reason),
             _ => Err("unexpected response from the Raft leader".to_owned()),

@@ -80,11 +80,11 @@ pub(crate) async fn run(
             if dry_run {
                 return Ok(SimpleReply::Text(leave_plan(&cluster, node)));
             }
-            local.commit(vec![Change::Leave(leaving_node)]).await?;
+            local.commit(Change::Leave(leaving_node)).await?;
             format!("node {} migrates its groups away and then leaves", node.info.name)
         }
         Operation::Stay { node } if context.machine.has_left(NodeId::of_name(&node)) => {
-            local.commit(vec![Change::Stay(NodeId::of_name(&node))]).await?;
+            local.commit(Change::Stay(NodeId::of_name(&node))).await?;
             format!("node {node} may rejoin: start it if it is not running")
         }
         Operation::Stay { node } => {
@@ -92,7 +92,7 @@ pub(crate) async fn run(
             if !node.is_leaving {
                 return Err(format!("node {} is not leaving", node.info.name));
             }
-            local.commit(vec![Change::Stay(node.info.member.node)]).await?;
+            local.commit(Change::Stay(node.info.member.node)).await?;
             format!("node {} stays, and gets its groups back", node.info.name)
         }
         Operation::Forget { node } => {
@@ -105,7 +105,7 @@ pub(crate) async fn run(
                 return Err(format!("node {name} is running: let it leave, or stop it first"));
             }
             // The leader may have just lost its quorum, so the commit can still fail.
-            if has_leader && local.commit(vec![Change::Forget(node)]).await.is_ok() {
+            if has_leader && local.commit(Change::Forget(node)).await.is_ok() {
                 format!("node {name} is no longer a member")
             } else {
                 abandon(local, &cluster, node).await;
@@ -171,7 +171,7 @@ async fn fail_over(
              now; one that was sick or has handed over must wait for a minute"
         ));
     }
-    local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
+    local.commit(Change::Yield { member, is_yielding: true }).await?;
     let then = match cluster.is_together() {
         true => "stays a replica",
         false => "gets them back after a minute",
@@ -209,7 +209,7 @@ async fn set_primaries(
     cluster: &Cluster,
     primaries: Primaries,
 ) -> Result<String, String> {
-    local.commit(vec![Change::Primaries(primaries)]).await?;
+    local.commit(Change::Primaries(primaries)).await?;
     let replicas = cluster.layout.copies;
     Ok(match primaries {
         Primaries::Spread => "the primaries are spread over all nodes".to_owned(),
@@ -244,7 +244,7 @@ async fn change_scripts(
         {
             return Err("Functions and scripts share one limit until all nodes are upgraded".into());
         }
-        local.commit(vec![Change::EditPrograms(change.clone())]).await?;
+        local.commit(Change::EditPrograms(change.clone())).await?;
         let applied = context.machine.wait_until(|cluster| cluster.programs.has_applied(&change));
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
     }

@@ -42,7 +42,7 @@ pub(crate) async fn commit(
         }
         let local = local.clone();
         tokio::spawn(async move {
-            if let Err(error) = local.commit(vec![Change::Groups(batch)]).await {
+            if let Err(error) = local.commit(Change::Groups(batch)).await {
                 tracing::debug!(error, "could not commit proposals from shards");
             }
             drop(permit);

@@ -84,7 +84,7 @@ async fn commit(
     for _ in 0..TRIES_MAX {
         let Some(users) = next(&context.machine.cluster())? else { return Ok(()) };
         let list = users.to_cluster();
-        local.commit(vec![Change::Users(list.clone())]).await?;
+        local.commit(Change::Users(list.clone())).await?;
         let applied = context.machine.wait_until(|cluster| cluster.users.revision >= list.revision);
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
         if context.machine.cluster().users == list {

@@ -312,7 +312,7 @@ fn leader_marks_itself_up() {
     let member = cluster.nodes[&NodeId::of_name("a")].info.member;
     let control = node.control.as_ref().expect("it runs");
     let local = control.local.clone();
-    let is_down = vec![Change::Down { member, is_down: true }];
+    let is_down = Change::Down { member, is_down: true };
     control.runtime.spawn(async move { local.commit(is_down).await });
     node.wait_cluster("return", |now| {
         now.revision > cluster.revision + 1 && !now.nodes[&member.node].is_down
