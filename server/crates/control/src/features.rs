@@ -17,8 +17,10 @@
 //!    behaviour. The bit is still advertised, because the previous release checks it. A variant that is
 //!    no longer sent keeps its position.
 
+use serde::{Deserialize, Serialize};
+
 /// A set of features.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Features(u64);
 
 impl Features {
@@ -39,19 +41,6 @@ impl Features {
     /// Whether all `required` features are in this set.
     pub(crate) fn contains(self, required: Features) -> bool {
         self.0 & required.0 == required.0
-    }
-
-    /// Appends the set to an encoded `Hello`.
-    pub(crate) fn write(self, hello: Vec<u8>) -> postcard::Result<Vec<u8>> {
-        postcard::to_extend(&self.0, hello)
-    }
-
-    /// Decodes the set from the bytes after a `Hello`. Returns the bytes that follow it too.
-    pub(crate) fn read(rest: &[u8]) -> postcard::Result<(Features, &[u8])> {
-        if rest.is_empty() {
-            return Ok((Features::default(), rest));
-        }
-        postcard::take_from_bytes(rest).map(|(features, rest)| (Features(features), rest))
     }
 }
 

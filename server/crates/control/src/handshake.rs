@@ -28,7 +28,7 @@ use velodrome_tls::peers::{PeerStream, session_binding};
 use crate::calls::Call;
 use crate::features::Features;
 use crate::local::{LocalNode, lock};
-use crate::message::write;
+use crate::message::{read_optional, write};
 use crate::passwords::PROOFS_MAX;
 use crate::secrets::Keys;
 use crate::status::Build;
@@ -169,7 +169,7 @@ pub(crate) async fn initiate(
     own: &Hello,
 ) -> Result<Hello, HandshakeError> {
     let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
-    let hello_bytes = encode(own)?;
+    let hello_bytes = encode(own);
     write(stream, &hello_bytes).await?;
     let (mut other, reply) = receive(stream).await?;
     let [ours, theirs] = ROLES.map(|role| transcript(role, &hello_bytes, &reply));
@@ -206,7 +206,7 @@ pub(crate) async fn reply(
 ) -> Result<Hello, HandshakeError> {
     let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
     let received = receive(stream).await;
-    let reply = encode(own)?;
+    let reply = encode(own);
     write(stream, &reply).await?;
     // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
     let (mut other, hello_bytes) = received?;
@@ -298,11 +298,10 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
     Ok(())
 }
 
-fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
-    let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
-    let body = body.and_then(|body| postcard::to_extend(&(&hello.build, &hello.call), body));
-    let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
-    Ok([&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat())
+fn encode(hello: &Hello) -> Vec<u8> {
+    let body = postcard::to_stdvec(&(hello, hello.features, &hello.build, &hello.call));
+    let body = body.expect("it is plain data");
+    [&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat()
 }
 
 /// Receives a `Hello`, and returns it with its raw bytes.
@@ -335,7 +334,7 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeE
 
 fn decode(body: &[u8]) -> postcard::Result<Hello> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
-    let (features, rest) = Features::read(rest)?;
+    let (features, rest) = read_optional::<Features>(rest)?;
     let (build, call) = match rest {
         _ if features.contains(Features::CALLS) => postcard::from_bytes(rest)?,
         _ if features.contains(Features::REQUIRED) => (postcard::from_bytes(rest)?, None),
@@ -375,12 +374,12 @@ mod tests {
         let features_and_build = b"\xff\xff\xff\xff\xff\x3f\x00\x00";
         let previous_release = [&fields[..], &[11; 16], features_and_build].concat();
         assert_eq!(decode(&previous_release), Ok(hello.clone()));
-        let hello_bytes = encode(&hello).expect("it is plain data");
+        let hello_bytes = encode(&hello);
         let body =
             hello_bytes.strip_prefix(b"VELO\x04\x00\x27\x00").expect("magic, version, length");
         assert!(body.starts_with(&previous_release), "new fields come last");
         let current = Hello { features: Features::SUPPORTED, build: Build::own(), ..hello };
-        let mut later = encode(&current).expect("it is plain data").split_off(8);
+        let mut later = encode(&current).split_off(8);
         later.extend(b"a field of a later release");
         assert_eq!(decode(&later), Ok(current));
     }

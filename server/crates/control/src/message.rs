@@ -163,3 +163,11 @@ pub(crate) async fn receive<T: DeserializeOwned>(
     }
     postcard::from_bytes(&frame).map_err(io::Error::other)
 }
+
+/// Reads a field that a later release appended to a snapshot or a `Hello`. Older ones end before it,
+/// and older releases ignore it.
+pub(crate) fn read_optional<T: Default + DeserializeOwned>(
+    rest: &[u8],
+) -> postcard::Result<(T, &[u8])> {
+    if rest.is_empty() { Ok((T::default(), rest)) } else { postcard::take_from_bytes(rest) }
+}

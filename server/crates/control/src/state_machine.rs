@@ -16,6 +16,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout};
 
 use super::local::lock;
+use super::message::read_optional;
 use super::raft_log::RaftLog;
 
 openraft::declare_raft_types!(
@@ -195,17 +196,14 @@ impl State {
     ) -> postcard::Result<()> {
         let ((mut cluster, raft_ids), rest) =
             postcard::take_from_bytes::<(Cluster, BTreeMap<_, _>)>(snapshot)?;
-        let (left, rest) = read_optional(rest)?;
-        let (programs, rest) = read_optional(rest)?;
-        let (weights, rest) = read_optional(rest)?;
-        (cluster.programs, cluster.weights) = (programs, weights);
-        let (primaries, rest) = read_optional(rest)?;
-        let (settings, rest) = read_optional(rest)?;
-        (cluster.primaries, cluster.settings) = (primaries, settings);
-        let (indexes, rest) = read_optional(rest)?;
-        let (logs, rest) = read_optional(rest)?;
-        let (flags, rest) = read_optional(rest)?;
-        (cluster.indexes, cluster.logs, cluster.flags) = (indexes, logs, flags);
+        let (left, mut rest) = read_optional(rest)?;
+        (cluster.programs, rest) = read_optional(rest)?;
+        (cluster.weights, rest) = read_optional(rest)?;
+        (cluster.primaries, rest) = read_optional(rest)?;
+        (cluster.settings, rest) = read_optional(rest)?;
+        (cluster.indexes, rest) = read_optional(rest)?;
+        (cluster.logs, rest) = read_optional(rest)?;
+        (cluster.flags, rest) = read_optional(rest)?;
         (cluster.growth, cluster.colocation) = read_optional(rest)?.0;
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
@@ -251,14 +249,6 @@ pub(crate) fn decode(snapshot: &[u8]) -> postcard::Result<Arc<Cluster>> {
     let machine = StateMachine::new(Layout { copies: 1, virtual_nodes: 1 }, RaftLog::default())?;
     lock(&machine.state).restore(&SnapshotMeta::default(), snapshot)?;
     Ok(machine.cluster())
-}
-
-/// Reads a field that a later release appended to snapshots. Older snapshots end before it, and
-/// older releases ignore it.
-fn read_optional<'a, T: Default + Deserialize<'a>>(
-    rest: &'a [u8],
-) -> postcard::Result<(T, &'a [u8])> {
-    if rest.is_empty() { Ok((T::default(), rest)) } else { postcard::take_from_bytes(rest) }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
