@@ -150,7 +150,7 @@ impl Gossip {
     fn receive(&mut self, datagram: &[u8], from: SocketAddr, socket: &UdpSocket) {
         let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
-        if !self.local.keys().verify(&[&self.cluster.to_le_bytes(), signed], mac) {
+        if !self.local.keys(&[]).verify(&[&self.cluster.to_le_bytes(), signed], mac) {
             tracing::debug!(%from, "dropped a datagram: wrong cluster or secret");
             return;
         }
@@ -206,7 +206,7 @@ impl Gossip {
     fn send(&self, socket: &UdpSocket, to: NodeId, message: &[u8]) {
         let Some(address) = self.local.location(to) else { return };
         let signed = [&self.local.node().0.to_le_bytes(), message].concat();
-        let mac = self.local.keys().sign(&[&self.cluster.to_le_bytes(), &signed]);
+        let mac = self.local.keys(&[]).sign(&[&self.cluster.to_le_bytes(), &signed]);
         // Ignore errors: gossip tolerates lost datagrams.
         let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
     }

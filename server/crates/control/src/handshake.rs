@@ -168,7 +168,7 @@ pub(crate) async fn initiate(
     local: &LocalNode,
     own: &Hello,
 ) -> Result<Hello, HandshakeError> {
-    let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
+    let keys = local.keys(&session_binding(stream)?);
     let hello_bytes = encode(own);
     write(stream, &hello_bytes).await?;
     let (mut other, reply) = receive(stream).await?;
@@ -204,7 +204,7 @@ pub(crate) async fn reply(
     own: &Hello,
     authorise: impl FnOnce(&Hello) -> Result<(), HandshakeError>,
 ) -> Result<Hello, HandshakeError> {
-    let keys = Keys::new(&local.secrets(), &session_binding(stream)?);
+    let keys = local.keys(&session_binding(stream)?);
     let received = receive(stream).await;
     let reply = encode(own);
     write(stream, &reply).await?;
@@ -240,7 +240,7 @@ fn password_keys(
     }
     let is_member = local.is_member(other.node);
     let (hashes, binding) = (lock(&local.passwords).keys(is_member), session_binding(stream)?);
-    Ok(Some(hashes.iter().map(|hash| Keys::of(hash, &binding)).collect()))
+    Ok(Some(hashes.iter().map(|hash| Keys::new([hash.as_str()], &binding)).collect()))
 }
 
 async fn send_proofs(

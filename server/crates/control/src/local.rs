@@ -210,9 +210,9 @@ impl LocalNode {
         *lock(&self.secrets) = secrets;
     }
 
-    /// The keys for messages that belong to no connection.
-    pub(crate) fn keys(&self) -> Keys {
-        Keys::new(&lock(&self.secrets), &[])
+    /// The keys of the cluster secrets. `binding` is empty for messages that belong to no connection.
+    pub(crate) fn keys(&self, binding: &[u8]) -> Keys {
+        Keys::new(lock(&self.secrets).keys(), binding)
     }
 
     pub(crate) fn has_secret(&self) -> bool {

@@ -41,7 +41,7 @@ pub(crate) async fn connect(
         let mut stream = TcpStream::connect(relay_address).await?;
         configure_socket(&stream)?;
         let signed = [&[MARK][..], &node.0.to_le_bytes(), &local.nonce()].concat();
-        let mac = local.keys().sign(&[PURPOSE, &signed]);
+        let mac = local.keys(&[]).sign(&[PURPOSE, &signed]);
         stream.write_all(&[&signed, &mac[..]].concat()).await?;
         stream.read_u8().await?;
         io::Result::Ok(stream)
@@ -57,7 +57,7 @@ pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Resu
     let mut request = [0; REQUEST_BYTES];
     timeout(STEP_TIMEOUT, inbound.read_exact(&mut request)).await??;
     let (signed, mac) = request.split_at(SIGNED_BYTES);
-    if !local.keys().verify(&[PURPOSE, signed], mac) {
+    if !local.keys(&[]).verify(&[PURPOSE, signed], mac) {
         return Err(io::Error::other(HandshakeError::Secret));
     }
     let node =

@@ -18,14 +18,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Keys(Vec<Vec<u8>>);
 
 impl Keys {
-    /// The secrets, each followed by `binding`.
-    pub(crate) fn new(secrets: &ClusterSecrets, binding: &[u8]) -> Keys {
-        Keys(secrets.keys().map(|key| [key.as_bytes(), binding].concat()).collect())
-    }
-
-    /// One key, followed by `binding`.
-    pub(crate) fn of(key: &str, binding: &[u8]) -> Keys {
-        Keys(vec![[key.as_bytes(), binding].concat()])
+    /// These secrets or password hashes, each followed by `binding`.
+    pub(crate) fn new<'a>(keys: impl IntoIterator<Item = &'a str>, binding: &[u8]) -> Keys {
+        Keys(keys.into_iter().map(|key| [key.as_bytes(), binding].concat()).collect())
     }
 
     /// The MAC of these parts, one after the other.
