@@ -36,9 +36,13 @@ pub(crate) struct Journal {
 /// Called once all preceding bytes are durable.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-enum WriteOp {
+/// A request to the writer thread.
+pub(crate) enum WriteOp {
+    /// Appends encoded records. The callback is called once they are synced to disk.
     Append(Vec<u8>, Option<Done>),
+    /// Replaces the whole file.
     Replace(Vec<u8>),
+    /// Deletes the file and stops the thread.
     Erase,
 }
 
@@ -63,23 +67,8 @@ impl Journal {
         &self.timer
     }
 
-    /// Queues encoded records for the Raft log file. `done` is called once they are synced to disk.
-    pub(crate) fn append(&self, frames: Vec<u8>, done: Option<Done>) {
-        self.submit(WriteOp::Append(frames, done));
-    }
-
-    /// Replaces the whole file by `content`.
-    pub(crate) fn replace(&self, content: Vec<u8>) {
-        self.submit(WriteOp::Replace(content));
-    }
-
-    /// Deletes the file and stops the writer thread.
-    pub(crate) fn erase(&self) {
-        self.submit(WriteOp::Erase);
-    }
-
-    fn submit(&self, op: WriteOp) {
-        // The thread exits early only after `erase`. Fail the callback so that its waiter does not
+    pub(crate) fn submit(&self, op: WriteOp) {
+        // The thread exits early only after `Erase`. Fail the callback so that its waiter does not
         // hang.
         if let Err(unsent) = self.ops.send(op)
             && let WriteOp::Append(_, Some(done)) = unsent.0
@@ -98,7 +87,9 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<O
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let records = records(&content);
+    let decode = |record| postcard::from_bytes(record).ok();
+    let records: Option<_> =
+        encoded_records(&content).and_then(|all| all.into_iter().map(decode).collect());
     if records.is_none() {
         tracing::error!(
             "{} is damaged: this node discards its Raft state and rejoins its cluster",
@@ -108,12 +99,7 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<O
     Ok(records)
 }
 
-/// Decodes the records in a file's content. Returns `None` if it is corrupt.
-pub(crate) fn records<T: for<'a> Deserialize<'a>>(content: &[u8]) -> Option<Vec<T>> {
-    encoded_records(content)?.into_iter().map(|record| postcard::from_bytes(record).ok()).collect()
-}
-
-/// The same, without decoding them.
+/// Splits a file's content into records. Returns `None` if it is corrupt.
 pub(crate) fn encoded_records(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
     let mut records = Vec::new();
     // An incomplete tail was never synced, so it was never acknowledged.
@@ -247,7 +233,8 @@ mod tests {
         let records: Vec<Vec<u8>> = (0..100).map(|number| vec![number; 1000]).collect();
         records.iter().for_each(|record| frame(&mut frames, record));
         let (done, is_done) = channel();
-        journal.append(frames, Some(Box::new(move |outcome| done.send(outcome).expect("a test"))));
+        let done: Done = Box::new(move |outcome| done.send(outcome).expect("a test"));
+        journal.submit(WriteOp::Append(frames, Some(done)));
         let len = || fs::metadata(directory.path().join(FILE)).map_or(0, |file| file.len());
         let deadline = std::time::Instant::now() + Duration::from_secs(10);
         while len() == 0 {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use velodrome_ring::NodeId;
 
-use super::journal::{self, Done, Journal};
+use super::journal::{self, Done, Journal, WriteOp};
 use super::local::lock;
 use super::state_machine::{RaftNode, Types};
 
@@ -98,7 +98,7 @@ impl RaftLog {
     /// Deletes the file. This Raft id is never used again.
     pub(crate) fn erase(&self) {
         if let Some(journal) = lock(&self.0).journal.take() {
-            journal.erase();
+            journal.submit(WriteOp::Erase);
         }
     }
 
@@ -179,11 +179,11 @@ impl LogStore {
         records.into_iter().for_each(|record| self.apply(record));
         let Some(journal) = &self.journal else { return done.map_or((), |done| done(Ok(()))) };
         self.file_bytes += frames.len();
-        journal.append(frames, done);
+        journal.submit(WriteOp::Append(frames, done));
         if self.file_bytes > FILE_BYTES_MIN.max(2 * self.compacted_bytes) {
             let content = self.content();
             (self.file_bytes, self.compacted_bytes) = (content.len(), content.len());
-            journal.replace(content);
+            journal.submit(WriteOp::Replace(content));
         }
     }
 
