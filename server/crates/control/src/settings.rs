@@ -128,27 +128,24 @@ pub(crate) async fn configure(
         format!("CONFIG SET failed - {reason}. On the cluster port it changes only this node")
     };
     let cluster = context.machine.cluster();
+    // `unclean-failover` changes only while every member learns of that. One that does not would go on
+    // serving after it has been replaced.
     if values.contains_key(UNCLEAN_FAILOVER) {
-        check_unclean_failover(&cluster).map_err(|it| format!("CONFIG SET failed - {it}"))?;
+        check_all_up(&cluster).map_err(|it| format!("CONFIG SET failed - {it}"))?;
     }
-    if values.contains_key(COLOCATE_DATABASES) && cluster.growth.is_none() {
+    if values.contains_key(UNCLEAN_FAILOVER) && cluster.flags.is_none()
+        || values.contains_key(COLOCATE_DATABASES) && cluster.growth.is_none()
+    {
         return Err(format!("CONFIG SET failed - {STARTING}"));
     }
     commit(local, context, Change::Settings(SettingsEdit::Set(values))).await.map_err(failed)
 }
 
-/// `unclean-failover` changes only while every member learns of that. One that does not would go on
-/// serving after it has been replaced.
-fn check_unclean_failover(cluster: &Cluster) -> Result<(), String> {
+fn check_all_up(cluster: &Cluster) -> Result<(), String> {
     match cluster.nodes.values().find(|node| node.is_down) {
-        Some(node) => Err(is_down(node)),
-        None if cluster.flags.is_none() => Err(STARTING.to_owned()),
+        Some(node) => Err(format!("node {} is down: start it or forget it first", node.info.name)),
         None => Ok(()),
     }
-}
-
-fn is_down(node: &NodeState) -> String {
-    format!("node {} is down: start it or forget it first", node.info.name)
 }
 
 /// CLUSTER UNSET. Describes the outcome.
@@ -183,21 +180,15 @@ pub(crate) async fn set_replicas(
     let replicas = replicas.ok_or(format!("the replication factor must be 1 to {COPIES_MAX}"))?;
     let cluster = context.machine.cluster();
     // Its replicas could be the ones that stay.
-    if let Some(node) = cluster.nodes.values().find(|node| node.is_down) {
-        return Err(is_down(node));
-    }
+    check_all_up(&cluster)?;
     capacity::check(local, &cluster, Change::Replicas(replicas)).await?;
     commit(local, context, Change::Replicas(replicas)).await?;
     let caveat = match replicas {
         ..3 => ". With fewer than 3, a node that is down makes its keys unavailable",
         _ => "",
     };
-    let standbys = context
-        .machine
-        .cluster()
-        .standby_reason()
-        .map(|it| format!("\n{it} {STANDBY_CURE}"))
-        .unwrap_or_default();
+    let standbys = context.machine.cluster().standby_reason();
+    let standbys = standbys.map(|it| format!("\n{it} {STANDBY_CURE}")).unwrap_or_default();
     Ok(format!(
         "the replication factor is {replicas}, and the keys are being migrated{caveat}{standbys}"
     ))
