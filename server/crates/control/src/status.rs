@@ -315,16 +315,14 @@ pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
     let mut after = cluster.clone();
     after.apply(Change::Leave(leaving_node.info.member.node));
     let percent = |groups: usize| format!("{:.1} %", groups as f64 * 100.0 / GROUP_COUNT as f64);
+    let gained = |has: &dyn Fn(&[NodeId]) -> bool| {
+        let has_in = |state: &Cluster, group| has(state.placement.group_owners(group));
+        (0..GROUP_COUNT as u16).filter(|&it| has_in(&after, it) && !has_in(cluster, it)).count()
+    };
     let gains = cluster.nodes.values().filter_map(|state| {
         let node = state.info.member.node;
-        let owners = |of: &Cluster, group| of.placement.group_owners(group).to_vec();
-        let groups = || 0..GROUP_COUNT as u16;
-        let replicas = groups().filter(|&it| {
-            owners(&after, it).contains(&node) && !owners(cluster, it).contains(&node)
-        });
-        let leads = |of: &Cluster, group| owners(of, group).first() == Some(&node);
-        let primaries = groups().filter(|&it| leads(&after, it) && !leads(cluster, it));
-        let (replicas, primaries) = (replicas.count(), primaries.count());
+        let replicas = gained(&|owners| owners.contains(&node));
+        let primaries = gained(&|owners| owners.first() == Some(&node));
         (replicas + primaries > 0).then(|| {
             let name = &state.info.name;
             format!(
