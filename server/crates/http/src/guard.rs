@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::Extension;
@@ -25,10 +25,10 @@ use velodrome_config::{ANY_ORIGIN, Consistency};
 use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 use velodrome_monitoring::http_clients::HttpClient;
 
-use crate::AppState;
 use crate::gateway::Caller;
 use crate::listener::Peer;
 use crate::problem::Problem;
+use crate::{AppState, lock};
 
 const COOKIE: &str = "velodrome-session";
 /// Browsers accept a `__Host-` cookie only over TLS, and only from the exact host.
@@ -60,7 +60,7 @@ impl RateLimits {
     /// Resets the failed-attempt counts and drops idle addresses. Called once a minute.
     pub(crate) fn start_new_minute(&self) {
         self.requests.iter().for_each(RateLimiter::retain_recent);
-        self.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.failed_attempts).clear();
     }
 
     /// Applies `--http-rate-max` to a request from `peer`; 429 if the limit is exceeded.
@@ -260,8 +260,7 @@ pub(crate) fn verify_credentials(
     peer: IpAddr,
 ) -> Result<Arc<User>, Problem> {
     let is_password = !access::is_key(credentials);
-    let mut failed_attempts =
-        app.rate_limits.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failed_attempts = lock(&app.rate_limits.failed_attempts);
     let attempts = failed_attempts.entry(peer).or_default();
     if is_password && *attempts >= FAILED_ATTEMPTS_PER_MINUTE {
         let text = "Too many failed authentication attempts: try again in a minute";

@@ -63,7 +63,7 @@ mod value;
 use std::convert::Infallible;
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use axum::Router;
@@ -231,6 +231,10 @@ impl Http {
 async fn stopped(mut stop: watch::Receiver<bool>) {
     // The sender lives as long as the node.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Builds the router with all routes and their documentation.

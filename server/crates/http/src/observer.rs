@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, header};
@@ -34,7 +34,7 @@ use velodrome_storage::saved;
 use crate::body::QueryParams;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
-use crate::{AppState, cluster, guard, keyspace, node, queues, snapshots, stopped};
+use crate::{AppState, cluster, guard, keyspace, lock, node, queues, snapshots, stopped};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const NODES_INTERVAL: Duration = Duration::from_millis(200);
@@ -84,7 +84,7 @@ pub(crate) async fn observe(app: AppState) {
     loop {
         clock.tick().await;
         let now = app.backend.reading(app.clock.now_ms());
-        app.observer.lock().add(&app, &Sample::between(&before, &now), now.summed());
+        lock(&app.observer.observations).add(&app, &Sample::between(&before, &now), now.summed());
         before = now;
         if app.clock.now_ms() / 60_000 != minute {
             minute = app.clock.now_ms() / 60_000;
@@ -143,21 +143,17 @@ fn own_alerts(health: &Health) -> Vec<Alert> {
 impl Observer {
     /// A node's latest sample; `None` if it has no recent report.
     pub(crate) fn latest_of(&self, node: NodeId) -> Option<Sample> {
-        self.lock().totals.node_sample(node)
+        lock(&self.observations).totals.node_sample(node)
     }
 
     /// Whether a node has reported that it is about to stop.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
-        self.lock().totals.is_draining(node)
+        lock(&self.observations).totals.is_draining(node)
     }
 
     /// The microseconds that each user's commands have taken on all nodes in the last second.
     pub(crate) fn user_us_per_s(&self) -> BTreeMap<String, u64> {
-        self.lock().totals.user_us_per_s()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Observations> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.observations).totals.user_us_per_s()
     }
 
     /// Sends a server-sent event to all subscribers of `/live`.
@@ -230,7 +226,9 @@ struct RecentSamples {
 #[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
     responses((status = 200, body = RecentSamples), (status = 400, body = Problem)))]
 async fn history(app: AppState, QueryParams(scope): QueryParams<Scope>) -> Json<RecentSamples> {
-    Json(RecentSamples { samples: app.observer.lock().history(&app, &scope).samples() })
+    Json(RecentSamples {
+        samples: lock(&app.observer.observations).history(&app, &scope).samples(),
+    })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -243,7 +241,7 @@ struct Day {
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
 async fn day(app: AppState, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
-    Json(Day { minutes: app.observer.lock().history(&app, &scope).minutes() })
+    Json(Day { minutes: lock(&app.observer.observations).history(&app, &scope).minutes() })
 }
 
 #[derive(Serialize, ToSchema)]

@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use velodrome_protocol::resp::{ReplyParser, encode_command};
 
 use crate::backend::Backend;
+use crate::lock;
 use crate::problem::Problem;
 
 /// The pool size, and so the maximum number of pipelines in flight.
@@ -336,8 +337,4 @@ async fn read_replies(
 fn too_large() -> Problem {
     let text = "The reply is too large for HTTP: read it over the Redis protocol";
     Problem::new(StatusCode::INSUFFICIENT_STORAGE, text)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
