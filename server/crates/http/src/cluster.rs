@@ -64,14 +64,19 @@ pub(crate) fn down_nodes(app: &AppState) -> Vec<String> {
     down_nodes.map(|node| node.info.name.clone()).collect()
 }
 
-/// A key's primary; `None` during a failover.
-pub(crate) fn primary_of<'a>(cluster: &'a Cluster, key: &[u8]) -> Option<&'a NodeInfo> {
-    Some(&cluster.nodes.get(&cluster.primary(cluster.colocation.slots(0).of(key))?.node)?.info)
+/// The primary of a key in the request's database; `None` during a failover.
+pub(crate) fn primary_of<'a>(
+    app: &AppState,
+    cluster: &'a Cluster,
+    key: &[u8],
+) -> Option<&'a NodeInfo> {
+    let slot = cluster.colocation.slots(app.gateway.caller().ok()?.db).of(key);
+    Some(&cluster.nodes.get(&cluster.primary(slot)?.node)?.info)
 }
 
 /// The URL of a key's primary; empty during a failover.
 pub(crate) fn url_of_primary(app: &AppState, key: &[u8]) -> String {
-    primary_of(&app.cluster(), key).map_or_else(String::new, |node| url_of(app, node))
+    primary_of(app, &app.cluster(), key).map_or_else(String::new, |node| url_of(app, node))
 }
 
 /// The node's client addresses. A disabled port is 0.

@@ -126,8 +126,8 @@ async fn keys(
     let cluster = app.cluster();
     let mut per_node = BTreeMap::new();
     for key in &keys {
-        let name = cluster::primary_of(&cluster, key).map_or("none", |node| &node.name).to_owned();
-        *per_node.entry(name).or_default() += 1;
+        let name = cluster::primary_of(&app, &cluster, key).map_or("none", |node| &node.name);
+        *per_node.entry(name.to_owned()).or_default() += 1;
     }
     let keys: Vec<String> = keys.iter().map(|key| encoding.encode(key)).collect();
     let mut total_count = keys.len() as u64;
@@ -353,7 +353,7 @@ async fn describe(
         // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
         encoding: text(Some(format)),
-        slot: app.cluster().colocation.slots(0).of(name),
+        slot: app.cluster().colocation.slots(app.gateway.caller()?.db).of(name),
         version: text(Some(version)),
         key,
     }))
