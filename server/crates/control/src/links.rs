@@ -1,7 +1,7 @@
 //! Opens the links between the shards of two nodes. There is one per core of the larger node, and
 //! the node with the smaller id initiates them. Once authenticated, they are passed to the shards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -102,7 +102,7 @@ async fn keep_open(
     let mut backoff = BACKOFF_MIN;
     // Duplicate descriptors of relayed links. The shards own the links; these serve only to shut
     // them down.
-    let mut relayed: Vec<OwnedFd> = Vec::new();
+    let mut relayed: BTreeMap<u16, OwnedFd> = BTreeMap::new();
     loop {
         while let Ok(link) = losses.try_recv() {
             missing.extend(Some(link).filter(|&link| link < count));
@@ -117,7 +117,9 @@ async fn keep_open(
                     let address = &peer.peer_address;
                     if connect(&local, address, local.hello(Purpose::Control)).await.is_ok() {
                         // The shards detect the shutdown and request new links.
-                        relayed.drain(..).for_each(|link| _ = SockRef::from(&link).shutdown(Shutdown::Both));
+                        for link in std::mem::take(&mut relayed).into_values() {
+                            _ = SockRef::from(&link).shutdown(Shutdown::Both);
+                        }
                     }
                 }
             }
@@ -130,7 +132,8 @@ async fn keep_open(
                 missing.remove(&number);
                 backoff = BACKOFF_MIN;
                 let socket = is_relayed.then(|| socket_of(&stream).as_fd().try_clone_to_owned());
-                relayed.extend(socket.and_then(Result::ok));
+                relayed.remove(&number);
+                relayed.extend(socket.and_then(Result::ok).map(|socket| (number, socket)));
                 pass_to_shard(&local, (peer.member, hello.features), number, stream);
             }
             Err(error) => {
