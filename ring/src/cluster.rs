@@ -60,6 +60,15 @@ pub struct NodeInfo {
     pub zone: Option<String>,
 }
 
+impl NodeInfo {
+    /// The address of one of its ports for clients: `HOST:PORT`, with an IPv6 address in brackets.
+    #[must_use]
+    pub fn client_address(&self, port: u16) -> String {
+        let host = &self.client_host;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {

@@ -99,6 +99,13 @@ fn the_slot_of_a_key_depends_on_the_selected_database() {
 }
 
 #[test]
+fn the_url_of_a_node_has_its_ipv6_address_in_brackets() {
+    let http = HttpNode::start(&["--announce=[::1]"]);
+    let set = http.request("POST", "/cache/k", r#"{"value": 1}"#).json();
+    assert_eq!(set["_routing"]["nodeUrl"], format!("http://[::1]:{}", http.port));
+}
+
+#[test]
 fn keys_are_the_same_over_both_protocols() {
     let http = HttpNode::start(&[]);
     let mut redis = http.node.connect();

@@ -246,7 +246,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             id: member.node.to_string(),
             incarnation: member.incarnation,
             peer_address: info.peer_address.clone(),
-            client_address: client_address(state),
+            client_address: state.info.client_address(state.info.resp_port),
             cores: info.cores,
             zone: info.zone.clone(),
             state: state_with_vitals(cluster, state, &raft.vitals).into(),
@@ -295,7 +295,7 @@ pub fn locate(cluster: &Cluster, db: u8, key: &[u8]) -> String {
         let state = cluster.nodes.get(&node)?;
         Some(ReplicaLocation {
             node: state.info.name.clone(),
-            client_address: client_address(state),
+            client_address: state.info.client_address(state.info.resp_port),
             core: group.core(node),
             state: state_of(state).into(),
         })
@@ -343,11 +343,6 @@ pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
         ),
         _ => plan,
     }
-}
-
-fn client_address(state: &NodeState) -> String {
-    let (host, port) = (&state.info.client_host, state.info.resp_port);
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// A node that has been sick yields for another minute. That matters only if others yield too.

@@ -49,7 +49,7 @@ pub(crate) fn url_of(app: &AppState, node: &NodeInfo) -> String {
     // Nodes do not advertise whether they are HTTPS-only, so assume that all are configured like this
     // one.
     let scheme = if app.config.has_only_https() { "https" } else { "http" };
-    format!("{scheme}://{}:{}", node.client_host, node.http_port)
+    format!("{scheme}://{}", node.client_address(node.http_port))
 }
 
 fn url_of_name(app: &AppState, cluster: &Cluster, name: &str) -> String {
@@ -608,6 +608,7 @@ impl NodeUrl {
         let own_host = cluster.nodes.get(&me).map(|node| &*node.info.client_host);
         let is_at = |address: &str, host: &str, port: u16| {
             address.rsplit_once(':').is_some_and(|(named, named_port)| {
+                let [named, host] = [named, host].map(|it| it.trim_matches(['[', ']']));
                 let is_here = is_loopback(named) && (is_loopback(host) || own_host == Some(host));
                 named_port.parse() == Ok(port) && (named == host || is_here)
             })
@@ -625,7 +626,6 @@ impl NodeUrl {
 }
 
 fn is_loopback(host: &str) -> bool {
-    let host = host.trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
