@@ -5,7 +5,7 @@
 
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 
-use super::{InvalidReply, Reply};
+use super::{InvalidReply, NextReply, Reply};
 
 /// Number of commands between `MULTI` and `EXEC`.
 const QUEUED_COUNT: usize = 3;
@@ -60,7 +60,7 @@ pub fn encode_job_script(queue: &str, data: &[u8], out: &mut Vec<u8>) {
 
 /// Parses the replies from `MULTI` to `EXEC` as one: the first that is a failure, or else
 /// [`Reply::Done`]. They are short, so an incomplete sequence is parsed again from its start.
-pub(super) fn next_transaction(bytes: &[u8]) -> Result<Option<(usize, Reply<'_>)>, InvalidReply> {
+pub(super) fn next_transaction(bytes: &[u8]) -> NextReply<'_> {
     let (mut parser, mut used, mut failure) = (ReplyParser::new(), 0, None);
     for position in 0..QUEUED_COUNT + 2 {
         let next = parser.next(&bytes[used..]).map_err(|_| InvalidReply::of(&bytes[used..]))?;

@@ -12,7 +12,7 @@ use std::io::Write;
 
 use memchr::memmem;
 
-use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, LINE_LEN_MAX, NextReply, Reply, Request, VALUE_LEN_MAX};
 
 const REST: &[u8] = b" HTTP/1.1\r\nHost: localhost\r\n";
 const RAW: &[u8] = b"application/octet-stream\r\n";
@@ -48,42 +48,30 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// This parser needs no state between two calls.
-#[derive(Debug)]
-pub struct HttpParser;
-
-impl HttpParser {
-    pub(super) fn next<'a>(
-        &mut self,
-        bytes: &'a [u8],
-        command: Command,
-    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
-        let invalid = || InvalidReply::of(bytes);
-        let Some(end) = memmem::find(bytes, b"\r\n\r\n") else {
-            return if bytes.len() > LINE_LEN_MAX { Err(invalid()) } else { Ok(None) };
-        };
-        let head = std::str::from_utf8(&bytes[..end]).map_err(|_| invalid())?;
-        let mut lines = head.split("\r\n");
-        let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3));
-        let len = lines.find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("content-length")
-                .then(|| value.trim().parse::<usize>().ok())?
-        });
-        let (status, len) =
-            status.zip(len.filter(|len| *len <= VALUE_LEN_MAX)).ok_or_else(invalid)?;
-        let start = end + 4;
-        let Some(body) = bytes.get(start..start + len) else { return Ok(None) };
-        let reply = match (status, command) {
-            ("200", Command::Get) => Reply::Value(body),
-            ("200", Command::Delete) => Reply::Number(1),
-            ("200" | "201", Command::Set) => Reply::Done,
-            ("404", _) => Reply::Missing,
-            ("200" | "201", _) => Reply::Unexpected,
-            _ => Reply::Error(body),
-        };
-        Ok(Some((start + len, reply)))
-    }
+pub(super) fn next(bytes: &[u8], command: Command) -> NextReply<'_> {
+    let invalid = || InvalidReply::of(bytes);
+    let Some(end) = memmem::find(bytes, b"\r\n\r\n") else {
+        return if bytes.len() > LINE_LEN_MAX { Err(invalid()) } else { Ok(None) };
+    };
+    let head = std::str::from_utf8(&bytes[..end]).map_err(|_| invalid())?;
+    let mut lines = head.split("\r\n");
+    let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3));
+    let len = lines.find_map(|line| {
+        let (name, value) = line.split_once(':')?;
+        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
+    });
+    let (status, len) = status.zip(len.filter(|len| *len <= VALUE_LEN_MAX)).ok_or_else(invalid)?;
+    let start = end + 4;
+    let Some(body) = bytes.get(start..start + len) else { return Ok(None) };
+    let reply = match (status, command) {
+        ("200", Command::Get) => Reply::Value(body),
+        ("200", Command::Delete) => Reply::Number(1),
+        ("200" | "201", Command::Set) => Reply::Done,
+        ("404", _) => Reply::Missing,
+        ("200" | "201", _) => Reply::Unexpected,
+        _ => Reply::Error(body),
+    };
+    Ok(Some((start + len, reply)))
 }
 
 #[cfg(test)]
@@ -136,10 +124,10 @@ mod tests {
         for (rest, command, expected) in cases {
             let bytes = [b"HTTP/1.1 ", rest.as_bytes()].concat();
             for cut in 0..bytes.len() {
-                assert_eq!(HttpParser.next(&bytes[..cut], command), Ok(None), "{cut} of {rest}");
+                assert_eq!(next(&bytes[..cut], command), Ok(None), "{cut} of {rest}");
             }
             let with_more = [&bytes[..], b"HTTP/1.1 "].concat();
-            let found = HttpParser.next(&with_more, command).unwrap().unwrap();
+            let found = next(&with_more, command).unwrap().unwrap();
             assert_eq!(found, (bytes.len(), expected));
         }
         for bytes in [
@@ -147,7 +135,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\n\r\n",
             "HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\n",
         ] {
-            assert!(HttpParser.next(bytes.as_bytes(), Command::Get).is_err(), "{bytes}");
+            assert!(next(bytes.as_bytes(), Command::Get).is_err(), "{bytes}");
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Four commands of memcached's `doc/protocol-binary.txt`.
 
-use super::{Command, InvalidReply, Reply, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, NextReply, Reply, Request, VALUE_LEN_MAX};
 
 const HEADER_LEN: usize = 24;
 const REQUEST: u8 = 0x80;
@@ -55,42 +55,32 @@ fn frame(out: &mut Vec<u8>, opcode: u8, extras: &[u8], key: &[u8], value: &[u8])
     }
 }
 
-/// This parser needs no state between two calls.
-#[derive(Debug)]
-pub struct BinaryParser;
-
-impl BinaryParser {
-    pub(super) fn next<'a>(
-        &mut self,
-        bytes: &'a [u8],
-        command: Command,
-    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
-        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
-            return Ok(None);
-        };
-        let body_len = u32::from_be_bytes([header[8], header[9], header[10], header[11]]) as usize;
-        let key_len = usize::from(u16::from_be_bytes([header[2], header[3]]));
-        let value_from = usize::from(header[4]) + key_len;
-        let too_long = body_len > VALUE_LEN_MAX + HEADER_LEN + usize::from(u16::MAX);
-        if header[0] != RESPONSE || too_long || value_from > body_len {
-            return Err(InvalidReply::of(bytes));
-        }
-        let Some(body) = rest.get(..body_len) else { return Ok(None) };
-        let value = &body[value_from..];
-        let reply = match (u16::from_be_bytes([header[6], header[7]]), header[1], command) {
-            (0, GET, Command::Get) => Reply::Value(value),
-            (0, SET, Command::Set) => Reply::Done,
-            (0, DELETE, Command::Delete) => Reply::Number(1),
-            (0, INCREMENT, Command::Incr) => match value.try_into() {
-                Ok(number) => Reply::Number(i64::from_be_bytes(number)),
-                Err(_) => Reply::Unexpected,
-            },
-            (0, ..) => Reply::Unexpected,
-            (KEY_NOT_FOUND, ..) => Reply::Missing,
-            _ => Reply::Error(value),
-        };
-        Ok(Some((HEADER_LEN + body_len, reply)))
+pub(super) fn next(bytes: &[u8], command: Command) -> NextReply<'_> {
+    let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
+        return Ok(None);
+    };
+    let body_len = u32::from_be_bytes([header[8], header[9], header[10], header[11]]) as usize;
+    let key_len = usize::from(u16::from_be_bytes([header[2], header[3]]));
+    let value_from = usize::from(header[4]) + key_len;
+    let too_long = body_len > VALUE_LEN_MAX + HEADER_LEN + usize::from(u16::MAX);
+    if header[0] != RESPONSE || too_long || value_from > body_len {
+        return Err(InvalidReply::of(bytes));
     }
+    let Some(body) = rest.get(..body_len) else { return Ok(None) };
+    let value = &body[value_from..];
+    let reply = match (u16::from_be_bytes([header[6], header[7]]), header[1], command) {
+        (0, GET, Command::Get) => Reply::Value(value),
+        (0, SET, Command::Set) => Reply::Done,
+        (0, DELETE, Command::Delete) => Reply::Number(1),
+        (0, INCREMENT, Command::Incr) => match value.try_into() {
+            Ok(number) => Reply::Number(i64::from_be_bytes(number)),
+            Err(_) => Reply::Unexpected,
+        },
+        (0, ..) => Reply::Unexpected,
+        (KEY_NOT_FOUND, ..) => Reply::Missing,
+        _ => Reply::Error(value),
+    };
+    Ok(Some((HEADER_LEN + body_len, reply)))
 }
 
 #[cfg(test)]
@@ -128,12 +118,12 @@ mod tests {
         ];
         for (bytes, command, expected) in cases {
             for cut in 0..bytes.len() {
-                assert_eq!(BinaryParser.next(&bytes[..cut], command), Ok(None));
+                assert_eq!(next(&bytes[..cut], command), Ok(None));
             }
             let with_more = [&bytes[..], b"more"].concat();
-            let found = BinaryParser.next(&with_more, command).unwrap().unwrap();
+            let found = next(&with_more, command).unwrap().unwrap();
             assert_eq!(found, (bytes.len(), expected));
         }
-        assert!(BinaryParser.next(&[b'E'; HEADER_LEN], Command::Get).is_err());
+        assert!(next(&[b'E'; HEADER_LEN], Command::Get).is_err());
     }
 }

@@ -11,7 +11,8 @@
 
 use memchr::memchr;
 
-use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
+use super::memcached_text::number;
+use super::{Command, InvalidReply, LINE_LEN_MAX, NextReply, Reply, Request, VALUE_LEN_MAX};
 
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let (mut len, mut ttl) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -33,43 +34,30 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// This parser needs no state between two calls.
-#[derive(Debug)]
-pub struct MetaParser;
-
-impl MetaParser {
-    pub(super) fn next<'a>(
-        &mut self,
-        bytes: &'a [u8],
-        command: Command,
-    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
-        let invalid = || InvalidReply::of(bytes);
-        let Some(at) = memchr(b'\n', bytes) else {
-            let too_long = bytes.len() > LINE_LEN_MAX;
-            return if too_long { Err(invalid()) } else { Ok(None) };
-        };
-        let line = bytes[..at].strip_suffix(b"\r").ok_or_else(invalid)?;
-        let end = at + 1;
-        let code = line.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let reply = match (code, command) {
-            (b"VA", _) => {
-                let len = line.split(|byte| *byte == b' ').nth(1).and_then(number);
-                let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(invalid)?;
-                if len > VALUE_LEN_MAX {
-                    return Err(invalid());
-                }
-                let Some(body) = bytes.get(end..end + len + 2) else { return Ok(None) };
-                let value = body.strip_suffix(b"\r\n").ok_or_else(invalid)?;
-                return Ok(Some((end + len + 2, value_reply(value, command))));
-            }
-            (b"HD", Command::Set) => Reply::Done,
-            (b"HD", Command::Delete) => Reply::Number(1),
-            (b"EN" | b"NF", _) => Reply::Missing,
-            (b"NS" | b"ERROR" | b"CLIENT_ERROR" | b"SERVER_ERROR", _) => Reply::Error(line),
-            _ => Reply::Unexpected,
-        };
-        Ok(Some((end, reply)))
-    }
+pub(super) fn next(bytes: &[u8], command: Command) -> NextReply<'_> {
+    let invalid = || InvalidReply::of(bytes);
+    let Some(at) = memchr(b'\n', bytes) else {
+        return if bytes.len() > LINE_LEN_MAX { Err(invalid()) } else { Ok(None) };
+    };
+    let line = bytes[..at].strip_suffix(b"\r").ok_or_else(invalid)?;
+    let end = at + 1;
+    let code = line.split(|byte| *byte == b' ').next().unwrap_or_default();
+    let reply = match (code, command) {
+        (b"VA", _) => {
+            let len = line.split(|byte| *byte == b' ').nth(1).and_then(number);
+            let len = len.and_then(|len| usize::try_from(len).ok());
+            let len = len.filter(|len| *len <= VALUE_LEN_MAX).ok_or_else(invalid)?;
+            let Some(body) = bytes.get(end..end + len + 2) else { return Ok(None) };
+            let value = body.strip_suffix(b"\r\n").ok_or_else(invalid)?;
+            return Ok(Some((end + len + 2, value_reply(value, command))));
+        }
+        (b"HD", Command::Set) => Reply::Done,
+        (b"HD", Command::Delete) => Reply::Number(1),
+        (b"EN" | b"NF", _) => Reply::Missing,
+        (b"NS" | b"ERROR" | b"CLIENT_ERROR" | b"SERVER_ERROR", _) => Reply::Error(line),
+        _ => Reply::Unexpected,
+    };
+    Ok(Some((end, reply)))
 }
 
 fn value_reply(value: &[u8], command: Command) -> Reply<'_> {
@@ -78,10 +66,6 @@ fn value_reply(value: &[u8], command: Command) -> Reply<'_> {
         Command::Get => Reply::Value(value),
         _ => Reply::Unexpected,
     }
-}
-
-fn number(text: &[u8]) -> Option<i64> {
-    std::str::from_utf8(text).ok()?.trim_end().parse().ok()
 }
 
 #[cfg(test)]
@@ -119,18 +103,14 @@ mod tests {
         ];
         for (bytes, command, expected) in cases {
             for cut in 0..bytes.len() {
-                assert_eq!(
-                    MetaParser.next(&bytes[..cut], command),
-                    Ok(None),
-                    "{cut} of {command:?}"
-                );
+                assert_eq!(next(&bytes[..cut], command), Ok(None), "{cut} of {command:?}");
             }
             let with_more = [bytes, b"EN\r\n"].concat();
-            let found = MetaParser.next(&with_more, command).unwrap().unwrap();
+            let found = next(&with_more, command).unwrap().unwrap();
             assert_eq!(found, (bytes.len(), expected));
         }
         for bytes in [&b"EN\n"[..], b"VA x\r\n", b"VA 1\r\nabc"] {
-            assert!(MetaParser.next(bytes, Command::Get).is_err());
+            assert!(next(bytes, Command::Get).is_err());
         }
     }
 }

@@ -11,7 +11,7 @@
 
 use memchr::memchr;
 
-use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, LINE_LEN_MAX, NextReply, Reply, Request, VALUE_LEN_MAX};
 
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let mut digits = itoa::Buffer::new();
@@ -53,11 +53,7 @@ enum Line<'a> {
 }
 
 impl TextParser {
-    pub(super) fn next<'a>(
-        &mut self,
-        bytes: &'a [u8],
-        command: Command,
-    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+    pub(super) fn next<'a>(&mut self, bytes: &'a [u8], command: Command) -> NextReply<'a> {
         loop {
             let Some((line, end)) = line(bytes, self.scanned_len)? else { return Ok(None) };
             match line {
@@ -139,7 +135,7 @@ fn is_error(text: &[u8]) -> bool {
     prefixes.iter().any(|prefix| text.starts_with(prefix))
 }
 
-fn number(text: &[u8]) -> Option<i64> {
+pub(super) fn number(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.trim_end().parse().ok()
 }
 

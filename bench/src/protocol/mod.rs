@@ -9,9 +9,6 @@ mod memcached_meta;
 mod memcached_text;
 mod resp;
 
-use http::HttpParser;
-use memcached_binary::BinaryParser;
-use memcached_meta::MetaParser;
 use memcached_text::TextParser;
 use velodrome_protocol::resp::ReplyParser;
 
@@ -102,6 +99,9 @@ pub enum Reply<'a> {
     /// A reply of the wrong type for the request.
     Unexpected,
 }
+
+/// A reply with its length, or `None` if it is incomplete.
+pub type NextReply<'a> = Result<Option<(usize, Reply<'a>)>, InvalidReply>;
 
 /// The bytes are not a valid reply, so the connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -195,9 +195,9 @@ impl Protocol {
         match self {
             Protocol::Resp => ProtocolParser::Resp(ReplyParser::new()),
             Protocol::MemcachedText => ProtocolParser::MemcachedText(TextParser::default()),
-            Protocol::MemcachedMeta => ProtocolParser::MemcachedMeta(MetaParser),
-            Protocol::MemcachedBinary => ProtocolParser::MemcachedBinary(BinaryParser),
-            Protocol::Http => ProtocolParser::Http(HttpParser),
+            Protocol::MemcachedMeta => ProtocolParser::MemcachedMeta,
+            Protocol::MemcachedBinary => ProtocolParser::MemcachedBinary,
+            Protocol::Http => ProtocolParser::Http,
         }
     }
 }
@@ -210,11 +210,11 @@ pub enum ProtocolParser {
     /// memcached's text protocol.
     MemcachedText(TextParser),
     /// memcached's meta commands.
-    MemcachedMeta(MetaParser),
+    MemcachedMeta,
     /// memcached's binary protocol.
-    MemcachedBinary(BinaryParser),
+    MemcachedBinary,
     /// Velodrome's routes for single keys.
-    Http(HttpParser),
+    Http,
 }
 
 impl ProtocolParser {
@@ -224,11 +224,7 @@ impl ProtocolParser {
     /// # Errors
     /// If the bytes are not a reply.
     #[inline]
-    pub fn next<'a>(
-        &mut self,
-        bytes: &'a [u8],
-        command: Command,
-    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+    pub fn next<'a>(&mut self, bytes: &'a [u8], command: Command) -> NextReply<'a> {
         match self {
             ProtocolParser::Resp(_) if command == Command::Multi => atomic::next_transaction(bytes),
             ProtocolParser::Resp(parser) if matches!(command, Command::Template(_)) => {
@@ -236,9 +232,9 @@ impl ProtocolParser {
             }
             ProtocolParser::Resp(parser) => resp::next(parser, bytes),
             ProtocolParser::MemcachedText(parser) => parser.next(bytes, command),
-            ProtocolParser::MemcachedMeta(parser) => parser.next(bytes, command),
-            ProtocolParser::MemcachedBinary(parser) => parser.next(bytes, command),
-            ProtocolParser::Http(parser) => parser.next(bytes, command),
+            ProtocolParser::MemcachedMeta => memcached_meta::next(bytes, command),
+            ProtocolParser::MemcachedBinary => memcached_binary::next(bytes, command),
+            ProtocolParser::Http => http::next(bytes, command),
         }
     }
 }

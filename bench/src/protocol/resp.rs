@@ -2,7 +2,7 @@
 
 use velodrome_protocol::resp::{Encoded, ReplyKind, ReplyParser, Value, encode_command};
 
-use super::{InvalidReply, Reply, Request};
+use super::{InvalidReply, NextReply, Reply, Request};
 
 #[inline]
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
@@ -27,10 +27,7 @@ fn encode_many(out: &mut Vec<u8>, name: &[u8], rest: &[&[u8]]) {
 }
 
 #[inline]
-pub(super) fn next<'a>(
-    parser: &mut ReplyParser,
-    bytes: &'a [u8],
-) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+pub(super) fn next<'a>(parser: &mut ReplyParser, bytes: &'a [u8]) -> NextReply<'a> {
     let skipped = parser.skip(bytes).map_err(|_| InvalidReply::of(bytes))?;
     let Some(skipped) = skipped else { return Ok(None) };
     let reply = &bytes[..skipped.consumed];
@@ -50,10 +47,7 @@ pub(super) fn next<'a>(
 }
 
 /// Parses a reply of which nothing is expected but that it is no error and, as one to `EXEC` may, contains none.
-pub(super) fn next_of_any_type<'a>(
-    parser: &mut ReplyParser,
-    bytes: &'a [u8],
-) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+pub(super) fn next_of_any_type<'a>(parser: &mut ReplyParser, bytes: &'a [u8]) -> NextReply<'a> {
     let skipped = parser.skip(bytes).map_err(|_| InvalidReply::of(bytes))?;
     let Some(skipped) = skipped else { return Ok(None) };
     let reply = Encoded(&bytes[..skipped.consumed]);
@@ -63,10 +57,8 @@ pub(super) fn next_of_any_type<'a>(
         ReplyKind::Aggregate { .. } => reply.elements().find(|element| element.is_error()),
         _ => None,
     };
-    Ok(Some((
-        skipped.consumed,
-        error.map_or(Reply::Done, |it| Reply::Error(it.0[1..].trim_ascii_end())),
-    )))
+    let reply = error.map_or(Reply::Done, |it| Reply::Error(it.0[1..].trim_ascii_end()));
+    Ok(Some((skipped.consumed, reply)))
 }
 
 /// Parses a reply with many values.
