@@ -25,7 +25,7 @@ use crate::protocol::Protocol;
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::{median, ratio_cells};
 use crate::server::process::{cpu_ns, resident_bytes};
-use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
+use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query, used_bytes};
 use crate::signals;
 use crate::trace::Trace;
 use crate::units::{count, seconds};
@@ -388,11 +388,4 @@ fn total_cpu_ns(nodes: &[&Server]) -> Result<u64> {
 fn resident_mib(node: &Server) -> Result<f64> {
     let bytes = resident_bytes(node.pid()).context("a node has exited")?;
     Ok(bytes as f64 / f64::from(1 << 20))
-}
-
-/// The node's `used_memory`: items plus index. RSS would also include the replication backlog.
-fn used_bytes(node: &Server) -> Result<f64> {
-    let info = query(node.address(), &[b"INFO", b"memory"])?;
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok());
-    used.context("INFO has no used_memory")
 }

@@ -10,7 +10,7 @@ use super::cpu_ns_when_idle;
 use super::peer::WithPeer;
 use crate::report::{Output, Record, Table};
 use crate::rounds::Rounds;
-use crate::server::{Server, query};
+use crate::server::{Server, info_number, query};
 use crate::signals;
 use crate::units::count;
 
@@ -99,9 +99,7 @@ fn measure(server: &Server, command: &str) -> Result<(f64, f64)> {
 /// were reset. It covers the work after a reply, and no delay of the client's CPU.
 pub(super) fn longest_turn_ms(server: &Server) -> Result<f64> {
     cpu_ns_when_idle(server)?;
-    let info = query(server.address(), &[b"INFO", b"turns"])?;
-    let us = info.lines().find_map(|line| line.strip_prefix("turn_cpu_us_max:"));
-    Ok(us.context("INFO has no turn_cpu_us_max")?.parse::<f64>()? / 1e3)
+    Ok(info_number(server, "turns", "turn_cpu_us_max")? / 1e3)
 }
 
 /// The requests that fill the collections. Scores are spread evenly around 0.

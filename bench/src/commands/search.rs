@@ -17,7 +17,7 @@ use super::client::{Client, encode};
 use super::numpy::NumPy;
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::Rounds;
-use crate::server::{Cores, Kind, Server, query};
+use crate::server::{Cores, Kind, Server, info_number, query};
 use crate::signals;
 use crate::units::{count, seconds};
 
@@ -232,9 +232,7 @@ impl Search {
     }
 
     fn memory_table(&self, server: &Server) -> Result<Table> {
-        let info = query(server.address(), &[b"INFO", b"memory"])?;
-        let bytes = info.lines().find_map(|line| line.strip_prefix("search_index_bytes:"));
-        let bytes: f64 = bytes.context("INFO has no search_index_bytes")?.parse()?;
+        let bytes = info_number(server, "memory", "search_index_bytes")?;
         let (index, exact) = (bytes / self.vectors as f64, 4.0 * self.dimensions as f64);
         let columns = ["dimensions", "index", "float32 vector", "ratio"];
         let mut table = Table::new("Bytes of index memory per vector", columns);

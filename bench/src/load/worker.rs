@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::thread::{CpuSet, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use velodrome_net::{ConnId, Driver, DriverConfig, DriverKind, Event, Limits, Wait, mono_ns};
 
@@ -24,6 +23,7 @@ use crate::limits::{
     RECONNECT_PAUSE, REQUESTS_PER_POLL_MAX,
 };
 use crate::protocol::{Protocol, ProtocolParser, Reply};
+use crate::server::pin_to;
 use crate::workload::Workload;
 
 /// Longest sleep before a thread checks whether it must stop.
@@ -118,9 +118,7 @@ impl<'a> Worker<'a> {
         stop: &'a AtomicBool,
     ) -> Result<Worker<'a>> {
         if let Some(core) = plan.cores.get(number % plan.cores.len().max(1)) {
-            let mut only = CpuSet::new();
-            only.set(*core);
-            sched_setaffinity(None, &only).with_context(|| format!("cannot run on core {core}"))?;
+            pin_to(*core).with_context(|| format!("cannot run on core {core}"))?;
         }
         let (clients, endpoints) =
             (share(plan.connections as u64, number, plan.threads) as usize, target.endpoints());

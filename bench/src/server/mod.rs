@@ -38,10 +38,15 @@ pub struct Cores {
 impl Cores {
     /// Pins the calling thread to the load generator's core.
     pub(crate) fn pin_to_load_core(&self) -> Result<()> {
-        let mut core = CpuSet::new();
-        core.set(self.load_core);
-        sched_setaffinity(None, &core).context("cannot run on --load-core")
+        pin_to(self.load_core).context("cannot run on --load-core")
     }
+}
+
+/// Pins the calling thread.
+pub(crate) fn pin_to(core: usize) -> rustix::io::Result<()> {
+    let mut only = CpuSet::new();
+    only.set(core);
+    sched_setaffinity(None, &only)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -271,7 +276,7 @@ impl Drop for Server {
 }
 
 /// A free loopback address: binds port 0 and releases the port at once.
-fn free_address() -> Result<SocketAddr> {
+pub(crate) fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
@@ -294,11 +299,16 @@ pub fn query(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
     Ok(String::from_utf8(text)?)
 }
 
-/// The server's `used_memory`.
+/// A numeric field of one section of `INFO`.
+pub(crate) fn info_number(server: &Server, section: &str, field: &str) -> Result<f64> {
+    let info = query(server.address(), &[b"INFO", section.as_bytes()])?;
+    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    Ok(value.with_context(|| format!("INFO has no {field}"))?.parse()?)
+}
+
+/// The server's `used_memory`: items plus index. RSS would also include the replication backlog.
 pub(crate) fn used_bytes(server: &Server) -> Result<f64> {
-    let info = query(server.address(), &[b"INFO", b"memory"])?;
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
-    Ok(used.context("INFO has no used_memory")?.parse()?)
+    info_number(server, "memory", "used_memory")
 }
 
 #[cfg(test)]

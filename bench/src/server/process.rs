@@ -25,11 +25,10 @@ pub fn cpu_ns_of(pid: u32, threads: &str) -> Option<u64> {
     let texts = tasks.filter_map(|task| {
         let dir = task.ok()?.path();
         let name = fs::read_to_string(dir.join("comm")).ok()?;
-        if name.starts_with(threads) {
-            fs::read_to_string(dir.join("schedstat")).ok()
-        } else {
-            None
+        if !name.starts_with(threads) {
+            return None;
         }
+        fs::read_to_string(dir.join("schedstat")).ok()
     });
     texts.map(|text| text.split(' ').next()?.parse::<u64>().ok()).sum()
 }

@@ -5,7 +5,7 @@
 //! core, which is the worst case. CPU time is that of the shard only.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -20,7 +20,7 @@ use crate::load::{Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::{median, ratio_cells};
 use crate::server::process::cpu_ns_of;
-use crate::server::{Cores, Kind, Server, query};
+use crate::server::{Cores, Kind, Server, free_address, query};
 use crate::units::seconds;
 
 const MIX: &str = "-c 50 -P 1 --size 100 --read 0.9 --keys 100k";
@@ -62,16 +62,9 @@ impl Web {
     /// If the node fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
-        // The kernel chooses a free port, which is released again at once.
-        let http = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let (http, core) = (free_address()?, self.cores.server_core);
         let flags = [format!("--http-port={}", http.port())];
-        let node = &Server::start(
-            "node",
-            Kind::Velodrome,
-            &self.velodrome,
-            &[self.cores.server_core],
-            &flags,
-        )?;
+        let node = &Server::start("node", Kind::Velodrome, &self.velodrome, &[core], &flags)?;
         let mut plan = Plan::of(MIX);
         (plan.duration, plan.cores) = (self.seconds, vec![self.cores.load_core]);
         let target = Target::of(node);
