@@ -4,14 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::limits::JOIN_WAIT_MAX;
-use crate::server::{Kind, POLL_INTERVAL, Server, query};
-use crate::signals;
+use crate::server::{Kind, Server, poll_until, query};
 use crate::trace::Trace;
 use crate::workload::slot_of;
 
@@ -108,25 +106,21 @@ fn start_nodes(binary: &Path, cores: [usize; 3], more: [Vec<String>; 3]) -> Resu
 
 /// Waits until the node sees a three-node cluster with no rebalancing pending.
 pub(super) fn await_convergence(node: &Server) -> Result<()> {
-    let deadline = Instant::now() + JOIN_WAIT_MAX;
-    // A node rejects this command until it has joined.
-    let status = || query(node.address(), &[b"CLUSTER", b"STATUS"]);
-    let is_converged = |status: String| {
-        let status: Value = serde_json::from_str(&status).unwrap_or_default();
-        status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3) && is_converged(&status)
-    };
-    while !status().is_ok_and(is_converged) {
-        signals::check()?;
-        ensure!(Instant::now() < deadline, "the nodes did not form a cluster in time");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    // A node rejects the command until it has joined.
+    let has_formed = || Ok(status(node).is_ok_and(|status| is_converged(&status, 3)));
+    ensure!(poll_until(JOIN_WAIT_MAX, has_formed)?, "the nodes did not form a cluster in time");
     Ok(())
 }
 
-/// Whether every group has a replication factor of three and no migration is pending.
-pub(super) fn is_converged(status: &Value) -> bool {
+pub(super) fn status(node: &Server) -> Result<Value> {
+    Ok(serde_json::from_str(&query(node.address(), &[b"CLUSTER", b"STATUS"])?)?)
+}
+
+/// Whether the cluster has this many nodes, every group has a replication factor of three, and no
+/// migration is pending.
+pub(super) fn is_converged(status: &Value, node_count: usize) -> bool {
     let replicas = |node: &Value| node["copies"].as_u64().unwrap_or_default();
-    let nodes = status["nodes"].as_array();
+    let nodes = status["nodes"].as_array().filter(|nodes| nodes.len() == node_count);
     nodes.is_some_and(|nodes| {
         Some(nodes.iter().map(replicas).sum()) == status["groups"].as_u64().map(|groups| groups * 3)
     }) && status["groups_misplaced"] == 0
@@ -159,8 +153,8 @@ mod tests {
                 [replicas, 512, 512].map(|replicas| serde_json::json!({ "copies": replicas }));
             serde_json::json!({ "groups": 512, "groups_misplaced": misplaced, "nodes": nodes })
         };
-        assert!(is_converged(&status(512, 0)));
-        assert!(!is_converged(&status(500, 0)) && !is_converged(&status(512, 3)));
-        assert!(!is_converged(&Value::Null));
+        assert!(is_converged(&status(512, 0), 3) && !is_converged(&status(512, 0), 4));
+        assert!(!is_converged(&status(500, 0), 3) && !is_converged(&status(512, 3), 3));
+        assert!(!is_converged(&Value::Null, 3));
     }
 }

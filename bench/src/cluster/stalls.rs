@@ -1,7 +1,7 @@
 //! Measures write stalls: how long a key cannot be written while a node joins or leaves.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,10 +10,9 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use velodrome_protocol::resp::encode_command;
 
-use super::nodes::{is_converged, start_three};
+use super::nodes::{is_converged, start_three, status};
 use crate::limits::{JOIN_WAIT_MAX, REPLY_WAIT_MAX};
-use crate::server::{Kind, POLL_INTERVAL, Server, query};
-use crate::signals;
+use crate::server::{Kind, Server, free_address, poll_until, query};
 use crate::workload::slot_of;
 
 /// The slots of a group migrate together, so one key is representative of its group.
@@ -56,19 +55,14 @@ pub(super) fn measure(
     Ok(WriteStalls { steady, join, leave })
 }
 
-fn status(node: &Server) -> Result<Value> {
-    Ok(serde_json::from_str(&query(node.address(), &[b"CLUSTER", b"STATUS"])?)?)
-}
-
 fn start_fourth(binary: &Path, core: usize, member: &Server) -> Result<Server> {
     let status = status(member)?;
     let peer = status["nodes"][0]["peer_address"]
         .as_str()
         .context("CLUSTER STATUS has no peer_address")?;
-    let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
     let flags = [
         "--node-id=four".to_owned(),
-        format!("--peer-port={port}"),
+        format!("--peer-port={}", free_address()?.port()),
         format!("--join={peer}"),
         "--cluster-port=0".to_owned(),
     ];
@@ -77,17 +71,13 @@ fn start_fourth(binary: &Path, core: usize, member: &Server) -> Result<Server> {
 
 /// Waits until the cluster has this many nodes and rebalancing has finished.
 fn await_node_count(member: &Server, nodes: usize) -> Result<()> {
-    let deadline = Instant::now() + JOIN_WAIT_MAX;
-    loop {
-        let status = status(member)?;
-        if status["nodes"].as_array().is_some_and(|all| all.len() == nodes) && is_converged(&status)
-        {
-            return Ok(());
-        }
-        signals::check()?;
-        ensure!(Instant::now() < deadline, "rebalancing timed out: {status}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let mut latest = Value::Null;
+    let has_finished = poll_until(JOIN_WAIT_MAX, || {
+        latest = status(member)?;
+        Ok(is_converged(&latest, nodes))
+    })?;
+    ensure!(has_finished, "rebalancing timed out: {latest}");
+    Ok(())
 }
 
 /// Writes continuously while `change` runs, and returns the p99 write stall in milliseconds.

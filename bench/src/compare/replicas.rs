@@ -1,14 +1,12 @@
 //! Starts a server as a primary with two replicas, all on one core.
 
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::nodes::start_replicated;
 use crate::limits::LOAD_WAIT_MAX;
-use crate::server::{Kind, POLL_INTERVAL, Server, query};
-use crate::signals;
+use crate::server::{Kind, Server, poll_until, query};
 
 /// Starts a Velodrome cluster of three nodes, or a Redis or Valkey primary with two replicas.
 /// Returns the primary.
@@ -43,17 +41,13 @@ pub fn start(
 /// # Errors
 /// If that takes too long, the primary does not reply, or a signal arrived.
 pub fn await_sync(primary: &Server) -> Result<()> {
-    let deadline = Instant::now() + LOAD_WAIT_MAX;
-    loop {
+    let is_in_sync = poll_until(LOAD_WAIT_MAX, || {
         let info = query(primary.address(), &[b"INFO", b"replication"])?;
         let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
         let offset = offset.context("INFO has no master_repl_offset")?;
-        if info.matches(&format!("state=online,offset={offset},")).count() == primary.replicas.len()
-        {
-            return Ok(());
-        }
-        signals::check()?;
-        ensure!(Instant::now() < deadline, "the replicas of {} did not catch up", primary.name);
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        let in_sync = info.matches(&format!("state=online,offset={offset},")).count();
+        Ok(in_sync == primary.replicas.len())
+    })?;
+    ensure!(is_in_sync, "the replicas of {} did not catch up", primary.name);
+    Ok(())
 }

@@ -17,8 +17,7 @@ use crate::load::{Outcome, Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::median;
 use crate::server::process::cpu_ns_of;
-use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
-use crate::signals;
+use crate::server::{Cores, Kind, Server, poll_until, query};
 use crate::units::{count, seconds};
 
 const KINDS: [Kind; 2] = [Kind::Velodrome, Kind::Redis];
@@ -152,11 +151,8 @@ impl Durability {
             for _ in 0..self.rounds {
                 let started = Instant::now();
                 let server = self.start(kind, MODES[1], data_dir.path())?;
-                while query(server.address(), &[b"PING"]).is_err() {
-                    signals::check()?;
-                    ensure!(started.elapsed() < LOAD_WAIT_MAX, "timed out loading the AOF");
-                    thread::sleep(POLL_INTERVAL);
-                }
+                let is_serving = || Ok(query(server.address(), &[b"PING"]).is_ok());
+                ensure!(poll_until(LOAD_WAIT_MAX, is_serving)?, "timed out loading the AOF");
                 times.push(started.elapsed().as_secs_f64());
             }
             let time = median(times.into_iter());
@@ -239,10 +235,8 @@ fn measure_impact(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Resul
         p99_us: p99_of_set(node)?,
         mib: bytes.into_inner() as f64 / f64::from(1 << 20),
     };
-    while query(node, &[b"INFO", b"persistence"])?.contains("rdb_bgsave_in_progress:1") {
-        signals::check()?;
-        thread::sleep(POLL_INTERVAL);
-    }
+    let persistence = || query(node, &[b"INFO", b"persistence"]);
+    poll_until(Duration::MAX, || Ok(!persistence()?.contains("rdb_bgsave_in_progress:1")))?;
     Ok(impact)
 }
 

@@ -19,6 +19,7 @@ use tempfile::TempDir;
 use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
 use crate::protocol::Protocol;
 use crate::server::tls::{Certificate, TlsClient};
+use crate::signals;
 use velodrome_protocol::resp::encode_command;
 
 /// Polling interval while waiting for a server.
@@ -278,6 +279,22 @@ impl Drop for Server {
 /// A free loopback address: binds port 0 and releases the port at once.
 pub(crate) fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+}
+
+/// Polls until `is_done`, or fails on a signal. Returns `false` if that takes longer than `wait_max`.
+pub(crate) fn poll_until(
+    wait_max: Duration,
+    mut is_done: impl FnMut() -> Result<bool>,
+) -> Result<bool> {
+    let started = Instant::now();
+    while !is_done()? {
+        signals::check()?;
+        if started.elapsed() >= wait_max {
+            return Ok(false);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(true)
 }
 
 /// Sends one command whose reply is a simple or bulk string.
