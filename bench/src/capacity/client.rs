@@ -4,15 +4,14 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use velodrome_protocol::resp::encode_command;
 
 use crate::limits::REPLY_WAIT_MAX;
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, Request};
 use crate::server::Server;
 
 pub(super) struct Client<'a> {
     stream: BufReader<TcpStream>,
-    is_resp: bool,
+    protocol: Protocol,
     /// Keys are numbers, and take these values in turn.
     values: &'a [Vec<u8>],
     line: String,
@@ -28,8 +27,8 @@ impl<'a> Client<'a> {
         let stream = TcpStream::connect(server.address())?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(REPLY_WAIT_MAX))?;
-        let (stream, is_resp) = (BufReader::new(stream), server.protocol() == Protocol::Resp);
-        Ok(Self { stream, is_resp, values, line: String::new() })
+        let (stream, protocol) = (BufReader::new(stream), server.protocol());
+        Ok(Self { stream, protocol, values, line: String::new() })
     }
 
     fn value_of(&self, key: u64) -> &'a [u8] {
@@ -46,13 +45,7 @@ impl<'a> Client<'a> {
         let mut requests = Vec::new();
         for &key in keys {
             let (name, value) = (name_of(key), self.value_of(key));
-            if self.is_resp {
-                encode_command(&mut requests, &[b"SET", name.as_bytes(), value]);
-            } else {
-                write!(requests, "set {name} 0 0 {}\r\n", value.len())?;
-                requests.extend_from_slice(value);
-                requests.extend_from_slice(b"\r\n");
-            }
+            self.protocol.encode(&Request::Set(name.as_bytes(), value, 0), &mut requests);
         }
         self.stream.get_mut().write_all(&requests)?;
         for _ in keys {
@@ -66,13 +59,10 @@ impl<'a> Client<'a> {
     pub(super) fn read(&mut self, keys: &[u64]) -> Result<Vec<u64>> {
         let (mut requests, mut missing, mut found) = (Vec::new(), Vec::new(), Vec::new());
         for name in keys.iter().copied().map(name_of) {
-            match self.is_resp {
-                true => encode_command(&mut requests, &[b"GET", name.as_bytes()]),
-                false => write!(requests, "get {name}\r\n")?,
-            }
+            self.protocol.encode(&Request::Get(name.as_bytes()), &mut requests);
         }
         self.stream.get_mut().write_all(&requests)?;
-        let trailer_len = if self.is_resp { "\r\n".len() } else { "\r\nEND\r\n".len() };
+        let trailer = if self.protocol == Protocol::Resp { "\r\n" } else { "\r\nEND\r\n" };
         for &key in keys {
             let (value, reply) = (self.value_of(key), self.line()?);
             if reply == "$-1" || reply == "END" {
@@ -80,7 +70,7 @@ impl<'a> Client<'a> {
                 continue;
             }
             ensure!(reply.starts_with(['$', 'V']), "the server replied {reply}");
-            found.resize(value.len() + trailer_len, 0);
+            found.resize(value.len() + trailer.len(), 0);
             self.stream.read_exact(&mut found)?;
             ensure!(found.starts_with(value), "{} has a wrong value", name_of(key));
         }
@@ -88,8 +78,10 @@ impl<'a> Client<'a> {
     }
 
     pub(super) fn items(&mut self) -> Result<u64> {
-        let (request, prefix) =
-            if self.is_resp { ("DBSIZE\r\n", ":") } else { ("stats\r\n", "STAT curr_items ") };
+        let (request, prefix) = match self.protocol {
+            Protocol::Resp => ("DBSIZE\r\n", ":"),
+            _ => ("stats\r\n", "STAT curr_items "),
+        };
         self.stream.get_mut().write_all(request.as_bytes())?;
         loop {
             if let Some(number) = self.line()?.strip_prefix(prefix) {

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use velodrome_protocol::resp::encode_command;
 
 use super::nodes::{is_converged, start_three, status};
 use crate::limits::{JOIN_WAIT_MAX, REPLY_WAIT_MAX};
+use crate::protocol::encode_words;
 use crate::server::{Kind, Server, free_address, poll_until, query};
 use crate::workload::slot_of;
 
@@ -129,8 +129,7 @@ impl Writer {
         let keys = (0..).map(|number: u32| format!("pause:{number}"));
         let key = keys.into_iter().find(|key| slot_of(key.as_bytes()) / SLOTS_PER_GROUP == group);
         let key = key.context("no key hashes to this group")?;
-        let mut request = Vec::new();
-        encode_command(&mut request, &[b"SET", key.as_bytes(), b"value"]);
+        let request = encode_words(&[b"SET", key.as_bytes(), b"value"]);
         let mut stream = TcpStream::connect(node.address())?;
         stream.set_nodelay(true)?;
         stream.write_all(&request)?;

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use velodrome_protocol::resp::encode_command;
 
+use crate::protocol::encode_line;
 use crate::report::{Cell, Table};
 use crate::server::{Server, used_bytes};
 use crate::signals;
@@ -56,8 +56,7 @@ fn overhead_bytes(server: &Server, command: &str, (keys, elements): (u64, u64)) 
                 "S" => (mixed >> 20).to_string(),
                 name => name.to_owned(),
             });
-            let words: Vec<String> = words.collect();
-            encode_command(&mut requests, &words.iter().map(String::as_bytes).collect::<Vec<_>>());
+            requests.extend(encode_line(&words.collect::<Vec<_>>().join(" ")));
         }
         stream.get_mut().write_all(&requests)?;
         for line in (&mut stream).lines().take(PIPELINE as usize) {

@@ -5,8 +5,8 @@ use std::ops::Range;
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::client::encode;
 use super::module::{Comparison, PIPELINE, cpu_ns_each};
+use crate::protocol::encode_words;
 use crate::report::{Output, Record, Table};
 use crate::server::query;
 use crate::units::count;
@@ -65,7 +65,7 @@ fn requests(command: &str, elements: Range<u64>, per_request: usize) -> Vec<Vec<
         let names: Vec<String> = numbers.map(|number| format!("element:{number}")).collect();
         let mut words = vec![command.as_bytes(), KEY];
         words.extend(names.iter().map(String::as_bytes));
-        encode(&words)
+        encode_words(&words)
     };
     elements.clone().step_by(per_request).map(request).collect()
 }

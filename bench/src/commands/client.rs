@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use velodrome_protocol::resp::{ReplyParser, encode_command};
+use velodrome_protocol::resp::ReplyParser;
 
 use super::cpu_ns_when_idle;
 use crate::limits::REPLY_WAIT_MAX;
+use crate::protocol::encode_words;
 use crate::server::Server;
 use crate::signals;
 
@@ -95,25 +96,14 @@ impl Client {
     }
 }
 
-pub(super) fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::new();
-    encode_command(&mut request, words);
-    request
-}
-
-/// Encodes words that single spaces separate.
-pub(super) fn encode_line(line: &str) -> Vec<u8> {
-    encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
-}
-
 /// Measures head-of-line blocking: sends one request while a second client issues GETs until the
 /// reply starts to arrive. Returns the highest GET latency.
 pub(super) fn max_stall_us(server: &Server, request: &[u8], replies: usize) -> Result<f64> {
     let (mut one, mut other) =
         (Client::connect(server, 1, replies)?, Client::connect(server, 1, 1)?);
     let mut read_us = |number: u32| {
-        let (mut read, started) = (Vec::new(), Instant::now());
-        encode_command(&mut read, &[b"GET", format!("other:{number}").as_bytes()]);
+        let started = Instant::now();
+        let read = encode_words(&[b"GET", format!("other:{number}").as_bytes()]);
         other.exchange(&[read], 1).map(|()| started.elapsed().as_secs_f64() * 1e6)
     };
     // After this the server has accepted both connections.

@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::client::encode;
 use super::long::longest_turn_ms;
 use super::module::{Comparison, PIPELINE, cpu_ns_each};
+use crate::protocol::encode_words;
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::Rounds;
 use crate::server::{Server, query, used_bytes};
@@ -121,7 +121,7 @@ fn requests(command: &str, documents: &[String]) -> Vec<Vec<u8>> {
             "D" => document.as_bytes(),
             _ => word.as_bytes(),
         });
-        encode(&words.collect::<Vec<_>>())
+        encode_words(&words.collect::<Vec<_>>())
     };
     documents.iter().enumerate().map(request).collect()
 }

@@ -5,9 +5,10 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use clap::Args;
 
-use super::client::{Client, encode_line, max_stall_us};
+use super::client::{Client, max_stall_us};
 use super::cpu_ns_when_idle;
 use super::peer::WithPeer;
+use crate::protocol::encode_line;
 use crate::report::{Output, Record, Table};
 use crate::rounds::Rounds;
 use crate::server::{Server, info_number, query};

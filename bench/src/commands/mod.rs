@@ -18,8 +18,9 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
-use self::client::{Client, encode_line, max_stall_us};
+use self::client::{Client, max_stall_us};
 use self::peer::WithPeer;
+use crate::protocol::{encode_line, encode_words};
 use crate::report::{Output, Record, Table};
 use crate::rounds::Rounds;
 use crate::server::process::cpu_ns;
@@ -140,7 +141,7 @@ impl Request {
                 words.push(name.as_bytes());
                 words.extend(self.args_after_key);
             }
-            client::encode(&words)
+            encode_words(&words)
         };
         keys.chunks(self.keys).map(encode).collect()
     }

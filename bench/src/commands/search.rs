@@ -13,8 +13,9 @@ use rand_distr::StandardNormal;
 use velodrome_protocol::resp::{ReplyParser, Value};
 
 use super::VALUE;
-use super::client::{Client, encode};
+use super::client::Client;
 use super::numpy::NumPy;
+use crate::protocol::encode_words;
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::Rounds;
 use crate::server::{Cores, Kind, Server, info_number, query};
@@ -103,7 +104,7 @@ impl Search {
         let mut client = Client::connect(server, 1, 1)?;
         let write = |number| {
             let (key, vector) = (format!("{KEY_PREFIX}{number}"), self.stored_vector(number));
-            encode(&[b"HSET", key.as_bytes(), b"embedding", &bytes_of(&vector)])
+            encode_words(&[b"HSET", key.as_bytes(), b"embedding", &bytes_of(&vector)])
         };
         for first in (0..self.vectors).step_by(BATCH_LEN) {
             signals::check()?;
@@ -116,7 +117,7 @@ impl Search {
     /// Checks that the index has every vector, and that queries agree with a scan in float64.
     fn verify(&self, server: &Server, rng: &mut SmallRng) -> Result<()> {
         let mut client = Client::connect(server, 1, 1)?;
-        let info = client.call(&encode(&[b"FT.INFO", b"index"]))?;
+        let info = client.call(&encode_words(&[b"FT.INFO", b"index"]))?;
         let indexed = parse(&info)?.field("num_docs").and_then(Value::as_count);
         let indexed = indexed.context("FT.INFO has no num_docs")?;
         ensure!(indexed == self.vectors, "only {indexed} vectors fit: lower --vectors");
@@ -255,14 +256,14 @@ fn knn_request(vector: &[f32]) -> Vec<u8> {
     let mut words: Vec<&[u8]> =
         vec![b"FT.SEARCH", b"index", b"*=>[KNN 1 @embedding $vector AS distance]"];
     words.extend("RETURN 1 distance DIALECT 2 PARAMS 2 vector".split(' ').map(str::as_bytes));
-    encode(&[&words[..], &[&bytes_of(vector)]].concat())
+    encode_words(&[&words[..], &[&bytes_of(vector)]].concat())
 }
 
 /// A `GET` or `SET` of a key that the index does not cover.
 fn other_request(command: &str, number: u64) -> Vec<u8> {
     let key = format!("other:{number}");
     let words = [command.as_bytes(), key.as_bytes(), VALUE];
-    encode(&words[..if command == "SET" { 3 } else { 2 }])
+    encode_words(&words[..if command == "SET" { 3 } else { 2 }])
 }
 
 fn parse(reply: &[u8]) -> Result<Value<'_>> {

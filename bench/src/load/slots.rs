@@ -7,13 +7,12 @@ use anyhow::{Context, Result, bail, ensure};
 use velodrome_engine::SLOT_COUNT;
 use velodrome_net::Address;
 use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::{
-    ArgBuf, Parsed, ReplyParser, RequestLimits, RequestParser, Value, encode_command,
-};
+use velodrome_protocol::resp::{ArgBuf, Parsed, ReplyParser, RequestLimits, RequestParser, Value};
 
 use super::Target;
 use super::target::Endpoint;
 use crate::limits::{REPLY_WAIT_MAX, SLOTS_REPLY_BYTES_MAX};
+use crate::protocol::encode_line;
 
 /// The primaries of all slots, as of the start of a run.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,9 +90,7 @@ fn ask_for_slots(mut stream: impl Read + Write, target: &Target) -> Result<Vec<u
     if let Some(login) = &target.login {
         exchange(&mut stream, login)?;
     }
-    let mut request = Vec::new();
-    encode_command(&mut request, &[b"CLUSTER", b"SLOTS"]);
-    exchange(&mut stream, &request)
+    exchange(&mut stream, &encode_line("CLUSTER SLOTS"))
 }
 
 fn exchange(stream: &mut (impl Read + Write), request: &[u8]) -> Result<Vec<u8>> {

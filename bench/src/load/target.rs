@@ -8,10 +8,9 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use velodrome_net::Address;
-use velodrome_protocol::resp::encode_command;
 
 use super::slots::SlotMap;
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, encode_words};
 use crate::server::Server;
 use crate::server::tls::TlsClient;
 
@@ -126,7 +125,7 @@ impl TargetFlags {
             let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
             let words = [Some("AUTH"), self.user.as_deref(), Some(password)];
             let words: Vec<&[u8]> = words.into_iter().flatten().map(str::as_bytes).collect();
-            encode_command(target.login.insert(Vec::new()), &words);
+            target.login = Some(encode_words(&words));
         }
         if self.cluster { target.into_cluster(&self.url.host) } else { Ok(target) }
     }

@@ -10,6 +10,7 @@ mod memcached_text;
 mod resp;
 
 use memcached_text::TextParser;
+pub use resp::{encode_line, encode_words};
 use velodrome_protocol::resp::ReplyParser;
 
 /// Longest value, in bytes.

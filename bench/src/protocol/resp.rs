@@ -21,6 +21,18 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Encodes one command into a buffer of its own.
+pub fn encode_words(words: &[&[u8]]) -> Vec<u8> {
+    let mut request = Vec::new();
+    encode_command(&mut request, words);
+    request
+}
+
+/// Encodes words that single spaces separate.
+pub fn encode_line(line: &str) -> Vec<u8> {
+    encode_words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
 fn encode_many(out: &mut Vec<u8>, name: &[u8], rest: &[&[u8]]) {
     let args: Vec<&[u8]> = std::iter::once(name).chain(rest.iter().copied()).collect();
     encode_command(out, &args);

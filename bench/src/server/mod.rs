@@ -17,10 +17,9 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use tempfile::TempDir;
 
 use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, encode_words};
 use crate::server::tls::{Certificate, TlsClient};
 use crate::signals;
-use velodrome_protocol::resp::encode_command;
 
 /// Polling interval while waiting for a server.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -302,12 +301,10 @@ pub(crate) fn poll_until(
 /// # Errors
 /// On an error reply or a timeout.
 pub fn query(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
-    let (mut request, mut line) = (Vec::new(), String::new());
-    encode_command(&mut request, words);
     let mut stream = TcpStream::connect(node)?;
     stream.set_read_timeout(Some(REPLY_WAIT_MAX))?;
-    stream.write_all(&request)?;
-    let mut reader = BufReader::new(stream);
+    stream.write_all(&encode_words(words))?;
+    let (mut reader, mut line) = (BufReader::new(stream), String::new());
     reader.read_line(&mut line)?;
     ensure!(line.starts_with(['+', '$']), "the node replied {line:?}");
     let Some(len) = line.strip_prefix('$') else { return Ok(line) };

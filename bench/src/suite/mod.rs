@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use velodrome_protocol::resp::encode_command;
 
 use crate::load::{Metrics, Plan, Target, raise_fd_limit};
+use crate::protocol::encode_line;
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::{Kind, Server, query};
 use crate::units::seconds;
@@ -221,12 +221,9 @@ impl Suite {
 
 /// A client that requests 200 values and reads none of them until it is dropped.
 fn stall(node: SocketAddr) -> Result<TcpStream> {
-    let mut requests = Vec::new();
-    for number in 0..200 {
-        encode_command(&mut requests, &[b"GET", format!("key:{number:020}").as_bytes()]);
-    }
+    let get = |number| encode_line(&format!("GET key:{number:020}"));
     let mut stream = TcpStream::connect(node)?;
-    stream.write_all(&requests)?;
+    stream.write_all(&(0..200_u32).flat_map(get).collect::<Vec<u8>>())?;
     Ok(stream)
 }
 
