@@ -277,8 +277,7 @@ impl Cluster {
     /// A load generator run that replays `keys` against a local RESP port, pinned to `core`.
     fn load(&self, port: u16, keys: &Arc<Trace>, flags: &str, core: usize) -> (Target, Plan) {
         let address = Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
-        let mut plan = Plan::of(flags);
-        (plan.duration, plan.cores) = (self.seconds, vec![core]);
+        let mut plan = Plan { duration: self.seconds, cores: vec![core], ..Plan::of(flags) };
         plan.workload.trace = Some(keys.clone());
         (Target::at(address, Protocol::Resp), plan)
     }

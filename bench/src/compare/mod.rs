@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
-use crate::load::{Metrics, Outcome, Plan, Stage, Target, run};
+use crate::load::{Metrics, Outcome, Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
 use crate::rounds::{median, ratio_cells};
@@ -431,8 +431,7 @@ fn measure(load: &Load, server: &Server, rate: Option<u64>) -> Result<Outcome> {
 
 /// Measures once. Fails if the results are invalid because a reply was wrong or keys are missing.
 pub(crate) fn measure_checked(plan: &Plan, target: &Target, rate: Option<u64>) -> Result<Outcome> {
-    let outcome = run(plan, target, Stage::Measure { rate }, &mut |_| {})?;
-    outcome.check()?;
+    let outcome = plan.measure_once(target, rate)?;
     let missing = outcome.metrics.miss_percent;
     ensure!(
         missing < MISS_PERCENT_MAX,

@@ -13,7 +13,7 @@ use clap::Args;
 use tempfile::TempDir;
 
 use crate::limits::LOAD_WAIT_MAX;
-use crate::load::{Outcome, Plan, Stage, Target, run};
+use crate::load::{Plan, Target};
 use crate::report::{Cell, Output, Record, Table};
 use crate::rounds::median;
 use crate::server::process::cpu_ns_of;
@@ -76,9 +76,7 @@ impl Durability {
     }
 
     fn plan(&self, flags: &str) -> Plan {
-        let mut plan = Plan::of(flags);
-        (plan.duration, plan.cores) = (self.seconds, vec![self.cores.load_core]);
-        plan
+        Plan { duration: self.seconds, cores: vec![self.cores.load_core], ..Plan::of(flags) }
     }
 
     /// Starts a server that stores its data in `data_dir`. `mode` is an `appendfsync` policy, or
@@ -118,7 +116,7 @@ impl Durability {
                     let (mode, kind) = ((round + step) / 2 % 2, (round + step) % 2);
                     let data_dir = self.data_dir()?;
                     let server = self.start(KINDS[kind], modes[mode], data_dir.path())?;
-                    let outcome = measure(&self.plan(flags), &server, None)?;
+                    let outcome = self.plan(flags).measure_once(&Target::of(&server), None)?;
                     rates[mode][kind].push(outcome.metrics.k_per_s);
                 }
             }
@@ -172,7 +170,7 @@ impl Durability {
             let mut plan = self.plan(SNAPSHOT_WORKLOAD);
             plan.workload.keys = self.keys;
             plan.preload(&Target::of(&server))?;
-            let peak = measure(&plan, &server, None)?.metrics.k_per_s;
+            let peak = plan.measure_once(&Target::of(&server), None)?.metrics.k_per_s;
             let rate = (peak * 1000.0 * LOAD_FRACTION) as u64;
             let (mut baseline, mut saving) = (Vec::new(), Vec::new());
             for _ in 0..self.rounds {
@@ -200,12 +198,6 @@ fn name_of(kind: Kind) -> &'static str {
     if kind == Kind::Velodrome { "velodrome" } else { kind.program() }
 }
 
-fn measure(plan: &Plan, server: &Server, rate: Option<u64>) -> Result<Outcome> {
-    let outcome = run(plan, &Target::of(server), Stage::Measure { rate }, &mut |_| {})?;
-    outcome.check()?;
-    Ok(outcome)
-}
-
 /// Sends commands at `rate`. With `saves`, the server writes snapshots back to back meanwhile.
 fn measure_impact(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Result<Impact> {
     let (node, pid, is_done, bytes) =
@@ -225,7 +217,7 @@ fn measure_impact(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Resul
                 thread::sleep(MEMORY_SAMPLE_INTERVAL);
             }
         });
-        let outcome = measure(plan, server, Some(rate));
+        let outcome = plan.measure_once(&Target::of(server), Some(rate));
         is_done.store(true, Ordering::Relaxed);
         outcome
     })?;

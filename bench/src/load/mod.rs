@@ -115,6 +115,13 @@ impl Plan {
         rates.into_iter().map(measure).collect()
     }
 
+    /// Measures once, in an open loop if there is a `rate`. Fails if any request does.
+    pub(crate) fn measure_once(&self, target: &Target, rate: Option<u64>) -> Result<Outcome> {
+        let outcome = run(self, target, Stage::Measure { rate }, &mut |_| {})?;
+        outcome.check()?;
+        Ok(outcome)
+    }
+
     /// Writes every key once.
     ///
     /// # Errors

@@ -65,17 +65,13 @@ impl Web {
         let (http, core) = (free_address()?, self.cores.server_core);
         let flags = [format!("--http-port={}", http.port())];
         let node = &Server::start("node", Kind::Velodrome, &self.velodrome, &[core], &flags)?;
-        let mut plan = Plan::of(MIX);
-        (plan.duration, plan.cores) = (self.seconds, vec![self.cores.load_core]);
+        let plan =
+            Plan { duration: self.seconds, cores: vec![self.cores.load_core], ..Plan::of(MIX) };
         let target = Target::of(node);
         plan.preload(&target)?;
-        let peak = run(&plan, &target, Stage::Measure { rate: None }, &mut |_| {})?;
-        let rate = (peak.metrics.k_per_s * 1000.0 * LOAD_FRACTION) as u64;
-        eprintln!(
-            "peak throughput {:.0}k/s; measuring at {}k/s",
-            peak.metrics.k_per_s,
-            rate / 1000
-        );
+        let peak = run(&plan, &target, Stage::Measure { rate: None }, &mut |_| {})?.metrics.k_per_s;
+        let rate = (peak * 1000.0 * LOAD_FRACTION) as u64;
+        eprintln!("peak throughput {peak:.0}k/s; measuring at {}k/s", rate / 1000);
 
         let mut rounds: Vec<[Sample; 2]> = Vec::new();
         for round in 0..self.rounds {
@@ -130,12 +126,10 @@ impl Web {
                 threads.spawn(move || flood(http, "/metrics", SCRAPE_EVERY, stop, completed));
             }
             let before_ns = shard_ns()?;
-            let outcome =
-                run(plan, &Target::of(node), Stage::Measure { rate: Some(rate) }, &mut |_| {});
+            let outcome = plan.measure_once(&Target::of(node), Some(rate));
             let spent_ns = shard_ns()? - before_ns;
             stop.store(true, Ordering::Relaxed);
             let outcome = outcome?;
-            outcome.check()?;
             Ok(Sample {
                 cpu_ns: spent_ns as f64 / outcome.completed as f64,
                 p99_us: p99_us(http)?,
