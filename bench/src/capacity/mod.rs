@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
 use crate::commands::cpu_ns_when_idle;
-use crate::report::{Cell, Output, Record, Table};
+use crate::report::{Output, Record, Table};
 use crate::server::process::resident_bytes;
 use crate::server::{Cores, Kind, Server};
 use crate::signals;
@@ -85,8 +85,7 @@ impl Capacity {
             for entrant @ (name, kind, _) in ENTRANTS {
                 if kind == Kind::Velodrome || kind.is_installed() {
                     let metrics = self.measure(entrant, values).context(name)?;
-                    let texts = [&**label, name].map(Cell::from);
-                    table.row(texts.into_iter().chain(metrics.map(Cell::from)));
+                    table.named_row(&[&**label, name], metrics);
                 }
             }
         }

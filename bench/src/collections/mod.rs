@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::commands::peer::WithPeer;
 use crate::compare::redis_benchmark::{measure_costs, run};
-use crate::report::{Cell, Output, Record, Table};
+use crate::report::{Output, Record, Table};
 use crate::rounds::Rounds;
 use crate::server::Server;
 use crate::units::count;
@@ -132,15 +132,11 @@ impl Collections {
         for (command, goal) in commands {
             let costs =
                 Rounds::measure(self.rounds, 2, |_, at| self.measure(&servers[at], command))?;
-            let name = if *command == EXTEND_LOCK_SCRIPT {
-                "EVAL: GET, compare, PEXPIRE"
-            } else {
-                command
-            };
-            let name = [Cell::from(name.replace('#', "N").as_str())];
+            let is_script = *command == EXTEND_LOCK_SCRIPT;
+            let name = if is_script { "EVAL: GET, compare, PEXPIRE" } else { command };
             let cells = costs.cells(|ns| *ns, *goal);
             eprintln!("{command}: {}", cells[2]);
-            table.row(name.into_iter().chain(cells));
+            table.named_row(&[&name.replace('#', "N")], cells);
         }
         let mut tables = vec![table];
         if self.only.is_empty() {

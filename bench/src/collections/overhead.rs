@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use anyhow::{Result, ensure};
 
 use crate::protocol::encode_line;
-use crate::report::{Cell, Table};
+use crate::report::Table;
 use crate::server::{Server, used_bytes};
 use crate::signals;
 
@@ -33,7 +33,7 @@ pub(super) fn table(peer: &str, start: impl Fn() -> Result<[Server; 2]>) -> Resu
     let mut table = Table::new(title, ["collection", "velodrome", peer, "goal"]);
     for (name, command, counts, goal) in CASES {
         let [own, other] = start()?.map(|server| overhead_bytes(&server, command, counts));
-        table.row([Cell::from(name)].into_iter().chain([own?, other?, goal].map(Cell::from)));
+        table.named_row(&[name], [own?, other?, goal]);
     }
     Ok(table)
 }

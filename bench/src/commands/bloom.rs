@@ -53,7 +53,7 @@ impl Bloom {
                 let start = first + round * ELEMENTS_PER_ROUND;
                 requests(command, start..start + ELEMENTS_PER_ROUND, per_request)
             })?;
-            table.row([label.into()].into_iter().chain(cells));
+            table.named_row(&[label], cells);
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }

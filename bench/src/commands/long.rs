@@ -79,7 +79,7 @@ impl LongCommands {
         for (index, command) in COMMANDS.into_iter().enumerate() {
             let name = command.split(' ').next().unwrap_or(command);
             let medians = (0..5).map(|column| times.median(column % 2, |it| it[index][column / 2]));
-            table.row([name.into()].into_iter().chain(medians));
+            table.named_row(&[name], medians);
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }

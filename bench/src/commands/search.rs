@@ -168,7 +168,7 @@ impl Search {
         let title = format!("CPU ms per query over {vectors} vectors of {dimensions} dimensions");
         let mut table =
             Table::new(&title, ["query", "velodrome", "numpy", "ratio", "range", "goal"]);
-        table.row(["KNN 1".into()].into_iter().chain(costs.cells(|ns| ns / 1e6, CPU_GOAL)));
+        table.named_row(&["KNN 1"], costs.cells(|ns| ns / 1e6, CPU_GOAL));
         Ok(table)
     }
 
@@ -183,7 +183,7 @@ impl Search {
                 Ok([without_us, beside_us, P99_GOAL_US, rate])
             })?;
             let medians = [0, 1, 2, 3].map(|at| rounds.median(0, |it| it[at]));
-            table.row([command.into()].into_iter().chain(medians));
+            table.named_row(&[command], medians);
         }
         Ok(table)
     }

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Key, KeyHasher, Write};
 
-use crate::report::{Cell, Output, Record, Table};
+use crate::report::{Output, Record, Table};
 use crate::server::process::resident_bytes;
 use crate::signals;
 use crate::units::{count, lengths};
@@ -83,9 +83,8 @@ impl Density {
                     let text = text.trim();
                     eprintln!("{items} values of {size} bytes, TTL {has_ttl}: {text}");
                     let (fresh, churned) = text.split_once(' ').context("expected two numbers")?;
-                    let texts = [size.as_str(), &items, has_ttl].map(Cell::from);
                     let metrics: [f64; 2] = [fresh.parse()?, churned.parse()?];
-                    table.row(texts.into_iter().chain(metrics.map(Cell::from)));
+                    table.named_row(&[size.as_str(), &items, has_ttl], metrics);
                 }
             }
         }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::limits::LOAD_WAIT_MAX;
 use crate::load::{Plan, Target};
-use crate::report::{Cell, Output, Record, Table};
+use crate::report::{Output, Record, Table};
 use crate::rounds::median;
 use crate::server::process::cpu_ns_of;
 use crate::server::{Cores, Kind, Server, poll_until, query};
@@ -125,8 +125,7 @@ impl Durability {
                 let [own, other] = of_mode.each_ref().map(|rates| median(rates.iter().copied()));
                 eprintln!("{mode}, {load}: {own:.0}k/s, Redis {other:.0}k/s");
                 let ratios = [ratio(&of_mode[0], &of_mode[1]), ratio(&of_mode[0], &rates[0][0])];
-                let metrics = [own, other].into_iter().chain(ratios).map(Cell::from);
-                table.row([mode.into(), load.into()].into_iter().chain(metrics));
+                table.named_row(&[mode, load], [own, other].into_iter().chain(ratios));
             }
         }
         Ok(table)
@@ -183,8 +182,7 @@ impl Durability {
                 let ratio =
                     median(saving.iter().zip(&baseline).map(|(a, b)| metric(a) / metric(b)));
                 eprintln!("{}, {name}: {with:.0} {unit} instead of {without:.0}", name_of(kind));
-                let texts = [name_of(kind), name, unit].map(Cell::from);
-                table.row(texts.into_iter().chain([with, without, ratio].map(Cell::from)));
+                table.named_row(&[name_of(kind), name, unit], [with, without, ratio]);
             };
             row("CPU time of the serving threads", "ns/op", |it| it.cpu_ns);
             row("p99 of SET on the server", "µs", |it| it.p99_us);

@@ -197,13 +197,9 @@ impl Load {
         let rates = self.plan.rate.iter().map(|rate| format!("{rate}/s"));
         let mut curves = Vec::new();
         for (name, outcome) in rates.chain(["all".to_owned()]).zip(outcomes) {
-            table.row([name.as_str().into()].into_iter().chain(outcome.metrics.cells()));
+            table.named_row(&[&name], outcome.metrics.cells());
             for (command, metrics) in &outcome.commands {
-                table.row(
-                    [self.plan.workload.name_of(*command).as_str().into()]
-                        .into_iter()
-                        .chain(metrics.cells()),
-                );
+                table.named_row(&[&self.plan.workload.name_of(*command)], metrics.cells());
             }
             record.plots.extend(over_time(&name, &outcome.seconds));
             curves.push(Line { name, points: outcome.percentiles.clone() });

@@ -70,6 +70,12 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Adds a row that begins with these texts.
+    pub fn named_row(&mut self, names: &[&str], cells: impl IntoIterator<Item: Into<Cell>>) {
+        let names = names.iter().copied().map(Cell::from);
+        self.row(names.chain(cells.into_iter().map(Into::into)));
+    }
+
     pub(super) fn html(&self) -> String {
         let cell = |tag: &str, text: &dyn Display| format!("<{tag}>{}", escape(&text.to_string()));
         let head: String = self.columns.iter().map(|it| cell("th", it)).collect();
@@ -111,12 +117,8 @@ impl Display for Table {
             writeln!(out, "|")?;
             if number == 0 {
                 for (at, &width) in widths.iter().enumerate() {
-                    write!(
-                        out,
-                        "|{}{}",
-                        "-".repeat(width + 1),
-                        if is_text(at) { "-" } else { ":" }
-                    )?;
+                    let alignment = if is_text(at) { "-" } else { ":" };
+                    write!(out, "|{}{alignment}", "-".repeat(width + 1))?;
                 }
                 writeln!(out, "|")?;
             }

@@ -141,12 +141,7 @@ impl Results {
         for placement in &self.placements {
             let Placement { server, load, sharing } = placement;
             let cores = Cell::from(placement.cores() as f64);
-            table.row([
-                cores,
-                Cell::Text(list(server)),
-                Cell::Text(list(load)),
-                sharing.name().into(),
-            ]);
+            table.row([cores, list(server), list(load), sharing.name().into()]);
         }
         table
     }
@@ -241,8 +236,8 @@ fn sharing_note(placement: &Placement) -> String {
     )
 }
 
-fn list(cpus: &[usize]) -> String {
-    cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+fn list(cpus: &[usize]) -> Cell {
+    Cell::Text(cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","))
 }
 
 #[cfg(test)]

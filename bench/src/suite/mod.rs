@@ -177,7 +177,7 @@ impl Suite {
         for scenario in SCENARIOS.iter().filter(|scenario| is_selected(scenario.name)) {
             eprintln!("{}: {}", scenario.name, scenario.description);
             let cells = self.measure(scenario).with_context(|| scenario.name.to_owned())?;
-            table.row([scenario.name.into(), scenario.description.into()].into_iter().chain(cells));
+            table.named_row(&[scenario.name, scenario.description], cells);
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
