@@ -8,6 +8,7 @@ use crate::report::Cell;
 use crate::signals;
 
 /// The results of each round, by contestant. The first contestant is Velodrome.
+#[derive(Default)]
 pub(crate) struct Rounds<T>(Vec<Vec<T>>);
 
 impl<T> Rounds<T> {
@@ -18,16 +19,13 @@ impl<T> Rounds<T> {
         mut measure: impl FnMut(usize, usize) -> Result<T>,
     ) -> Result<Self> {
         ensure!(rounds > 0, "--rounds must be at least 1");
-        let run = |round| {
-            let mut results = Vec::new();
-            for step in 0..contestants {
-                signals::check()?;
-                results.push(measure(round, (round + step) % contestants)?);
-            }
-            results.rotate_right(round % contestants);
-            Ok(results)
-        };
+        let run = |round| take_turns(round, contestants, |at| measure(round, at));
         (0..rounds).map(run).collect::<Result<_>>().map(Self)
+    }
+
+    /// Adds a round that [`take_turns`] has measured.
+    pub(crate) fn push(&mut self, results: Vec<T>) {
+        self.0.push(results);
     }
 
     /// One contestant's result in each round.
@@ -39,6 +37,15 @@ impl<T> Rounds<T> {
         median(self.of(contestant).map(metric)).into()
     }
 
+    /// In each round, the ratio of one contestant's metric to another's.
+    pub(crate) fn ratios(
+        &self,
+        [one, other]: [usize; 2],
+        metric: impl Fn(&T) -> f64 + Clone,
+    ) -> impl Iterator<Item = f64> + Clone {
+        self.0.iter().map(move |round| metric(&round[one]) / metric(&round[other]))
+    }
+
     /// The medians of Velodrome and of its peer, and their [`ratio_cells`]. Without a peer, all but
     /// the first are empty.
     pub(crate) fn cells(&self, metric: impl Fn(&T) -> f64, goal: f64) -> [Cell; 5] {
@@ -46,10 +53,24 @@ impl<T> Rounds<T> {
         if self.0[0].len() == 1 {
             return [own, "".into(), "".into(), "".into(), "".into()];
         }
-        let ratios = self.0.iter().map(|round| metric(&round[0]) / metric(&round[1]));
-        let [ratio, range, goal] = ratio_cells(ratios, goal);
+        let [ratio, range, goal] = ratio_cells(self.ratios([0, 1], &metric), goal);
         [own, self.median(1, &metric), ratio, range, goal]
     }
+}
+
+/// Measures each contestant once. Each round begins with another; the results are by contestant.
+pub(crate) fn take_turns<T>(
+    round: usize,
+    contestants: usize,
+    mut measure: impl FnMut(usize) -> Result<T>,
+) -> Result<Vec<T>> {
+    let mut results = Vec::new();
+    for step in 0..contestants {
+        signals::check()?;
+        results.push(measure((round + step) % contestants)?);
+    }
+    results.rotate_right(round % contestants);
+    Ok(results)
 }
 
 /// For `benches/`: prints the median time of an operation. `time` runs it this many times.

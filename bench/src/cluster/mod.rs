@@ -23,7 +23,7 @@ use crate::compare::measure_checked;
 use crate::load::{Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Output, Record, Table};
-use crate::rounds::{median, ratio_cells};
+use crate::rounds::{Rounds, take_turns};
 use crate::server::process::{cpu_ns, resident_bytes};
 use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query, used_bytes};
 use crate::signals;
@@ -75,7 +75,7 @@ struct Row<'a> {
     /// The highest ratio we aim for.
     goal: f64,
     sides: Box<Sides<'a>>,
-    rounds: Vec<[f64; 2]>,
+    rounds: Rounds<f64>,
 }
 
 /// Builds both sides of a row from the keys owned by the first and the second node.
@@ -192,9 +192,9 @@ impl Cluster {
         }
         for round in 0..self.rounds {
             for row in &mut rows {
-                let measured = ownership.measure_while_stable(|keys| row.measure(keys, round % 2));
+                let measured = ownership.measure_while_stable(|keys| row.measure(keys, round));
                 let result = measured.with_context(|| row.names.join(" vs "))?;
-                let (name, [subject, baseline]) = (row.names[0], result);
+                let (name, subject, baseline) = (row.names[0], result[0], result[1]);
                 eprintln!(
                     "round {} of {}, {name}: {subject:.0}, {baseline:.0}",
                     round + 1,
@@ -203,7 +203,10 @@ impl Cluster {
                 row.rounds.push(result);
             }
         }
-        rows.iter().for_each(|row| table.row(row.cells()));
+        for Row { names: [name, baseline], by_latency, goal, rounds, .. } in rows {
+            let unit = if by_latency { "p50 µs" } else { "ns/op" };
+            table.named_row(&[name, baseline, unit], rounds.cells(|it| *it, goal));
+        }
         table.row(self.retained_items()?);
         self.stalls()?.into_iter().for_each(|row| table.row(row));
         self.output.write(&Record { tables: vec![table], ..Record::new() })
@@ -320,26 +323,13 @@ impl<'a> Row<'a> {
         goal: f64,
         sides: impl Fn(&[Arc<Trace>; 2]) -> Result<[Side<'a>; 2]> + 'a,
     ) -> Row<'a> {
-        Row { names, by_latency: false, goal, sides: Box::new(sides), rounds: Vec::new() }
+        Row { names, by_latency: false, goal, sides: Box::new(sides), rounds: Rounds::default() }
     }
 
-    /// Measures both sides, beginning with `first`.
-    fn measure(&self, keys: &[Arc<Trace>; 2], first: usize) -> Result<[f64; 2]> {
-        let (sides, mut result) = ((self.sides)(keys)?, [0.0; 2]);
-        for side in [first, 1 - first] {
-            result[side] = sides[side].measure(self.by_latency)?;
-        }
-        Ok(result)
-    }
-
-    fn cells(&self) -> [Cell; 8] {
-        let [name, baseline] = self.names.map(Cell::from);
-        let unit = if self.by_latency { "p50 µs" } else { "ns/op" };
-        let [subject, other] =
-            [0, 1].map(|side| median(self.rounds.iter().map(|round| round[side])));
-        let ratios = self.rounds.iter().map(|[subject, other]| subject / other);
-        let [ratio, range, goal] = ratio_cells(ratios, self.goal);
-        [name, baseline, unit.into(), subject.into(), other.into(), ratio, range, goal]
+    /// Measures both sides.
+    fn measure(&self, keys: &[Arc<Trace>; 2], round: usize) -> Result<Vec<f64>> {
+        let sides = (self.sides)(keys)?;
+        take_turns(round, 2, |side| sides[side].measure(self.by_latency))
     }
 }
 

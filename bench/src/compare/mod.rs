@@ -16,10 +16,9 @@ use clap::{Args, ValueEnum};
 use crate::load::{Metrics, Outcome, Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
-use crate::rounds::{median, ratio_cells};
+use crate::rounds::{Rounds, median, ratio_cells, take_turns};
 use crate::server::tls::Certificate;
 use crate::server::{Cores, Kind, Server};
-use crate::signals;
 use crate::units::{count, seconds};
 
 /// A measurement with a higher miss ratio than this, in percent, is invalid.
@@ -112,10 +111,10 @@ fn memcached_protocol(name: &str) -> Result<Protocol, String> {
     }
 }
 
-/// A workload with its results, by round and then by server.
+/// A workload with its results.
 struct Row {
     load: Load,
-    rounds: Vec<Vec<Metrics>>,
+    rounds: Rounds<Metrics>,
 }
 
 /// All workloads. Those that share a dataset are adjacent.
@@ -182,18 +181,13 @@ fn tls_loads(scale: f64) -> Vec<Load> {
 }
 
 impl Row {
-    fn median(&self, server: usize, metric: fn(&Metrics) -> f64) -> f64 {
-        median(self.rounds.iter().map(|round| metric(&round[server])))
-    }
-
-    /// The columns that compare the first server with the one at `peer`.
+    /// The results that compare the first server with the one at `peer`.
     fn cells(&self, peer: usize, goal: f64) -> Vec<Cell> {
         let metrics: [fn(&Metrics) -> f64; 4] =
             [|it| it.k_per_s, |it| it.p50_us, |it| it.p99_us, |it| it.ns_per_op];
-        let both = metrics.into_iter().flat_map(|it| [self.median(0, it), self.median(peer, it)]);
-        let ratios = self.rounds.iter().map(|round| round[0].ns_per_op / round[peer].ns_per_op);
-        let name = [Cell::from(self.load.name.as_str())];
-        name.into_iter().chain(both.map(Cell::from)).chain(ratio_cells(ratios, goal)).collect()
+        let both =
+            metrics.into_iter().flat_map(|it| [0, peer].map(|at| self.rounds.median(at, it)));
+        both.chain(ratio_cells(self.rounds.ratios([0, peer], |it| it.ns_per_op), goal)).collect()
     }
 }
 
@@ -297,41 +291,26 @@ impl Compare {
 
     /// Runs every workload on every server `--rounds` times, rotating the order of the servers.
     fn rounds(&self, loads: Vec<Load>, tls: Option<&Certificate>) -> Result<Record> {
-        let (mut rows, mut names) = (Vec::new(), Vec::new());
-        let mut loads = loads.into_iter().peekable();
-        while let Some(first) = loads.next() {
-            // The value size determines the dataset. Start fresh servers for each size, so that
-            // only one dataset is in memory at a time.
-            let size = first.plan.workload.size.clone();
-            let servers = self.servers(&first, tls)?;
-            let mut group = vec![first];
-            while let Some(load) = loads.next_if(|load| load.plan.workload.size == size) {
-                group.push(load);
-            }
-            let row = |load| Row { load, rounds: Vec::new() };
-            let mut group: Vec<Row> = group.into_iter().map(row).collect();
+        let row = |load| Row { load, rounds: Rounds::default() };
+        let mut rows: Vec<Row> = loads.into_iter().map(row).collect();
+        let mut names = Vec::new();
+        // The value size determines the dataset. Start fresh servers for each size, so that only
+        // one dataset is in memory at a time.
+        let size = |row: &Row| row.load.plan.workload.size.clone();
+        for group in rows.chunk_by_mut(|one, other| size(one) == size(other)) {
+            let servers = self.servers(&group[0].load, tls)?;
             for round in 0..self.rounds {
-                for row in &mut group {
-                    let mut results = vec![Metrics::default(); servers.len()];
-                    for step in 0..servers.len() {
-                        let server_index = (round + step) % servers.len();
-                        results[server_index] =
-                            self.measure(&row.load, &servers[server_index].1)?;
-                    }
+                for Row { load, rounds } in &mut *group {
+                    let results =
+                        take_turns(round, servers.len(), |at| self.measure(load, &servers[at].1))?;
                     let summary = servers.iter().zip(&results);
                     let summary = summary
                         .map(|(it, results)| format!("{} {:.0}k/s", it.1.name, results.k_per_s));
                     let summary = summary.collect::<Vec<_>>().join(", ");
-                    eprintln!(
-                        "round {} of {}, {}: {summary}",
-                        round + 1,
-                        self.rounds,
-                        row.load.name
-                    );
-                    row.rounds.push(results);
+                    eprintln!("round {} of {}, {}: {summary}", round + 1, self.rounds, load.name);
+                    rounds.push(results);
                 }
             }
-            rows.extend(group);
             names = servers.iter().map(|(kind, server)| (*kind, server.name.clone())).collect();
         }
         Ok(record(&names, &rows, self.memcached.is_some()))
@@ -339,7 +318,6 @@ impl Compare {
 
     fn measure(&self, load: &Load, server: &Server) -> Result<Metrics> {
         if self.redis_benchmark {
-            signals::check()?;
             return redis_benchmark::measure(server, load, self.cores.load_core);
         }
         Ok(measure(load, server, self.rate)?.metrics)
@@ -354,27 +332,19 @@ impl Compare {
         let (mut table, mut record) = (Table::new(&title, columns), Record::new());
         for load in loads {
             let servers = self.servers(load, tls)?;
-            let mut searches: Vec<Vec<Search>> = servers.iter().map(|_| Vec::new()).collect();
-            for round in 0..self.rounds {
-                for at in (0..servers.len()).map(|step| (round + step) % servers.len()) {
-                    searches[at].push(Search::run(load, &servers[at].1, p99_us)?);
-                }
-            }
-            let baselines: Vec<u64> =
-                searches[servers.len() - 1].iter().map(|it| it.highest).collect();
+            let search = |_, at: usize| Search::run(load, &servers[at].1, p99_us);
+            let rounds = Rounds::measure(self.rounds, servers.len(), search)?;
             let mut lines = Vec::new();
-            for ((_, server), mut searches) in servers.iter().zip(searches) {
-                let ratios = searches
-                    .iter()
-                    .zip(&baselines)
-                    .map(|(it, baseline)| it.highest as f64 / *baseline as f64);
+            for (at, (_, server)) in servers.iter().enumerate() {
+                let ratios = rounds.ratios([at, servers.len() - 1], |it| it.highest as f64);
                 let [ratio, range, _] = ratio_cells(ratios, f64::NAN);
+                let mut searches: Vec<&Search> = rounds.of(at).collect();
                 searches.sort_by_key(|it| it.highest);
-                let Search { highest, tried } = &searches[self.rounds / 2];
+                let Search { highest, tried } = searches[self.rounds / 2];
                 let at = tried.iter().find(|(rate, _)| rate == highest);
                 let cells = at.map_or_else(Metrics::empty_cells, |(_, metrics)| metrics.cells());
-                let names = [load.name.as_str().into(), server.name.as_str().into()];
-                table.row(names.into_iter().chain(cells).chain([ratio, range]));
+                let cells = cells.into_iter().chain([ratio, range]);
+                table.named_row(&[&load.name, &server.name], cells);
                 let points =
                     tried.iter().rev().map(|(rate, it)| (*rate as f64 / 1000.0, it.p99_us));
                 lines.push(Line { name: server.name.clone(), points: points.collect() });
@@ -448,22 +418,22 @@ fn record(servers: &[(Kind, String)], rows: &[Row], as_memcached: bool) -> Recor
         let columns = ["load"].into_iter().chain(columns).chain(["ns/op ratio", "range", "goal"]);
         let mut table = Table::new(&format!("{} vs {name}", servers[0].1), columns);
         for row in rows {
-            table.row(row.cells(peer, row.load.goal_against(*kind, as_memcached)));
+            let goal = row.load.goal_against(*kind, as_memcached);
+            table.named_row(&[&row.load.name], row.cells(peer, goal));
         }
         record.tables.push(table);
     }
     let line = |(server, (_, name)): (usize, &(Kind, String))| {
         let reads = rows.iter().filter(|row| row.load.name.starts_with("GET 32 c50 "));
-        let point =
-            |row: &Row| (row.load.plan.pipeline as f64, row.median(server, |it| it.k_per_s));
+        let k_per_s = |row: &Row| median(row.rounds.of(server).map(|it| it.k_per_s));
+        let point = |row: &Row| (row.load.plan.pipeline as f64, k_per_s(row));
         Line { name: name.clone(), points: reads.map(point).collect() }
     };
     let lines: Vec<Line> = servers.iter().enumerate().map(line).collect();
-    if lines[0].points.is_empty() {
-        return record;
+    if !lines[0].points.is_empty() {
+        let (x, y) = ("pipeline depth", "thousand requests/s");
+        record.plots.push(Plot::new("Reads of 32 bytes over 50 connections", x, y, lines));
     }
-    let (x, y) = ("pipeline depth", "thousand requests/s");
-    record.plots.push(Plot::new("Reads of 32 bytes over 50 connections", x, y, lines));
     record
 }
 
@@ -476,9 +446,11 @@ mod tests {
         // In each round both servers are twice as slow as in the last. The ratio must not change.
         let metrics =
             |ns_per_op| Metrics { ns_per_op, k_per_s: 1e3 / ns_per_op, ..Metrics::default() };
-        let rounds =
-            [1.0, 2.0, 4.0].map(|slow| vec![metrics(500.0 * slow), metrics(1000.0 * slow)]);
-        let rows = vec![Row { load: loads(1.0).swap_remove(4), rounds: rounds.into() }];
+        let mut rounds = Rounds::default();
+        for slow in [1.0, 2.0, 4.0] {
+            rounds.push(vec![metrics(500.0 * slow), metrics(1000.0 * slow)]);
+        }
+        let rows = vec![Row { load: loads(1.0).swap_remove(4), rounds }];
         let servers =
             [(Kind::Velodrome, "velodrome".to_owned()), (Kind::Redis, "redis".to_owned())];
         let record = record(&servers, &rows, false);

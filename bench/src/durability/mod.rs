@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::limits::LOAD_WAIT_MAX;
 use crate::load::{Plan, Target};
 use crate::report::{Output, Record, Table};
-use crate::rounds::median;
+use crate::rounds::{Rounds, median};
 use crate::server::process::cpu_ns_of;
 use crate::server::{Cores, Kind, Server, poll_until, query};
 use crate::units::{count, seconds};
@@ -110,22 +110,16 @@ impl Durability {
         {
             let modes = [MODES[0], mode];
             // Indexed by mode, then server. Runs are interleaved so that noise affects all alike.
-            let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
-            for round in 0..self.rounds {
-                for step in 0..4 {
-                    let (mode, kind) = ((round + step) / 2 % 2, (round + step) % 2);
-                    let data_dir = self.data_dir()?;
-                    let server = self.start(KINDS[kind], modes[mode], data_dir.path())?;
-                    let outcome = self.plan(flags).measure_once(&Target::of(&server), None)?;
-                    rates[mode][kind].push(outcome.metrics.k_per_s);
-                }
-            }
-            let ratio = |a: &[f64], b: &[f64]| median(a.iter().zip(b).map(|(a, b)| a / b));
-            for (mode, of_mode) in modes.into_iter().zip(&rates) {
-                let [own, other] = of_mode.each_ref().map(|rates| median(rates.iter().copied()));
+            let rates = Rounds::measure(self.rounds, 4, |_, at| {
+                let data_dir = self.data_dir()?;
+                let server = self.start(KINDS[at % 2], modes[at / 2], data_dir.path())?;
+                Ok(self.plan(flags).measure_once(&Target::of(&server), None)?.metrics.k_per_s)
+            })?;
+            let ratio = |pair| median(rates.ratios(pair, |rate| *rate));
+            for (mode, at) in modes.into_iter().zip([0, 2]) {
+                let [own, other] = [at, at + 1].map(|at| median(rates.of(at).copied()));
                 eprintln!("{mode}, {load}: {own:.0}k/s, Redis {other:.0}k/s");
-                let ratios = [ratio(&of_mode[0], &of_mode[1]), ratio(&of_mode[0], &rates[0][0])];
-                table.named_row(&[mode, load], [own, other].into_iter().chain(ratios));
+                table.named_row(&[mode, load], [own, other, ratio([at, at + 1]), ratio([at, 0])]);
             }
         }
         Ok(table)

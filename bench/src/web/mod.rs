@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use crate::limits::REPLY_WAIT_MAX;
 use crate::load::{Plan, Stage, Target, run};
-use crate::report::{Cell, Output, Record, Table};
-use crate::rounds::{median, ratio_cells};
+use crate::report::{Output, Record, Table};
+use crate::rounds::{Rounds, median, take_turns};
 use crate::server::process::cpu_ns_of;
 use crate::server::{Cores, Kind, Server, free_address, query};
 use crate::units::seconds;
@@ -48,7 +48,7 @@ pub struct Web {
 }
 
 /// The result of one measurement.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sample {
     /// CPU time of the shard per command.
     cpu_ns: f64,
@@ -73,33 +73,20 @@ impl Web {
         let rate = (peak * 1000.0 * LOAD_FRACTION) as u64;
         eprintln!("peak throughput {peak:.0}k/s; measuring at {}k/s", rate / 1000);
 
-        let mut rounds: Vec<[Sample; 2]> = Vec::new();
+        let mut rounds = Rounds::default();
         for round in 0..self.rounds {
-            let mut samples = [None; 2];
-            for step in 0..2 {
-                let flooded = (round + step) % 2;
-                samples[flooded] = Some(self.measure(node, &plan, rate, http, flooded == 1)?);
-            }
-            let [Some(baseline), Some(flooded)] = samples else {
-                unreachable!("both were measured")
-            };
+            // The flooded node is the first contestant, but the quiet one begins.
+            let samples =
+                take_turns(round + 1, 2, |at| self.measure(node, &plan, rate, http, at == 0))?;
+            let (flooded, baseline) = (samples[0], samples[1]);
             eprintln!("round {} of {}: {baseline:.0?}, {flooded:.0?}", round + 1, self.rounds);
-            rounds.push([baseline, flooded]);
+            rounds.push(samples);
         }
         let columns = ["metric", "unit", "flooded", "quiet", "ratio", "range", "goal"];
         let mut table = Table::new("Redis clients during an HTTP flood", columns);
-        let mut row = |name: &str, unit: &str, goal: f64, metric: fn(&Sample) -> f64| {
-            let [baseline, flooded] =
-                [0, 1].map(|at| median(rounds.iter().map(|it| metric(&it[at]))));
-            let ratios =
-                rounds.iter().map(|[baseline, flooded]| metric(flooded) / metric(baseline));
-            let [ratio, range, goal] = ratio_cells(ratios, goal);
-            let (name, unit): (Cell, Cell) = (name.into(), unit.into());
-            table.row([name, unit, flooded.into(), baseline.into(), ratio, range, goal]);
-        };
-        row("CPU time of the shard", "ns/op", 1.1, |it| it.cpu_ns);
-        row("p99 of GET on the node", "µs", 1.5, |it| it.p99_us);
-        let per_s = median(rounds.iter().map(|[_, flooded]| flooded.http_per_s));
+        table.named_row(&["CPU time of the shard", "ns/op"], rounds.cells(|it| it.cpu_ns, 1.1));
+        table.named_row(&["p99 of GET on the node", "µs"], rounds.cells(|it| it.p99_us, 1.5));
+        let per_s = median(rounds.of(0).map(|flooded| flooded.http_per_s));
         eprintln!("HTTP throughput during the flood: {per_s:.0}/s");
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
