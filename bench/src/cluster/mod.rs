@@ -132,10 +132,10 @@ impl Cluster {
         }
 
         // The same workload on two servers, using the keys that one node owns.
-        let both = |servers: [_; 2], node: usize, flags| {
-            move |keys: &[Arc<Trace>; 2]| {
+        let both = |names, goal, servers: [_; 2], node: usize, flags| {
+            Row::new(names, goal, move |keys| {
                 Ok(servers.map(|to| self.side(to, &keys[node], flags, &[to])))
-            }
+            })
         };
         // A transaction and a SET through one node, wherever their keys are.
         let all_keys = &all_keys;
@@ -145,50 +145,29 @@ impl Cluster {
                 Ok([flags, SET_UNPIPELINED].map(|flags| self.side(two, all_keys, flags, &[two])))
             })
         };
+        let unpipelined = ["SET at QUORUM, no pipelining", "standalone"];
         let mut rows = vec![
             Row::new(["GET, forwarded", "GET on the primary"], 2.5, |[keys, _]| {
                 Ok([two, one].map(|to| self.side(to, keys, GET, &[one, two])))
             }),
-            Row::new(["GET on the primary", "standalone"], 1.03, both([two, standalone], 1, GET)),
-            Row::new(
-                ["SET at ONE, two replicas", "standalone"],
-                2.0,
-                both([one, standalone], 0, SET),
-            ),
-            Row::new(
-                ["SET at QUORUM, two replicas", "standalone"],
-                2.0,
-                both([two, standalone], 1, SET),
-            ),
+            both(["GET on the primary", "standalone"], 1.03, [two, standalone], 1, GET),
+            both(["SET at ONE, two replicas", "standalone"], 2.0, [one, standalone], 0, SET),
+            both(["SET at QUORUM, two replicas", "standalone"], 2.0, [two, standalone], 1, SET),
             Row {
                 by_latency: true,
-                ..Row::new(
-                    ["SET at QUORUM, no pipelining", "standalone"],
-                    f64::NAN,
-                    both([two, standalone], 1, SET_UNPIPELINED),
-                )
+                ..both(unpipelined, f64::NAN, [two, standalone], 1, SET_UNPIPELINED)
             },
             transaction("MULTI on two keys, no tag", 3.0, MULTI),
             transaction("job script, no tag", f64::NAN, JOB_SCRIPT),
             transaction("job script, one tag", f64::NAN, TAGGED_JOB_SCRIPT),
             Row::new(["GET, two shards, port per core", "one shard"], 1.15, |[keys, _]| {
-                Ok([
-                    self.shard_by_shard(two_shards, keys)?,
-                    self.side(standalone, keys, GET, &[standalone]),
-                ])
+                let sharded = self.shard_by_shard(two_shards, keys)?;
+                Ok([sharded, self.side(standalone, keys, GET, &[standalone])])
             }),
         ];
         if let Some(other) = &other {
-            rows.push(Row::new(
-                ["GET, standalone", "other build"],
-                1.02,
-                both([standalone, other], 0, GET),
-            ));
-            rows.push(Row::new(
-                ["SET, standalone", "other build"],
-                1.02,
-                both([standalone, other], 0, SET),
-            ));
+            rows.push(both(["GET, standalone", "other build"], 1.02, [standalone, other], 0, GET));
+            rows.push(both(["SET, standalone", "other build"], 1.02, [standalone, other], 0, SET));
         }
         for round in 0..self.rounds {
             for row in &mut rows {
@@ -223,10 +202,8 @@ impl Cluster {
             std::thread::sleep(POLL_INTERVAL);
         }
         let (after, took_ns) = (cpu_ns()?, started.elapsed().as_nanos() as f64);
-        let percent = before
-            .iter()
-            .zip(after)
-            .map(|(before, after)| (after - before) as f64 / took_ns * 100.0);
+        let spent_ns = before.iter().zip(after).map(|(before, after)| after - before);
+        let percent = spent_ns.map(|ns| ns as f64 / took_ns * 100.0);
         let mib = nodes.iter().map(|node| resident_mib(node));
         let max_and_standalone =
             |metrics: Vec<f64>| [metrics[..3].iter().copied().fold(0.0, f64::max), metrics[3]];
@@ -364,8 +341,7 @@ fn retain_requested(all: &Trace) -> Arc<Trace> {
 
 /// A row for a single measurement, which has no range.
 fn single_row([name, baseline]: [&str; 2], unit: &str, [subject, other]: [f64; 2]) -> [Cell; 8] {
-    let metrics = [subject, other, subject / other].map(Cell::from);
-    let [subject, other, ratio] = metrics;
+    let [subject, other, ratio] = [subject, other, subject / other].map(Cell::from);
     [name.into(), baseline.into(), unit.into(), subject, other, ratio, "".into(), f64::NAN.into()]
 }
 
