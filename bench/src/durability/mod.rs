@@ -83,17 +83,9 @@ impl Durability {
     /// `off` for no AOF.
     fn start(&self, kind: Kind, mode: &str, data_dir: &Path) -> Result<Server> {
         let data_dir = fs::canonicalize(data_dir)?.display().to_string();
-        let (program, dir) = match kind {
-            Kind::Velodrome => (self.velodrome.as_path(), format!("--data-dir={data_dir}")),
-            _ => (Path::new(kind.program()), format!("--dir {data_dir}")),
-        };
-        let mut flags: Vec<String> = dir.split(' ').map(str::to_owned).collect();
-        if mode != MODES[0] {
-            // Redis needs `--appendonly yes`; Velodrome takes the flag without a value.
-            let yes = (kind != Kind::Velodrome).then_some("yes");
-            let all = ["--appendonly"].into_iter().chain(yes).chain(["--appendfsync", mode]);
-            flags.extend(all.map(str::to_owned));
-        }
+        let program =
+            if kind == Kind::Velodrome { &self.velodrome } else { Path::new(kind.program()) };
+        let flags = storage_flags(kind, mode, &data_dir);
         Server::start(name_of(kind), kind, program, &[self.cores.server_core], &flags)
     }
 
@@ -186,6 +178,16 @@ impl Durability {
     }
 }
 
+fn storage_flags(kind: Kind, mode: &str, data_dir: &str) -> Vec<String> {
+    let mut flags = vec![if kind == Kind::Velodrome { "--data-dir" } else { "--dir" }, data_dir];
+    if mode != MODES[0] {
+        // Redis needs `--appendonly yes`; Velodrome takes the flag without a value.
+        let yes = (kind != Kind::Velodrome).then_some("yes");
+        flags.extend(["--appendonly"].into_iter().chain(yes).chain(["--appendfsync", mode]));
+    }
+    flags.into_iter().map(str::to_owned).collect()
+}
+
 fn name_of(kind: Kind) -> &'static str {
     if kind == Kind::Velodrome { "velodrome" } else { kind.program() }
 }
@@ -242,4 +244,18 @@ fn memory_bytes(pid: u32) -> u64 {
         Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024)
     };
     std::iter::once(pid).chain(children).filter_map(pss_bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_with_spaces_stays_one_argument() {
+        assert_eq!(storage_flags(Kind::Velodrome, "off", "/a b"), ["--data-dir", "/a b"]);
+        assert_eq!(
+            storage_flags(Kind::Redis, "always", "/a b"),
+            ["--dir", "/a b", "--appendonly", "yes", "--appendfsync", "always"]
+        );
+    }
 }
