@@ -164,14 +164,10 @@ impl Contestant {
         let server = match self.is_replicated {
             true => replicas::start(&name, kind, program, core, &[])?,
             // With the text protocol, memcached takes three times as long for pipelined reads.
-            false if kind == Kind::Memcached => Server::start_with_protocol(
-                Protocol::MemcachedMeta,
-                &name,
-                kind,
-                program,
-                &[core],
-                &[],
-            )?,
+            false if kind == Kind::Memcached => {
+                let meta = Protocol::MemcachedMeta;
+                Server::start_with_protocol(meta, &name, kind, program, &[core], &[])?
+            }
             false => Server::start(&name, kind, program, &[core], &[])?,
         };
         plan.preload(&Target::of(&server))?;

@@ -101,14 +101,12 @@ impl Plot {
         let mut svg = String::new();
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         let (x, y) = (0.0..x_max, 0.0..y_max * 1.05);
+        let (log_x, log_y) = ((x_min..x_max).log_scale(), (y_min..y_max * 1.1).log_scale());
         let drawn = match (x_is_wide && self.x_axis.is_auto(), y_is_wide && self.y_axis.is_auto()) {
             (false, false) => self.draw(&area, x, y),
-            (false, true) => self.draw(&area, x, (y_min..y_max * 1.1).log_scale()),
-            (true, false) => self.draw(&area, (x_min..x_max).log_scale(), y),
-            (true, true) => {
-                let (x, y) = (x_min..x_max, y_min..y_max * 1.1);
-                self.draw(&area, x.log_scale(), y.log_scale())
-            }
+            (false, true) => self.draw(&area, x, log_y),
+            (true, false) => self.draw(&area, log_x, y),
+            (true, true) => self.draw(&area, log_x, log_y),
         };
         drawn.expect("drawing to a String cannot fail");
         drop(area);

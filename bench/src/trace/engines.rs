@@ -49,11 +49,10 @@ impl<'a> Engines<'a> {
             };
             let config = Config::for_memory(memory, hasher.clone(), slot_of);
             let limits = Limits { items_max, ..config.limits };
-            Engine::new(
-                Config { limits, policy, seed: shard + 1, engines: shards as usize, ..config },
-                (),
-            )
-            .with_context(|| format!("{capacity:?} is too small for {shards} shards"))
+            let config =
+                Config { limits, policy, seed: shard + 1, engines: shards as usize, ..config };
+            Engine::new(config, ())
+                .with_context(|| format!("{capacity:?} is too small for {shards} shards"))
         };
         let engines = (0..shards).map(engine).collect::<Result<_>>()?;
         let value = vec![7; objects.value_len_max()];

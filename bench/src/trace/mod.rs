@@ -181,33 +181,30 @@ impl Replay {
             format!("{name}, {requests} requests for {keys} objects: {what} miss ratio, %")
         };
         let unit = if by_bytes { "MiB" } else { "items" };
-        let columns = || [unit].into_iter().chain(names.iter().map(String::as_str));
-        let mut of_objects = Table::new(&title("object"), columns());
-        let mut of_bytes = Table::new(&title("byte"), columns());
-        let mut lines: Vec<Line> =
-            names.iter().map(|name| Line { name: name.clone(), points: Vec::new() }).collect();
+        let mut rows = Vec::new();
         for &size in sizes {
             let display_size =
                 if by_bytes { size as f64 / f64::from(1 << 20) } else { size as f64 };
-            let miss_ratios = self.miss_ratios_at(objects, capacity(size))?;
-            let row = |of: fn(&MissRatios) -> f64| {
-                [display_size]
-                    .into_iter()
-                    .chain(miss_ratios.iter().map(of))
-                    .map(Cell::from)
-                    .collect::<Vec<_>>()
-            };
-            of_objects.row(row(|it| it.objects));
-            of_bytes.row(row(|it| it.bytes));
-            lines
-                .iter_mut()
-                .zip(&miss_ratios)
-                .for_each(|(line, it)| line.points.push((display_size, it.objects)));
+            rows.push((display_size, self.miss_ratios_at(objects, capacity(size))?));
         }
+        let table = |what: &str, of: fn(&MissRatios) -> f64| {
+            let columns = [unit].into_iter().chain(names.iter().map(String::as_str));
+            let mut table = Table::new(&title(what), columns);
+            for (size, ratios) in &rows {
+                table.row([*size].into_iter().chain(ratios.iter().map(of)).map(Cell::from));
+            }
+            table
+        };
+        let line = |(at, name): (usize, &String)| {
+            let points = rows.iter().map(|(size, ratios)| (*size, ratios[at].objects));
+            Line { name: name.clone(), points: points.collect() }
+        };
+        let mut lines: Vec<Line> = names.iter().enumerate().map(line).collect();
         // The lines of a policy and its exact simulation would cover each other.
         lines.retain(|line| !line.name.starts_with("exact"));
         let plots = vec![Plot::new(&title("object"), unit, "miss ratio, %", lines)];
-        let tables = if by_bytes { vec![of_objects, of_bytes] } else { vec![of_objects] };
+        let mut tables = vec![table("object", |it| it.objects)];
+        tables.extend(by_bytes.then(|| table("byte", |it| it.bytes)));
         Ok(Record { tables, plots, ..Record::new() })
     }
 
