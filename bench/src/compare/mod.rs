@@ -342,7 +342,8 @@ impl Compare {
                 searches.sort_by_key(|it| it.highest);
                 let Search { highest, tried } = searches[self.rounds / 2];
                 let at = tried.iter().find(|(rate, _)| rate == highest);
-                let cells = at.map_or_else(Metrics::empty_cells, |(_, metrics)| metrics.cells());
+                let unknown = Metrics::COLUMNS.map(|_| Cell::from(f64::NAN));
+                let cells = at.map_or(unknown, |(_, metrics)| metrics.cells());
                 let cells = cells.into_iter().chain([ratio, range]);
                 table.named_row(&[&load.name, &server.name], cells);
                 let points =

@@ -172,11 +172,6 @@ impl Metrics {
         }
     }
 
-    /// Cells for a missing measurement.
-    pub fn empty_cells() -> [Cell; 10] {
-        Metrics::COLUMNS.map(|_| Cell::from(f64::NAN))
-    }
-
     pub fn cells(&self) -> [Cell; 10] {
         [
             self.k_per_s,

@@ -15,9 +15,9 @@ use crate::limits::{REPLY_WAIT_MAX, SLOTS_REPLY_BYTES_MAX};
 use crate::protocol::encode_line;
 
 /// The primaries of all slots, as of the start of a run.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct SlotMap {
-    endpoints: Vec<Endpoint>,
+    pub(super) endpoints: Vec<Endpoint>,
     /// By slot, an index into `endpoints`.
     owners: Vec<usize>,
 }
@@ -43,25 +43,17 @@ impl SlotMap {
             let address = (name, port).to_socket_addrs().ok().and_then(|mut found| found.next());
             let address =
                 Address::Tcp(address.with_context(|| format!("cannot resolve the node `{name}`"))?);
-            let at = endpoints
-                .iter()
-                .position(|it: &Endpoint| it.address == address)
-                .unwrap_or(endpoints.len());
+            let known = endpoints.iter().position(|it: &Endpoint| it.address == address);
+            let at = known.unwrap_or(endpoints.len());
             if at == endpoints.len() {
-                endpoints.push(Endpoint {
-                    address,
-                    tls: target.tls.as_ref().map(|it| it.for_host(name)).transpose()?,
-                });
+                let tls = target.tls.as_ref().map(|it| it.for_host(name)).transpose()?;
+                endpoints.push(Endpoint { address, tls });
             }
             owners.get_mut(slots).context("the reply has an invalid slot")?.fill(Some(at));
         }
         let owners =
             owners.into_iter().collect::<Option<_>>().context("some slots have no primary")?;
         Ok(SlotMap { endpoints, owners })
-    }
-
-    pub(super) fn endpoints(&self) -> &[Endpoint] {
-        &self.endpoints
     }
 
     /// The index of the endpoint for the first key of these encoded commands; `None` if they name no key.

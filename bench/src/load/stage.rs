@@ -51,6 +51,7 @@ pub struct Outcome {
 }
 
 /// Merges the threads' per-second tallies. A second is pending until every thread has reported it.
+#[derive(Default)]
 struct TimeSeries {
     pending: VecDeque<(usize, Tally)>,
     total: Tally,
@@ -110,8 +111,7 @@ pub fn run(
             (0..threads).map(|number| scope.spawn(move || work(number))).collect();
         ready.wait();
         let (started_ns, before_ns) = (mono_ns(), total_cpu_ns(&target.pids));
-        let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
-        let mut seconds = TimeSeries { pending, total, series, cpu_ns: before_ns };
+        let mut seconds = TimeSeries { cpu_ns: before_ns, ..TimeSeries::default() };
         while !workers.iter().all(|worker| worker.is_finished()) {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok((second, tally)) => {

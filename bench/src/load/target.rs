@@ -53,7 +53,7 @@ struct Url {
 }
 
 /// A server's address and protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Target {
     pub address: Address,
     pub protocol: Protocol,
@@ -64,11 +64,11 @@ pub struct Target {
     /// The AUTH request with which each connection begins.
     pub login: Option<Vec<u8>>,
     /// Set if requests are routed by their keys, instead of all going to `address`.
-    slots: Option<Arc<SlotMap>>,
+    pub(super) slots: Option<Arc<SlotMap>>,
 }
 
 /// An address to which requests are sent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Endpoint {
     pub(super) address: Address,
     pub(super) tls: Option<TlsClient>,
@@ -98,11 +98,7 @@ impl Target {
 
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let only = || vec![Endpoint { address: self.address.clone(), tls: self.tls.clone() }];
-        self.slots.as_ref().map_or_else(only, |slots| slots.endpoints().to_vec())
-    }
-
-    pub(super) fn slots(&self) -> Option<&SlotMap> {
-        self.slots.as_deref()
+        self.slots.as_ref().map_or_else(only, |slots| slots.endpoints.clone())
     }
 }
 
@@ -169,7 +165,12 @@ mod tests {
     fn urls_determine_address_and_protocol() {
         let check = |url: &str, address: &str, protocol| {
             let address = Address::Tcp(address.parse().unwrap());
-            assert_eq!(parse_url(url).unwrap().target, Target::at(address, protocol), "{url}");
+            let target = parse_url(url).unwrap().target;
+            assert_eq!(
+                format!("{target:?}"),
+                format!("{:?}", Target::at(address, protocol)),
+                "{url}"
+            );
         };
         check("127.0.0.1:7000", "127.0.0.1:7000", Protocol::Resp);
         check("127.0.0.1", "127.0.0.1:6379", Protocol::Resp);

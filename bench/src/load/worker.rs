@@ -96,15 +96,8 @@ struct Connection {
 
 impl Connection {
     fn new(protocol: Protocol) -> Connection {
-        let (rest, in_flight) = (Vec::new(), VecDeque::new());
-        Connection {
-            id: None,
-            is_open: false,
-            parser: protocol.parser(),
-            rest,
-            in_flight,
-            completed: 0,
-        }
+        let (parser, rest, in_flight) = (protocol.parser(), Vec::new(), VecDeque::new());
+        Connection { id: None, is_open: false, parser, rest, in_flight, completed: 0 }
     }
 }
 
@@ -475,7 +468,7 @@ impl<'a> Worker<'a> {
         let preload = matches!(self.stage, Stage::Preload)
             .then_some(self.sent * self.plan.threads as u64 + self.number);
         let (mut index, mut routed) = (client, None);
-        if let Some(slots) = self.target.slots() {
+        if let Some(slots) = &self.target.slots {
             self.unrouted.clear();
             routed = Some(self.requests.encode_next(preload, at_ns, &mut self.unrouted));
             let count = self.endpoints.len();

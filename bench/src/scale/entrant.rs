@@ -3,7 +3,7 @@
 //! It is suspended between its measurements, because some servers keep polling when idle. Valkey's
 //! I/O threads do so for seconds, and would take the CPUs from the server that is measured next.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow};
 
 use super::placement::{Placement, Sharing};
 use super::program::{Program, Setting};
@@ -45,10 +45,7 @@ impl Entrant {
 
     /// Returns an error if the server did not start.
     pub(super) fn check(&self) -> Result<()> {
-        match &self.server {
-            Ok(_) => Ok(()),
-            Err(reason) => bail!("{reason}"),
-        }
+        self.server.as_ref().map(drop).map_err(|reason| anyhow!("{reason}"))
     }
 
     /// Runs `plan` unmeasured, which also shows whether the server has its commands. Returns a

@@ -28,16 +28,11 @@ pub(super) struct Point {
 
 impl Scenario {
     /// The flags of `load` that send this workload.
-    pub(super) fn flags(self) -> &'static str {
+    pub(super) fn flags(self) -> String {
         match self {
-            Scenario::Get => "--mix get",
-            Scenario::Set => "--mix set",
-            Scenario::Mget10 => "--mix mget --keys-per-command 10",
-            Scenario::Mget100 => "--mix mget --keys-per-command 100",
-            Scenario::Multi => "--mix multi",
-            Scenario::LockScript => "--mix lock-script",
-            Scenario::TwoKeyScript => "--mix two-key-script",
-            Scenario::JobScript => "--mix job-script",
+            Scenario::Mget10 => "--mix mget --keys-per-command 10".to_owned(),
+            Scenario::Mget100 => "--mix mget --keys-per-command 100".to_owned(),
+            command => format!("--mix {command}"),
         }
     }
 }

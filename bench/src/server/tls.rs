@@ -90,11 +90,3 @@ impl TlsClient {
         ClientConnection::new(self.config.clone(), self.host.clone()).map(Into::into)
     }
 }
-
-impl PartialEq for TlsClient {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.config, &other.config)
-    }
-}
-
-impl Eq for TlsClient {}
