@@ -2,7 +2,7 @@
 //! they share nothing with the pool: not its sockets, its timeout or its retries.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{io, mem};
 
@@ -13,6 +13,7 @@ use redis::{
 };
 
 use crate::error::{Error, is_error_reply, is_moved};
+use crate::lock;
 use crate::nodes::{Nodes, Transport};
 
 /// Most links that are kept for later calls of `Cache::connection`.
@@ -110,7 +111,7 @@ impl Connector {
     }
 
     fn take_idle(&self) -> Option<Arc<Link>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
+        lock(&self.idle).pop()
     }
 }
 
@@ -164,7 +165,7 @@ impl Session {
     async fn begin(&self) -> RedisResult<Request<'_>> {
         let _connecting = self.connecting.lock().await;
         let setup: Vec<Cmd> = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             if let Some(link) = state.link.clone().filter(|link| link.is_open()) {
                 return Ok(Request { session: self, link, keeps_link: false });
             }
@@ -181,19 +182,15 @@ impl Session {
         for command in setup {
             command.exec_async(&mut link.transport.clone()).await?;
         }
-        self.state().link = Some(Arc::clone(&link));
+        lock(&self.state).link = Some(Arc::clone(&link));
         Ok(Request { session: self, link, keeps_link: false })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let state = mem::take(&mut *self.state());
-        let mut idle = self.connector.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = mem::take(&mut *lock(&self.state));
+        let mut idle = lock(&self.connector.idle);
         if !state.is_in_transaction && !state.is_customised && idle.len() < IDLE_MAX {
             idle.extend(state.link);
         }
@@ -243,7 +240,7 @@ impl Request<'_> {
             Err(error) => Some(error.clone()),
         };
         let is_moved = error.as_ref().is_some_and(is_moved);
-        let mut state = self.session.state();
+        let mut state = lock(&self.session.state);
         if error.as_ref().is_some_and(|error| !is_error_reply(error)) {
             // The caller sees this error, and so knows that its transaction has ended.
             state.is_in_transaction = false;
@@ -260,7 +257,7 @@ impl Request<'_> {
 impl Drop for Request<'_> {
     fn drop(&mut self) {
         if !self.keeps_link {
-            self.session.state().link.take_if(|link| Arc::ptr_eq(link, &self.link));
+            lock(&self.session.state).link.take_if(|link| Arc::ptr_eq(link, &self.link));
         }
     }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as MapEntry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
 use crate::entry::Entry;
 use crate::error::Error;
+use crate::lock;
 
 pub(crate) type Outcome = Result<Arc<Entry>, Error>;
 
@@ -28,7 +29,7 @@ impl Flights {
     ) -> Flight {
         let (sender, receiver) = watch::channel(None);
         let flight = Flight(receiver);
-        match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.to_owned()) {
+        match lock(&self.0).entry(key.to_owned()) {
             MapEntry::Occupied(flight) => return flight.get().clone(),
             MapEntry::Vacant(vacant) => _ = vacant.insert(flight.clone()),
         }
@@ -45,7 +46,7 @@ impl Flights {
 
     /// Stops new callers from joining this key's load, because it may have read a stale value.
     pub(crate) fn close(&self, key: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+        lock(&self.0).remove(key);
     }
 }
 
@@ -67,7 +68,7 @@ struct FlightGuard {
 
 impl Drop for FlightGuard {
     fn drop(&mut self) {
-        let mut flights = self.flights.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut flights = lock(&self.flights.0);
         // After `close`, the key may belong to a newer flight.
         if flights.get(&self.key).is_some_and(|it| it.0.same_channel(&self.flight.0)) {
             flights.remove(&self.key);

@@ -3,7 +3,7 @@
 //! A `SET` or `DEL` that fails may leave the old value in the cache for its whole TTL. So its key is
 //! queued, and deleted as soon as the cache responds. This process does not read a queued key.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::error::Error;
+use crate::lock;
 use crate::store::Store;
 
 /// Most memory for queued keys.
@@ -50,7 +51,7 @@ impl Invalidations {
 
     /// Queues a key for deletion.
     pub(crate) fn push(self: &Arc<Self>, key: &str) {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         queue.push(key);
         if queue.task.as_ref().is_none_or(|task| task.is_finished())
             && let Ok(runtime) = Handle::try_current()
@@ -61,12 +62,12 @@ impl Invalidations {
 
     /// The sequence number of the key's latest failure, if it is queued.
     pub(crate) fn pending(&self, key: &str) -> Option<u64> {
-        self.lock().by_key.peek(key).copied()
+        lock(&self.queue).by_key.peek(key).copied()
     }
 
     /// Dequeues a key that has been overwritten, unless it has failed again since `failure`.
     pub(crate) fn confirm(&self, key: &str, failure: u64) {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         if queue.by_key.peek(key) == Some(&failure) {
             queue.by_key.pop(key);
             queue.bytes -= OVERHEAD_BYTES + key.len();
@@ -83,7 +84,7 @@ impl Invalidations {
             }
             Err(error) => {
                 // Other keys go first, because their nodes may be up.
-                self.lock().by_key.promote(key);
+                lock(&self.queue).by_key.promote(key);
                 return Err(error);
             }
         }
@@ -98,7 +99,7 @@ impl Invalidations {
         let mut owned_at = Instant::now();
         while owned_at.elapsed() < LINGER {
             let keys: Vec<String> = {
-                let mut queue = self.lock();
+                let mut queue = lock(&self.queue);
                 if queue.by_key.is_empty() {
                     (queue.task, queue.dropped) = (None, 0);
                     return;
@@ -123,12 +124,8 @@ impl Invalidations {
                 owned_at = Instant::now();
             }
         }
-        let keys = self.lock().by_key.len();
+        let keys = lock(&self.queue).by_key.len();
         tracing::error!(keys, "the client was dropped; keys may be stale until they expire");
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -170,13 +167,13 @@ mod tests {
         invalidations.push("k");
         invalidations.confirm("k", first);
         invalidations.confirm("k", invalidations.pending("k").expect("still queued"));
-        assert_eq!((invalidations.pending("k"), invalidations.lock().bytes), (None, 0));
+        assert_eq!((invalidations.pending("k"), lock(&invalidations.queue).bytes), (None, 0));
     }
 
     #[test]
     fn the_queue_is_bounded() {
         let invalidations = invalidations();
-        invalidations.lock().bytes = BYTES_MAX - OVERHEAD_BYTES - 1;
+        lock(&invalidations.queue).bytes = BYTES_MAX - OVERHEAD_BYTES - 1;
         invalidations.push("a");
         invalidations.push("b");
         assert!(invalidations.pending("a").is_some() && invalidations.pending("b").is_none());

@@ -22,7 +22,7 @@ mod typed;
 mod write_behind;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
@@ -130,13 +130,13 @@ impl Cache {
 
     /// This client's counters.
     pub fn stats(&self) -> Stats {
-        let stats = *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let stats = *lock(&self.0.stats);
         let near_hits = self.0.near.as_ref().map_or(0, |near| near.hits());
         Stats { hits: stats.hits + near_hits, near_hits, ..stats }
     }
 
     fn update_stats(&self, mutate: impl FnOnce(&mut Stats)) {
-        mutate(&mut self.0.stats.lock().unwrap_or_else(PoisonError::into_inner));
+        mutate(&mut lock(&self.0.stats));
     }
 
     /// A connection of redis-rs, for everything else: lists, sets, sorted sets, scripts and so on.
@@ -506,13 +506,8 @@ impl Cache {
         F: Future<Output = Result<Option<T>, E>> + Send,
     {
         let (lock, token) = (format!("{key}:refresh"), new_lease());
-        let acquire = cmd("SET")
-            .arg(&lock)
-            .arg(&token)
-            .arg("NX")
-            .arg("PX")
-            .arg(self.load_timeout_ms())
-            .clone();
+        let mut acquire = cmd("SET");
+        acquire.arg(&lock).arg(&token).arg("NX").arg("PX").arg(self.load_timeout_ms());
         if !matches!(self.0.store.run(&acquire).await, Ok(Value::Okay)) {
             return Ok(old);
         }
@@ -724,6 +719,11 @@ impl Drop for Write<'_> {
             near.invalidate(self.key);
         }
     }
+}
+
+/// Ignores poisoning, so that one panic does not fail every later call.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The compare-and-delete command.

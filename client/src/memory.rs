@@ -2,12 +2,12 @@
 //! sends.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use redis::{Arg, Cmd, Value};
 
-use crate::digest;
+use crate::{digest, lock};
 
 #[derive(Default)]
 pub(crate) struct Memory(Mutex<HashMap<Vec<u8>, Item>>);
@@ -33,7 +33,7 @@ impl Memory {
         let options = if name == b"SET" { &options[1..] } else { options };
         let at = |option: &str| options.iter().position(|word| *word == option.as_bytes());
         let text = |at: usize| str::from_utf8(options[at + 1]).expect("options are UTF-8");
-        let mut items = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut items = lock(&self.0);
         let expires_at = items.get(key).and_then(|item| item.expires_at);
         if expires_at.is_some_and(|expires_at| expires_at <= Instant::now()) {
             items.remove(key);

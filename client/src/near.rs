@@ -7,7 +7,7 @@
 //! overlapping read. An invalidation removes the token, and a value is stored only if its reader's
 //! token is still there.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
@@ -15,6 +15,7 @@ use redis::{PushInfo, PushKind, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::Entry;
+use crate::lock;
 
 /// How long a value is served without revalidation. A silent network failure loses invalidations.
 const AGE_MAX: Duration = Duration::from_secs(10);
@@ -132,10 +133,6 @@ impl NearCache {
     fn lock(&self, key: &str) -> MutexGuard<'_, Entries> {
         lock(&self.stripes[xxh3_64(key.as_bytes()) as usize % self.stripes.len()])
     }
-}
-
-fn lock(stripe: &Mutex<Entries>) -> MutexGuard<'_, Entries> {
-    stripe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Entries {

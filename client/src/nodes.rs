@@ -5,8 +5,8 @@
 //! behind NAT they may be unreachable.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use redis::aio::{ConnectionLike, MultiplexedConnection};
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use crate::address;
 use crate::builder::Settings;
 use crate::error::Error;
+use crate::lock;
 
 /// Retry interval of the cluster client while no node serves a slot.
 const CLUSTER_WAIT_MS: u64 = 50;
@@ -167,7 +168,7 @@ impl Nodes {
         if contact.is_seed && advertised.len() < 2 {
             advertised.clear();
         }
-        *self.advertised.lock().unwrap_or_else(PoisonError::into_inner) = advertised;
+        *lock(&self.advertised) = advertised;
     }
 
     /// Whether the contact serves only its own slots, so that requests must be routed.
@@ -227,7 +228,7 @@ impl Nodes {
     }
 
     fn advertised(&self) -> Vec<Client> {
-        self.advertised.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.advertised).clone()
     }
 }
 

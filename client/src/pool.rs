@@ -4,12 +4,13 @@
 //! These commands are idempotent, so one is retried if its connection breaks.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use redis::{AsyncConnectionConfig, Cmd, PushInfo, RedisResult, Value, cmd};
 
 use crate::error::{Error, is_error_reply, is_moved};
+use crate::lock;
 use crate::near::NearCache;
 use crate::nodes::{Contact, Nodes, Transport};
 
@@ -64,7 +65,7 @@ impl Pool {
 
     /// Runs an idempotent command on the next connection, under the timeout and circuit breaker.
     pub(crate) async fn run(&self, command: &Cmd) -> Result<Value, Error> {
-        let breaker = || self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
+        let breaker = || lock(&self.breaker);
         if !breaker().allows(Instant::now()) {
             return Err(Error::Resting);
         }
@@ -155,8 +156,8 @@ impl Pool {
 
     /// Drops the connection, unless `broken` has been replaced already.
     fn disconnect(&self, pooled: &PooledConnection, broken: Option<&Arc<Transport>>) {
-        let dropped =
-            pooled.lock().take_if(|it| broken.is_none_or(|broken| Arc::ptr_eq(it, broken)));
+        let dropped = lock(&pooled.transport)
+            .take_if(|it| broken.is_none_or(|broken| Arc::ptr_eq(it, broken)));
         // Invalidations no longer arrive, so drop everything. Later reads use a new connection.
         if let (Some(_), Route::Seed(Some(near))) = (dropped, &self.route) {
             near.clear();
@@ -166,15 +167,11 @@ impl Pool {
 
 impl PooledConnection {
     fn current(&self) -> Option<Arc<Transport>> {
-        self.lock().clone()
+        lock(&self.transport).clone()
     }
 
     fn install(&self, transport: Transport) -> Arc<Transport> {
-        Arc::clone(self.lock().insert(Arc::new(transport)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Transport>>> {
-        self.transport.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(lock(&self.transport).insert(Arc::new(transport)))
     }
 }
 
@@ -190,7 +187,7 @@ async fn bypass_seed(
             && let Ok(cluster) = nodes.route(RETRIES).await
         {
             if let Some(pooled) = pooled.upgrade()
-                && let Some(current) = &mut *pooled.lock()
+                && let Some(current) = &mut *lock(&pooled.transport)
                 && Arc::as_ptr(current) == seed.as_ptr()
             {
                 *current = Arc::new(cluster);

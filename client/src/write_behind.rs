@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,7 +9,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::Entry;
-use crate::{BoxError, Cache, Error, Ttl};
+use crate::{BoxError, Cache, Error, Ttl, lock};
 
 /// Most keys that may be queued for the source.
 const KEYS_MAX: usize = 10_000;
@@ -130,7 +130,7 @@ impl<T: Serialize + Clone + Send + 'static> Queue<T> {
     }
 
     fn push(&self, key: &str, value: T) -> Result<(), Error> {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         if waiting.by_key.len() >= KEYS_MAX && !waiting.by_key.contains_key(key) {
             return Err(Error::Full(KEYS_MAX));
         }
@@ -145,7 +145,7 @@ impl<T: Serialize + Clone + Send + 'static> Queue<T> {
     async fn flush(self: Arc<Self>) -> Result<(), Error> {
         let _saving = self.saving.lock().await;
         let (last, batch) = {
-            let waiting = self.waiting();
+            let waiting = lock(&self.waiting);
             let batch = waiting.by_key.iter().map(|(key, (_, value))| (key.clone(), value.clone()));
             (waiting.writes, batch.collect::<Vec<_>>())
         };
@@ -166,7 +166,7 @@ impl<T: Serialize + Clone + Send + 'static> Queue<T> {
     /// reader has loaded from the source before the save.
     async fn dequeue(self: Arc<Self>, key: String, last: u64) {
         let _stripe = self.stripe(&key).lock().await;
-        let saved = match self.waiting().by_key.get(&key) {
+        let saved = match lock(&self.waiting).by_key.get(&key) {
             Some((write, value)) if *write <= last => Entry::new(Some(value)),
             _ => return,
         };
@@ -174,23 +174,19 @@ impl<T: Serialize + Clone + Send + 'static> Queue<T> {
             Ok(saved) => self.cache.reconcile(&key, saved.value).await,
             Err(_) => _ = self.cache.remove(&key).await,
         }
-        self.waiting().by_key.remove(&key);
+        lock(&self.waiting).by_key.remove(&key);
     }
 
     /// Removes the unsaved values from the cache, because the source will never have them.
     async fn discard(&self) {
-        let keys: Vec<String> = self.waiting().by_key.drain().map(|(key, _)| key).collect();
+        let keys: Vec<String> = lock(&self.waiting).by_key.drain().map(|(key, _)| key).collect();
         for key in keys {
             let _ = self.cache.remove(&key).await;
         }
     }
 
     fn len(&self) -> usize {
-        self.waiting().by_key.len()
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Waiting<T>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting).by_key.len()
     }
 }
 
