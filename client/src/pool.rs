@@ -32,7 +32,7 @@ pub(crate) struct Pool {
     breaker: Mutex<CircuitBreaker>,
 }
 
-enum Route {
+pub(crate) enum Route {
     /// To each key's primary, and through a seed until all of them have proved reachable.
     Primaries,
     /// Through a seed. A near cache stores what is read, and must receive its invalidations.
@@ -48,17 +48,7 @@ struct PooledConnection {
 }
 
 impl Pool {
-    /// A pool that sends each command to its key's primary.
-    pub(crate) fn routed(nodes: Arc<Nodes>, connections: usize) -> Self {
-        Self::new(nodes, Route::Primaries, connections.max(1))
-    }
-
-    /// A single connection to a seed.
-    pub(crate) fn through_seed(nodes: Arc<Nodes>, near: Option<Arc<NearCache>>) -> Self {
-        Self::new(nodes, Route::Seed(near), 1)
-    }
-
-    fn new(nodes: Arc<Nodes>, route: Route, connections: usize) -> Self {
+    pub(crate) fn new(nodes: Arc<Nodes>, route: Route, connections: usize) -> Self {
         let connections = (0..connections).map(|_| Arc::default()).collect();
         Self { nodes, route, connections, commands: AtomicUsize::new(0), breaker: Mutex::default() }
     }

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::memory::Memory;
 use crate::near::NearCache;
 use crate::nodes::Nodes;
-use crate::pool::Pool;
+use crate::pool::{Pool, Route};
 
 pub(crate) enum Store {
     Remote(Box<Remote>),
@@ -30,8 +30,8 @@ impl Store {
     pub(crate) fn remote(nodes: Nodes, connections: usize, near: Option<Arc<NearCache>>) -> Self {
         let nodes = Arc::new(nodes);
         Self::Remote(Box::new(Remote {
-            routed: Pool::routed(Arc::clone(&nodes), connections),
-            seed: Pool::through_seed(Arc::clone(&nodes), near),
+            routed: Pool::new(Arc::clone(&nodes), Route::Primaries, connections.max(1)),
+            seed: Pool::new(Arc::clone(&nodes), Route::Seed(near), 1),
             connector: Connector::new(Arc::clone(&nodes)),
             nodes,
         }))
