@@ -112,11 +112,11 @@ impl Web {
                 }
                 threads.spawn(move || flood(http, "/metrics", SCRAPE_EVERY, stop, completed));
             }
-            let before_ns = shard_ns()?;
+            let before_ns = shard_ns();
             let outcome = plan.measure_once(&Target::of(node), Some(rate));
-            let spent_ns = shard_ns()? - before_ns;
+            let after_ns = shard_ns();
             stop.store(true, Ordering::Relaxed);
-            let outcome = outcome?;
+            let (outcome, spent_ns) = (outcome?, after_ns? - before_ns?);
             Ok(Sample {
                 cpu_ns: spent_ns as f64 / outcome.completed as f64,
                 p99_us: p99_us(http)?,
