@@ -10,36 +10,19 @@ pub struct CpuSet {
     cpus: Vec<usize>,
 }
 
-/// Why a text is not a set of CPUs.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CpuSetError {
-    /// The text names no CPU.
-    #[error("empty CPU list: expected a list such as 0,2-5")]
-    Empty,
-    /// This element is neither a number nor a range.
-    #[error("'{0}' is not a CPU: expected a number or a range, as in 0,2-5")]
-    InvalidElement(String),
-    /// This range ends before it begins.
-    #[error("'{0}' is a reversed range: expected low-high")]
-    ReversedRange(String),
-    /// This CPU's number is not below `CPUS_MAX`.
-    #[error("'{0}' is too large: CPU numbers must be below {CPUS_MAX}")]
-    TooLarge(String),
-}
-
 impl CpuSet {
     /// Parses numbers and inclusive ranges, separated by commas. They may be in any order, repeat,
     /// and have spaces around them.
-    pub fn parse(text: &str) -> Result<CpuSet, CpuSetError> {
+    pub fn parse(text: &str) -> Result<CpuSet, String> {
         if text.trim().is_empty() {
-            return Err(CpuSetError::Empty);
+            return Err("empty CPU list: expected a list such as 0,2-5".into());
         }
         let mut cpus = Vec::new();
         for element in text.split(',').map(str::trim) {
             let (low, high) = element.split_once('-').unwrap_or((element, element));
             let (low, high) = (number(low, element)?, number(high, element)?);
             if high < low {
-                return Err(CpuSetError::ReversedRange(element.to_owned()));
+                return Err(format!("'{element}' is a reversed range: expected low-high"));
             }
             cpus.extend(low..=high);
             // Merge often, so that a text that repeats one range cannot make the list grow without
@@ -142,13 +125,13 @@ impl fmt::Display for CpuSet {
 }
 
 /// Parses one CPU number. `element` is the list element to quote in an error.
-fn number(text: &str, element: &str) -> Result<usize, CpuSetError> {
+fn number(text: &str, element: &str) -> Result<usize, String> {
     let text = text.trim();
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(CpuSetError::InvalidElement(element.to_owned()));
+        return Err(format!("'{element}' is not a CPU: expected a number or a range, as in 0,2-5"));
     }
     let cpu = text.parse().ok().filter(|&cpu: &usize| cpu < CPUS_MAX);
-    cpu.ok_or_else(|| CpuSetError::TooLarge(element.to_owned()))
+    cpu.ok_or_else(|| format!("'{element}' is too large: CPU numbers must be below {CPUS_MAX}"))
 }
 
 #[cfg(test)]
@@ -191,21 +174,21 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_element() {
         for (text, expected) in [
-            ("", CpuSetError::Empty),
-            (" \n", CpuSetError::Empty),
-            ("0,,1", CpuSetError::InvalidElement(String::new())),
-            ("0,", CpuSetError::InvalidElement(String::new())),
-            ("a", CpuSetError::InvalidElement("a".into())),
-            ("-1", CpuSetError::InvalidElement("-1".into())),
-            ("+1", CpuSetError::InvalidElement("+1".into())),
-            ("1-", CpuSetError::InvalidElement("1-".into())),
-            ("1-2-3", CpuSetError::InvalidElement("1-2-3".into())),
-            ("0,5-2", CpuSetError::ReversedRange("5-2".into())),
-            ("1024", CpuSetError::TooLarge("1024".into())),
-            ("0-99999999999999999999", CpuSetError::TooLarge("0-99999999999999999999".into())),
+            ("", "empty CPU list"),
+            (" \n", "empty CPU list"),
+            ("0,,1", "'' is not a CPU"),
+            ("0,", "'' is not a CPU"),
+            ("a", "'a' is not a CPU"),
+            ("-1", "'-1' is not a CPU"),
+            ("+1", "'+1' is not a CPU"),
+            ("1-", "'1-' is not a CPU"),
+            ("1-2-3", "'1-2-3' is not a CPU"),
+            ("0,5-2", "'5-2' is a reversed range"),
+            ("1024", "'1024' is too large"),
+            ("0-99999999999999999999", "'0-99999999999999999999' is too large"),
         ] {
-            assert_eq!(CpuSet::parse(text), Err(expected.clone()), "{text}");
-            assert!(expected.to_string().contains("CPU") || text == "0,5-2");
+            let error = CpuSet::parse(text).expect_err(text);
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 

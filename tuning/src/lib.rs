@@ -26,11 +26,11 @@ mod unit;
 pub use apply::apply;
 pub use cgroup::Cgroup;
 pub use checks::{IoUring, findings};
-pub use cpuset::{CpuSet, CpuSetError};
+pub use cpuset::CpuSet;
 pub use finding::{Finding, Setting, Verdict};
 pub use host::{Host, memory_default};
 pub use kernel::{HugePages, Kernel, Limit};
-pub use plan::{Plan, PlanError, plan_shards};
+pub use plan::{Plan, plan_shards};
 pub use process::{
     allow_huge_pages, lower_priority, pin_current_thread, raise_nofile, unpin_current_thread,
 };

@@ -49,47 +49,22 @@ impl Plan {
     }
 }
 
-/// Why planning failed. The message says what would be accepted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PlanError {
-    /// The number of shards is zero.
-    #[error("shards must be 1 to {SHARDS_MAX}, not 0")]
-    NoShards,
-    /// The number of shards is above `SHARDS_MAX`.
-    #[error("shards must be 1 to {SHARDS_MAX}, not {0}")]
-    TooManyShards(usize),
-    /// The set of cores is empty.
-    #[error("cores is empty: expected a list such as 0,2-5")]
-    NoCores,
-    /// The process may not use some of the given cores.
-    #[error(
-        "cores {refused} cannot be used: the process may use {allowed} \
-         (online, in its affinity mask and in its control group)"
-    )]
-    CoresOutside {
-        /// Cores that were given but may not be used.
-        refused: CpuSet,
-        /// Cores that may be used.
-        allowed: CpuSet,
-    },
-}
-
-/// The plan for `host`. `cores` and `shards` are the user's choices, if any.
+/// The plan for `host`. `cores` and `shards` are the user's choices, if any. An error says
+/// what would be accepted.
 pub fn plan_shards(
     host: &Host,
     cores: Option<CpuSet>,
     shards: Option<usize>,
-) -> Result<Plan, PlanError> {
+) -> Result<Plan, String> {
     let allowed = host.allowed();
-    let pool = match &cores {
-        None => physical_cores_first(host, &allowed),
-        Some(cores) => physical_cores_first(host, &validate_cores(cores, &allowed)?),
-    };
+    if let Some(cores) = &cores {
+        validate_cores(cores, &allowed)?;
+    }
+    let pool = physical_cores_first(host, cores.as_ref().unwrap_or(&allowed));
     let mut notes = Vec::new();
     let count = match shards {
-        Some(0) => return Err(PlanError::NoShards),
-        Some(count) if count > SHARDS_MAX => return Err(PlanError::TooManyShards(count)),
-        Some(count) => explicit_count(count, &pool, host, &mut notes),
+        Some(count @ 1..=SHARDS_MAX) => explicit_count(count, &pool, host, &mut notes),
+        Some(count) => return Err(format!("shards must be 1 to {SHARDS_MAX}, not {count}")),
         None => default_count(&pool, cores.is_some(), host, &mut notes),
     };
     let shard_cpus: Vec<usize> = pool.iter().copied().cycle().take(count).collect();
@@ -116,12 +91,15 @@ pub fn plan_shards(
     Ok(Plan { shard_cpus, control_cpu, shared: spare.is_none(), pinned, notes })
 }
 
-fn validate_cores(cores: &CpuSet, allowed: &CpuSet) -> Result<CpuSet, PlanError> {
+fn validate_cores(cores: &CpuSet, allowed: &CpuSet) -> Result<(), String> {
     let refused = cores.difference(allowed);
     match (cores.is_empty(), refused.is_empty()) {
-        (true, _) => Err(PlanError::NoCores),
-        (_, true) => Ok(cores.clone()),
-        _ => Err(PlanError::CoresOutside { refused, allowed: allowed.clone() }),
+        (true, _) => Err("cores is empty: expected a list such as 0,2-5".into()),
+        (_, true) => Ok(()),
+        _ => Err(format!(
+            "cores {refused} cannot be used: the process may use {allowed} \
+             (online, in its affinity mask and in its control group)"
+        )),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::fake::Fake;
 use velodrome_tuning::limits::SHARDS_MAX;
-use velodrome_tuning::{CpuSet, Host, Plan, PlanError, plan_shards};
+use velodrome_tuning::{CpuSet, Host, Plan, plan_shards};
 
 fn plan(host: &Host, cores: &str, shards: Option<usize>) -> Plan {
     plan_shards(host, CpuSet::parse(cores).ok(), shards).expect("a plan")
@@ -132,16 +132,11 @@ fn the_shard_count_is_capped() {
 #[test]
 fn invalid_choices_are_rejected_with_the_valid_range() {
     let host = Fake::machine(4, 1, 1).read("0-2");
-    let plan_error = |cores: Option<CpuSet>, shards| {
-        let error = plan_shards(&host, cores, shards).expect_err("impossible");
-        (error.to_string(), error)
-    };
-    assert_eq!(plan_error(None, Some(0)).1, PlanError::NoShards);
-    let (text, error) = plan_error(None, Some(SHARDS_MAX + 1));
-    assert_eq!(error, PlanError::TooManyShards(SHARDS_MAX + 1));
-    assert!(text.contains("1 to 256, not 257"), "{text}");
-    assert_eq!(plan_error(Some(CpuSet::default()), None).1, PlanError::NoCores);
-    let (text, _) = plan_error(CpuSet::parse("1-4").ok(), None);
+    let plan_error = |cores, shards| plan_shards(&host, cores, shards).expect_err("impossible");
+    assert_eq!(plan_error(None, Some(0)), "shards must be 1 to 256, not 0");
+    assert_eq!(plan_error(None, Some(SHARDS_MAX + 1)), "shards must be 1 to 256, not 257");
+    assert!(plan_error(Some(CpuSet::default()), None).starts_with("cores is empty"));
+    let text = plan_error(CpuSet::parse("1-4").ok(), None);
     assert!(text.contains("cores 3-4 cannot be used: the process may use 0-2"), "{text}");
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn parse_port(text: &str) -> Result<u16, String> {
 
 /// Parses a set of CPUs such as `0,2-5`. Whether the host has them is checked later.
 pub(crate) fn parse_cores(text: &str) -> Result<String, String> {
-    CpuSet::parse(text).map(|cores| cores.to_string()).map_err(|error| error.to_string())
+    CpuSet::parse(text).map(|cores| cores.to_string())
 }
 
 /// Checks the name of a node or a zone: letters, digits, `.`, `_` and `-`.
