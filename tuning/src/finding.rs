@@ -131,6 +131,11 @@ impl Assessment {
         self
     }
 
+    pub(crate) fn settings(mut self, settings: impl IntoIterator<Item = Setting>) -> Assessment {
+        self.settings.extend(settings);
+        self
+    }
+
     /// Adds a line for the `[Service]` section of the generated systemd unit.
     pub(crate) fn unit(mut self, line: impl Into<String>) -> Assessment {
         self.unit.push(line.into());

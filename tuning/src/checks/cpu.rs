@@ -47,7 +47,7 @@ pub(super) const CPU: &[Check] = &[
         recommended: "0",
         why: "automatic NUMA balancing unmaps pages to sample their use, which adds page faults to \
               the request path and gains nothing for pinned threads with local memory",
-        assess: balancing,
+        assess: |context| context.off_with_numa("proc/sys/kernel/numa_balancing"),
     },
     Check {
         name: "governor",
@@ -94,22 +94,19 @@ fn isolated(context: &Context) -> Assessment {
     let shards = context.shard_cpus();
     let isolated = isolated.intersection(&context.host.topology.online());
     if isolated.is_empty() {
-        return recommend_isolation(context, "isolcpus=managed_irq,domain");
+        return recommend_isolation(context, &format!("isolcpus=managed_irq,domain,{shards}"));
     }
-    let missed = isolated.difference(&shards);
-    let unit = format!("CPUAffinity={isolated}");
-    if missed.len() == isolated.len() {
-        // The scheduler keeps threads off isolated CPUs unless their mask names them.
-        return Assessment::important(format!("{isolated}, and no shard on them"))
-            .unit(unit)
-            .fix(format!("taskset -c {isolated} velodrome --cores {isolated}"));
-    }
-    if !shards.difference(&isolated).is_empty() {
-        return Assessment::advice(format!("{isolated}; shards on {shards}"))
-            .unit(unit)
-            .fix(format!("taskset -c {isolated} velodrome --cores {isolated}"));
-    }
-    Assessment::good(isolated.to_string()).unit(unit)
+    // The scheduler keeps threads off isolated CPUs unless their mask names them.
+    let assessment = match isolated.intersection(&shards).len() {
+        0 => Assessment::important(format!("{isolated}, and no shard on them")),
+        used if used < shards.len() => {
+            Assessment::advice(format!("{isolated}; shards on {shards}"))
+        }
+        _ => Assessment::good(isolated.to_string()),
+    };
+    assessment
+        .unit(format!("CPUAffinity={isolated}"))
+        .fix(format!("taskset -c {isolated} velodrome --cores {isolated}"))
 }
 
 /// Checks that the shards' CPUs are tickless (`nohz_full`).
@@ -117,19 +114,19 @@ fn nohz(context: &Context) -> Assessment {
     let Some(tickless) = list(context, "nohz_full") else {
         return Assessment::new(Verdict::Unknown, "not in this kernel");
     };
-    let ticking = context.shard_cpus().difference(&tickless);
+    let shards = context.shard_cpus();
+    let (ticking, options) =
+        (shards.difference(&tickless), format!("nohz_full={shards} rcu_nocbs={shards}"));
     match (tickless.is_empty(), ticking.is_empty()) {
-        (true, _) => recommend_isolation(context, "nohz_full"),
+        (true, _) => recommend_isolation(context, &options),
         (false, true) => Assessment::good(tickless.to_string()),
-        (false, false) => Assessment::advice(format!("{tickless}; not {ticking}")).fix(format!(
-            "add to the kernel's command line and reboot: nohz_full={0} rcu_nocbs={0}",
-            context.shard_cpus()
-        )),
+        (false, false) => Assessment::advice(format!("{tickless}; not {ticking}"))
+            .fix(format!("add to the kernel's command line and reboot: {options}")),
     }
 }
 
-/// No CPU is isolated. Recommends it if there are enough CPUs.
-fn recommend_isolation(context: &Context, option: &str) -> Assessment {
+/// No CPU is isolated. Recommends these kernel options if there are enough CPUs.
+fn recommend_isolation(context: &Context, options: &str) -> Assessment {
     let (online, shards) = (context.host.topology.online(), context.shard_cpus());
     if online.len() < CPUS_TO_ISOLATE_MIN {
         return Assessment::good("none; too few CPUs");
@@ -137,13 +134,9 @@ fn recommend_isolation(context: &Context, option: &str) -> Assessment {
     if online.difference(&shards).is_empty() {
         return Assessment::good("none; every CPU runs a shard");
     }
-    let (option, rest) = match option {
-        "nohz_full" => ("nohz_full=", format!(" rcu_nocbs={shards}")),
-        _ => ("isolcpus=managed_irq,domain,", String::new()),
-    };
     Assessment::advice("none")
         .recommended(shards.to_string())
-        .fix(format!("add to the kernel's command line and reboot: {option}{shards}{rest}"))
+        .fix(format!("add to the kernel's command line and reboot: {options}"))
 }
 
 /// Checks that no two shards run on hyperthreads (SMT siblings) of one physical core.
@@ -160,8 +153,6 @@ fn smt(context: &Context) -> Assessment {
     Assessment::advice(format!("{} shards on {} cores", shards.len(), cores.len()))
         .fix(format!("velodrome --shards {}", cores.len()))
 }
-
-const BALANCING_PATH: &str = "proc/sys/kernel/numa_balancing";
 
 /// Checks that all shards run on one NUMA node.
 fn nodes(context: &Context) -> Assessment {
@@ -184,14 +175,6 @@ fn nodes(context: &Context) -> Assessment {
     )
 }
 
-/// Checks that automatic NUMA balancing is off on a host with several NUMA nodes.
-fn balancing(context: &Context) -> Assessment {
-    if context.host.topology.node_count() == 1 {
-        return Assessment::good("single NUMA node");
-    }
-    context.number(BALANCING_PATH, |mode| mode == 0, 0, Assessment::advice)
-}
-
 const RECOMMENDED_GOVERNOR: &str = "performance";
 
 /// Checks that the available CPUs use the `performance` cpufreq governor.
@@ -204,14 +187,13 @@ fn governor(context: &Context) -> Assessment {
     let Some(first) = failing.first() else {
         let found =
             if settings.is_empty() { "none: no frequency scaling" } else { RECOMMENDED_GOVERNOR };
-        return settings.into_iter().fold(Assessment::good(found), Assessment::setting);
+        return Assessment::good(found).settings(settings);
     };
     let name = first.found.as_deref().unwrap_or_default();
     let found = format!("{name} on {} of {} CPUs", failing.len(), settings.len());
-    let assessment = Assessment::advice(found).fix(
-        "echo performance | tee /sys/devices/system/cpu/cpu*/cpufreq/scaling_governor >/dev/null",
-    );
-    settings.into_iter().fold(assessment, Assessment::setting)
+    let fix =
+        "echo performance | tee /sys/devices/system/cpu/cpu*/cpufreq/scaling_governor >/dev/null";
+    Assessment::advice(found).fix(fix).settings(settings)
 }
 
 const CLOCKSOURCE_DIR: &str = "sys/devices/system/clocksource/clocksource0";

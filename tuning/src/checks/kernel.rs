@@ -2,7 +2,7 @@
 
 use super::{Check, Context, IoUring};
 use crate::cpuset::CpuSet;
-use crate::finding::Assessment;
+use crate::finding::{Assessment, Verdict};
 use crate::host::memory_default;
 use crate::kernel::Limit;
 
@@ -94,13 +94,9 @@ fn release(context: &Context) -> Assessment {
 
 fn io_uring_disabled(context: &Context) -> Assessment {
     let setting = context.setting(IO_URING_DISABLED_PATH, "0");
-    let assessment = match context.host.kernel.io_uring_disabled {
-        None if context
-            .host
-            .kernel
-            .version
-            .is_some_and(|version| version < RELEASE_WITH_IO_URING_SYSCTL) =>
-        {
+    let kernel = &context.host.kernel;
+    let assessment = match kernel.io_uring_disabled {
+        None if kernel.version.is_some_and(|version| version < RELEASE_WITH_IO_URING_SYSCTL) => {
             return Assessment::good("not in this kernel");
         }
         None => return Assessment::unknown(),
@@ -123,14 +119,15 @@ fn probe(context: &Context) -> Assessment {
             Assessment::important(reason.split(':').next().unwrap_or(reason).to_owned())
                 .fix("see the rows for kernel release, io_uring switch, seccomp and memlock")
         }
-        IoUring::NotTried => Assessment::unknown().recommended("works"),
+        IoUring::NotTried => Assessment::unknown(),
     }
 }
 
 /// Checks whether a seccomp filter may be blocking io_uring.
 fn seccomp(context: &Context) -> Assessment {
     let fix = "docker run --security-opt seccomp=PROFILE.json IMAGE";
-    match (context.status("Seccomp"), &context.io_uring) {
+    let mode = context.tree.field("proc/self/status", "Seccomp:");
+    match (mode.and_then(|mode| mode.parse::<u64>().ok()), &context.io_uring) {
         (None, _) => Assessment::unknown(),
         (Some(0), _) => Assessment::good("none"),
         (Some(2), IoUring::Works) => Assessment::good("a filter that allows io_uring"),
@@ -174,9 +171,7 @@ fn nofile(context: &Context) -> Assessment {
         return Assessment::unknown();
     };
     let found = if hard == u64::MAX { "unlimited".to_owned() } else { format!("{soft} to {hard}") };
-    let assessment =
-        if hard >= NOFILE_MIN { Assessment::good(found) } else { Assessment::important(found) };
-    assessment
+    Assessment::new(if hard >= NOFILE_MIN { Verdict::Good } else { Verdict::Important }, found)
         .unit(format!("LimitNOFILE={NOFILE_UNIT}"))
         .fix(format!("ulimit -n {NOFILE_UNIT}   # as root; in a unit: LimitNOFILE={NOFILE_UNIT}"))
 }
@@ -190,9 +185,8 @@ fn quota(context: &Context) -> Assessment {
     let cpus = context.host.allowed();
     let whole_cpus: CpuSet = cpus.iter().take((milli / 1000).max(1) as usize).collect();
     let found = format!("{} of {} CPUs", milli as f64 / 1000.0, cpus.len());
-    let assessment =
-        if milli < 1000 { Assessment::important(found) } else { Assessment::advice(found) };
-    assessment.fix(format!(
+    let verdict = if milli < 1000 { Verdict::Important } else { Verdict::Advice };
+    Assessment::new(verdict, found).fix(format!(
         "docker run --cpuset-cpus {whole_cpus} IMAGE   # in a unit: AllowedCPUs={whole_cpus}"
     ))
 }
@@ -202,10 +196,6 @@ fn memory(context: &Context) -> Assessment {
     let Some(bytes) = context.host.cgroup.memory_bytes_max else { return Assessment::good("none") };
     let default = memory_default(&context.host) >> 20;
     let found = format!("{} MiB; --max-memory {default} MiB", bytes >> 20);
-    let assessment = if bytes < MEMORY_MIN_BYTES {
-        Assessment::important(found)
-    } else {
-        Assessment::good(found)
-    };
-    assessment.fix("docker run --memory 1g IMAGE   # in a unit: MemoryMax=1G")
+    let verdict = if bytes < MEMORY_MIN_BYTES { Verdict::Important } else { Verdict::Good };
+    Assessment::new(verdict, found).fix("docker run --memory 1g IMAGE   # in a unit: MemoryMax=1G")
 }

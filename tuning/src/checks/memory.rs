@@ -9,21 +9,21 @@ pub(super) const MEMORY: &[Check] = &[
         recommended: "madvise",
         why: "transparent huge pages make lookups in a large dataset about 10 % faster. The node \
               requests them for its data only, and does not use them if the mode is always",
-        assess: enabled,
+        assess: |context| choice(context, ENABLED_PATH, |mode| mode == "madvise"),
     },
     Check {
         name: "huge page defrag",
         recommended: "madvise, or any but always",
         why: "with always, a page fault can stall for milliseconds on direct compaction, which \
               blocks the shard's event loop",
-        assess: defrag,
+        assess: |context| choice(context, DEFRAG_PATH, |mode| mode != "always"),
     },
     Check {
         name: "reserved huge pages",
         recommended: "0",
         why: "the node does not use the hugetlb pool, so that memory is wasted unless another \
               program on this host needs it",
-        assess: pool,
+        assess: |context| context.number("proc/sys/vm/nr_hugepages", |pages| pages == 0, 0),
     },
     Check {
         name: "swap",
@@ -59,40 +59,21 @@ pub(super) const MEMORY: &[Check] = &[
         recommended: "0",
         why: "with zone reclaim, a full NUMA node drops its page cache and stalls instead of \
               allocating from another NUMA node",
-        assess: reclaim,
+        assess: |context| context.off_with_numa("proc/sys/vm/zone_reclaim_mode"),
     },
 ];
 
 const ENABLED_PATH: &str = "sys/kernel/mm/transparent_hugepage/enabled";
 const DEFRAG_PATH: &str = "sys/kernel/mm/transparent_hugepage/defrag";
-const POOL_PATH: &str = "proc/sys/vm/nr_hugepages";
 
-/// Checks that transparent huge pages (THP) are in `madvise` mode.
-fn enabled(context: &Context) -> Assessment {
-    choice(context, ENABLED_PATH, |found| found == "madvise")
-}
-
-/// Checks that THP defragmentation is not `always`, which stalls page faults.
-fn defrag(context: &Context) -> Assessment {
-    choice(context, DEFRAG_PATH, |found| found != "always")
-}
-
-/// Checks the THP mode in the file at `path` with `is_good`, and recommends `madvise` otherwise.
+/// Checks a mode of transparent huge pages with `is_good`, and recommends `madvise` otherwise.
 fn choice(context: &Context, path: &'static str, is_good: impl FnOnce(&str) -> bool) -> Assessment {
     let setting = context.setting(path, "madvise");
     match setting.found.clone() {
         None => Assessment::unknown().setting(setting),
         Some(found) if !is_good(&found) => Assessment::advice(found).setting(setting),
-        Some(found) => match context.unchanged(path) {
-            Some(unchanged) => Assessment::good(found).setting(unchanged),
-            None => Assessment::unknown(),
-        },
+        Some(found) => Assessment::good(found).settings(context.unchanged(path)),
     }
-}
-
-/// Checks that no memory is reserved for the hugetlb pool (`vm.nr_hugepages`).
-fn pool(context: &Context) -> Assessment {
-    context.number(POOL_PATH, |pages| pages == 0, 0, Assessment::advice)
 }
 
 const SWAPPINESS_PATH: &str = "proc/sys/vm/swappiness";
@@ -122,13 +103,12 @@ fn swap(context: &Context) -> Assessment {
 
 fn swappiness(context: &Context) -> Assessment {
     let is_ok = |value| value <= SWAPPINESS_MAX;
-    let assessment =
-        context.number(SWAPPINESS_PATH, is_ok, SWAPPINESS_RECOMMENDED, Assessment::advice);
+    let assessment = context.number(SWAPPINESS_PATH, is_ok, SWAPPINESS_RECOMMENDED);
     match swap_areas(context) {
         // Without swap the value has no effect, but it stays in the generated files.
         Some((0, _)) if assessment.verdict != Verdict::Unknown => {
-            let good = Assessment::good(format!("{}, without swap", assessment.found));
-            assessment.settings.into_iter().fold(good, Assessment::setting)
+            Assessment::good(format!("{}, without swap", assessment.found))
+                .settings(assessment.settings)
         }
         _ => assessment,
     }
@@ -155,14 +135,4 @@ fn overcommit(context: &Context) -> Assessment {
         Some(0) => Assessment::good("0: heuristic"),
         Some(mode) => Assessment::good(format!("{mode}: always")),
     }
-}
-
-const RECLAIM_PATH: &str = "proc/sys/vm/zone_reclaim_mode";
-
-/// Checks that `vm.zone_reclaim_mode` is off on a host with several NUMA nodes.
-fn reclaim(context: &Context) -> Assessment {
-    if context.host.topology.node_count() == 1 {
-        return Assessment::good("single NUMA node");
-    }
-    context.number(RECLAIM_PATH, |mode| mode == 0, 0, Assessment::advice)
 }

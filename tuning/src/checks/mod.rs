@@ -50,8 +50,8 @@ pub fn findings(root: &Path, io_uring: IoUring) -> Vec<Finding> {
         }
     };
     let of_area =
-        |(area, checks): (_, &'static [Check])| checks.iter().map(move |check| (area, check));
-    AREAS.into_iter().flat_map(of_area).map(|(area, check)| finding(area, check)).collect()
+        |(area, checks): (_, &'static [Check])| checks.iter().map(move |it| finding(area, it));
+    AREAS.into_iter().flat_map(of_area).collect()
 }
 
 /// The result of setting up an io_uring like a shard's.
@@ -87,13 +87,6 @@ impl Context {
         self.plan.iter().flat_map(|plan| plan.shard_cpus.iter().copied()).collect()
     }
 
-    /// A numeric field of `/proc/self/status`.
-    fn status(&self, name: &str) -> Option<u64> {
-        let status = self.tree.read("proc/self/status")?;
-        let value = status.lines().find_map(|line| line.strip_prefix(name))?.strip_prefix(':')?;
-        value.trim().parse().ok()
-    }
-
     /// The setting at `path`, which should be `recommended`.
     fn setting(&self, path: &str, recommended: &str) -> Setting {
         Setting::new(&self.tree, path, recommended)
@@ -105,26 +98,23 @@ impl Context {
         Some(self.setting(path, &found))
     }
 
-    /// Checks that the number at `path` is at least `least`.
-    fn at_least(&self, path: &str, least: u64, on_failure: fn(String) -> Assessment) -> Assessment {
-        self.number(path, |number| number >= least, least, on_failure)
+    /// Checks the number at `path` with `is_ok`, and suggests `recommended` if that fails.
+    fn number(&self, path: &str, is_ok: impl Fn(u64) -> bool, recommended: u64) -> Assessment {
+        let setting = self.setting(path, &recommended.to_string());
+        match self.tree.number(path) {
+            Some(number) if is_ok(number) => {
+                Assessment::good(number.to_string()).settings(self.unchanged(path))
+            }
+            Some(number) => Assessment::advice(number.to_string()).setting(setting),
+            None => Assessment::unknown().setting(setting),
+        }
     }
 
-    /// Checks the number at `path` with `is_ok`, and suggests `recommended` if that fails.
-    fn number(
-        &self,
-        path: &str,
-        is_ok: impl Fn(u64) -> bool,
-        recommended: u64,
-        on_failure: fn(String) -> Assessment,
-    ) -> Assessment {
-        let setting = self.setting(path, &recommended.to_string());
-        match (self.tree.number(path), self.unchanged(path)) {
-            (Some(number), Some(unchanged)) if is_ok(number) => {
-                Assessment::good(number.to_string()).setting(unchanged)
-            }
-            (Some(number), _) => on_failure(number.to_string()).setting(setting),
-            (None, _) => Assessment::unknown().setting(setting),
+    /// Checks that the mode at `path` is off, if the host has several NUMA nodes.
+    fn off_with_numa(&self, path: &str) -> Assessment {
+        match self.host.topology.node_count() {
+            1 => Assessment::good("single NUMA node"),
+            _ => self.number(path, |mode| mode == 0, 0),
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) const NETWORK: &[Check] = &[
         recommended: "4096 or more",
         why: "it limits half-open connections; beyond it the kernel drops SYNs or falls back to \
               SYN cookies, which lose window scaling",
-        assess: syn_backlog,
+        assess: |context| backlog(context, "proc/sys/net/ipv4/tcp_max_syn_backlog"),
     },
     Check {
         name: "port range",
@@ -58,16 +58,15 @@ const BACKLOG: u64 = 4096;
 const BACKLOG_TOLERABLE: u64 = 1024;
 
 fn somaxconn(context: &Context) -> Assessment {
-    let mut assessment =
-        context.at_least("proc/sys/net/core/somaxconn", BACKLOG, Assessment::advice);
+    let mut assessment = backlog(context, "proc/sys/net/core/somaxconn");
     if assessment.found.parse().is_ok_and(|found: u64| found < BACKLOG_TOLERABLE) {
         assessment.verdict = Verdict::Important;
     }
     assessment
 }
 
-fn syn_backlog(context: &Context) -> Assessment {
-    context.at_least("proc/sys/net/ipv4/tcp_max_syn_backlog", BACKLOG, Assessment::advice)
+fn backlog(context: &Context, path: &str) -> Assessment {
+    context.number(path, |length| length >= BACKLOG, BACKLOG)
 }
 
 const RANGE_PATH: &str = "proc/sys/net/ipv4/ip_local_port_range";
@@ -95,8 +94,7 @@ fn range(context: &Context) -> Assessment {
     if high - low < PORTS_MIN - 1 {
         return Assessment::advice(format!("{low} to {high}")).setting(setting);
     }
-    let assessment = Assessment::good(format!("{low} to {high}"));
-    context.unchanged(RANGE_PATH).into_iter().fold(assessment, Assessment::setting)
+    Assessment::good(format!("{low} to {high}")).settings(context.unchanged(RANGE_PATH))
 }
 
 /// Whether a list such as `8080,9000-9100` contains `port`.
@@ -123,10 +121,7 @@ fn busy_poll(context: &Context) -> Assessment {
     if poll.max(read) <= POLL_US_MAX {
         return Assessment::good(found);
     }
-    paths
-        .iter()
-        .map(|path| context.setting(path, "0"))
-        .fold(Assessment::advice(found), Assessment::setting)
+    Assessment::advice(found).settings(paths.map(|path| context.setting(path, "0")))
 }
 
 /// A network interface.
@@ -220,7 +215,7 @@ fn check_queues(context: &Context) -> Assessment {
         // There may be hundreds of queues, so one command sets them all.
         true => Assessment::advice(found).fix("velodrome tune apply"),
     };
-    settings.into_iter().fold(assessment, Assessment::setting)
+    assessment.settings(settings)
 }
 
 /// Summarises an interface's queues, such as `eth0: 2 rx with RPS, 2 tx`.
@@ -257,13 +252,7 @@ fn send_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec
     if queues.len() < 2 || is_configured {
         return queues.iter().filter_map(|(path, _)| context.unchanged(path)).collect();
     }
-    let assigned = |index: usize| -> CpuSet {
-        cpus.iter()
-            .enumerate()
-            .filter(|(nth, _)| nth % queues.len() == index)
-            .map(|c| c.1)
-            .collect()
-    };
+    let assigned = |index| cpus.iter().skip(index).step_by(queues.len()).collect::<CpuSet>();
     let settings = queues.iter().enumerate().filter(|(index, _)| !assigned(*index).is_empty());
     settings.map(|(index, (path, _))| context.setting(path, &assigned(index).to_mask())).collect()
 }
@@ -293,7 +282,7 @@ fn interrupts(context: &Context) -> Assessment {
 fn affinity_command(interrupts: &[(usize, CpuSet)], cpus: &CpuSet) -> String {
     let numbers: Vec<String> = interrupts.iter().map(|(number, _)| number.to_string()).collect();
     let cpus: Vec<String> = cpus.iter().map(|cpu| cpu.to_string()).collect();
-    let cpus: Vec<&str> = cpus.iter().map(String::as_str).cycle().take(numbers.len()).collect();
+    let cpus: Vec<String> = cpus.into_iter().cycle().take(numbers.len()).collect();
     format!(
         "set -- {}; for irq in {}; do echo $1 > /proc/irq/$irq/smp_affinity_list; shift; done",
         cpus.join(" "),
