@@ -28,7 +28,8 @@ pub fn apply(
     set(&tree, state, &settings, &mut |setting| knob::write(&tree, &setting.path, &setting.wanted))
 }
 
-fn settings_to_change(findings: &[Finding]) -> impl Iterator<Item = &Setting> {
+/// The safe settings that `findings` report as wrong.
+pub(crate) fn settings_to_change(findings: &[Finding]) -> impl Iterator<Item = &Setting> {
     let failing = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
     failing
         .flat_map(|finding| &finding.settings)
@@ -52,11 +53,8 @@ fn set(
     let existing = Record::load(state)?.filter(|record| !record.is_stale(tree));
     let mut record = existing.unwrap_or_else(|| Record::empty(tree));
     for setting in settings {
-        record.add_change(
-            &setting.path,
-            setting.found.as_deref().unwrap_or_default(),
-            &setting.wanted,
-        )?;
+        let current = setting.found.as_deref().unwrap_or_default();
+        record.add_change(&setting.path, current, &setting.wanted)?;
     }
     record.save(state)?;
     let mut outcomes = Vec::new();

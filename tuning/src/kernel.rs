@@ -34,8 +34,6 @@ pub struct Kernel {
     pub version: Option<(u32, u32)>,
     /// 0: io_uring is enabled; 1: only for privileged processes and one group; 2: disabled.
     pub io_uring_disabled: Option<u64>,
-    /// The longest backlog of a listening socket.
-    pub somaxconn: Option<u64>,
     /// Overcommit of memory; 0: by heuristics, 1: always, 2: never.
     pub overcommit_memory: Option<u64>,
     /// Mappings that a process may have.
@@ -56,7 +54,6 @@ impl Kernel {
             version: release.as_deref().and_then(version),
             release,
             io_uring_disabled: tree.number("proc/sys/kernel/io_uring_disabled"),
-            somaxconn: tree.number("proc/sys/net/core/somaxconn"),
             overcommit_memory: tree.number("proc/sys/vm/overcommit_memory"),
             max_map_count: tree.number("proc/sys/vm/max_map_count"),
             huge_pages: huge_pages(tree),

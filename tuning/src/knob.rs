@@ -26,13 +26,11 @@ const WRITABLE: [&str; 12] = [
 /// Whether the file at `path` may be written.
 pub(crate) fn is_writable(path: &str) -> bool {
     let fits = |pattern: &str| {
-        let same = path.split('/').count() == pattern.split('/').count();
-        same && path
-            .split('/')
-            .zip(pattern.split('/'))
-            .all(|(name, wanted)| matches_pattern(name, wanted))
+        let (names, patterns) = (path.split('/'), pattern.split('/'));
+        names.clone().count() == patterns.clone().count()
+            && names.zip(patterns).all(|(name, wanted)| matches_pattern(name, wanted))
     };
-    WRITABLE.iter().any(|pattern| fits(pattern))
+    WRITABLE.into_iter().any(fits)
 }
 
 fn matches_pattern(name: &str, pattern: &str) -> bool {

@@ -138,13 +138,13 @@ fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec
         ));
         return count;
     }
-    let quota_milli = host.cgroup.cpu_quota_milli.unwrap_or(u64::MAX);
-    let usable_milli = quota_milli.min(1000 * pool.len() as u64);
+    let pool_milli = 1000 * pool.len() as u64;
+    let quota_milli = host.cgroup.cpu_quota_milli.filter(|milli| *milli < pool_milli);
+    let usable_milli = quota_milli.unwrap_or(pool_milli);
     let usable = usable_milli.div_ceil(1000) as usize;
     let count = if cores_given { usable_milli / 1000 } else { (usable as u64).saturating_sub(1) };
     let count = (count as usize).clamp(1, SHARDS_MAX);
-    let milli = host.cgroup.cpu_quota_milli.filter(|milli| *milli < 1000 * pool.len() as u64);
-    notes.push(match milli {
+    notes.push(match quota_milli {
         Some(milli) => format!(
             "shards: {count}, because the control group's quota is {} of {} CPUs",
             milli as f64 / 1000.0,

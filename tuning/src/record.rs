@@ -163,15 +163,12 @@ impl Record {
     fn replace(&self, path: &Path) -> io::Result<()> {
         let parent_dir = parent_dir(path);
         fs::create_dir_all(parent_dir)?;
-        let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(".new");
-        let new = parent_dir.join(name);
+        let new = path.with_added_extension("new");
         // Left behind by a crash.
         remove(&new)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         let text = serde_json::to_string_pretty(self).map_err(io::Error::other)?;
-        file.write_all(text.as_bytes())?;
-        file.write_all(b"\n")?;
+        writeln!(file, "{text}")?;
         file.sync_all()?;
         fs::rename(&new, path)?;
         File::open(parent_dir)?.sync_all()

@@ -5,6 +5,7 @@
 
 use serde::Serialize;
 
+use crate::apply::settings_to_change;
 use crate::finding::{Finding, Verdict};
 use crate::limits::COLUMNS_MAX;
 use crate::record::{Disposition, Outcome};
@@ -25,18 +26,16 @@ pub fn table(findings: &[Finding], colour: bool, explain: bool) -> String {
     for finding in findings {
         if finding.area != area {
             area = finding.area;
-            text.push_str(&heading(area, colour));
+            text.push_str(&format!("{}\n", styled(area, 1, colour)));
         }
         push_row(&mut text, finding, colour, explain);
     }
-    text.push('\n');
-    text.push_str(&summary(findings));
-    text
+    format!("{text}\n{}", summary(findings))
 }
 
-fn heading(area: &str, colour: bool) -> String {
-    let line = if colour { format!("\x1b[1m{area}\x1b[0m") } else { area.to_owned() };
-    format!("{line}\n")
+/// The text with an ANSI style, if `colour` is set.
+fn styled(text: &str, code: u8, colour: bool) -> String {
+    if colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
 }
 
 /// The status column for a verdict, optionally in ANSI colour.
@@ -47,8 +46,7 @@ fn mark(verdict: Verdict, colour: bool) -> String {
         Verdict::Advice => ("better", 33),
         Verdict::Important => ("WRONG", 31),
     };
-    let word = format!("{word:6}");
-    if colour { format!("\x1b[{code}m{word}\x1b[0m") } else { word }
+    styled(&format!("{word:6}"), code, colour)
 }
 
 fn push_row(text: &mut String, finding: &Finding, colour: bool, explain: bool) {
@@ -97,9 +95,7 @@ fn summary(findings: &[Finding]) -> String {
             .map(|verdict| count(findings, verdict));
     let mut text =
         format!("{important} wrong, {advice} could be better, {good} ok, {unknown} unknown.\n");
-    let failing = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
-    let settings = failing.flat_map(|finding| &finding.settings);
-    let safe = settings.filter(|setting| setting.safe && setting.needs_change()).count();
+    let safe = settings_to_change(findings).count();
     if safe > 0 {
         text.push_str(&format!(
             "velodrome tune apply can fix {safe} of these settings; add --dry-run to list them.\n"

@@ -40,19 +40,16 @@ pub fn undo(root: &Path, state: &Path, dry_run: bool) -> Result<Vec<Outcome>, St
 /// Decides whether a changed kernel setting can be restored, given its current value `found`.
 /// `stale` means that the host has rebooted since the change.
 fn disposition(change: &Change, found: Option<&str>, stale: bool) -> Disposition {
-    let Some(found) = found else {
-        return Disposition::Left("no longer exists on this host".to_owned());
+    let reason = match found {
+        None => "no longer exists on this host",
+        Some(found) if found == change.previous => "already has its previous value",
+        Some(_) if stale => "the host has rebooted since",
+        Some(found) if change.written.iter().any(|it| it == found) => {
+            return Disposition::Restorable;
+        }
+        Some(_) => "changed externally since",
     };
-    if found == change.previous {
-        return Disposition::Left("already has its previous value".to_owned());
-    }
-    if stale {
-        return Disposition::Left("the host has rebooted since".to_owned());
-    }
-    if change.written.iter().any(|written| written == found) {
-        return Disposition::Restorable;
-    }
-    Disposition::Left("changed externally since".to_owned())
+    Disposition::Left(reason.to_owned())
 }
 
 fn restore(tree: &Tree, change: &Change) -> Disposition {

@@ -193,7 +193,6 @@ fn settings_and_limits() {
     let host = Fake::empty()
         .file("proc/sys/kernel/osrelease", "6.1.0-18-amd64\n")
         .file("proc/sys/kernel/io_uring_disabled", "2\n")
-        .file("proc/sys/net/core/somaxconn", "4096\n")
         .file("proc/sys/vm/overcommit_memory", "1\n")
         .file("sys/kernel/mm/transparent_hugepage/enabled", "always [madvise] never\n")
         .file(
@@ -206,7 +205,6 @@ fn settings_and_limits() {
     let kernel = host.kernel;
     assert_eq!(kernel.version, Some((6, 1)));
     assert_eq!(kernel.io_uring_disabled, Some(2));
-    assert_eq!(kernel.somaxconn, Some(4096));
     assert_eq!(kernel.overcommit_memory, Some(1));
     assert_eq!(kernel.huge_pages, Some(HugePages::Madvise));
     assert_eq!(kernel.nofile, Some(Limit { soft: 1024, hard: 524_288 }));
