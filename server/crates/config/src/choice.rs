@@ -12,7 +12,7 @@ pub(super) fn policy(text: &str) -> Result<Policy, String> {
     })
 }
 
-/// Declares an enum with a lower-case name for each variant.
+/// Declares an enum with a name for each variant.
 macro_rules! choice {
     (
         $(#[$doc:meta])*
@@ -25,13 +25,10 @@ macro_rules! choice {
         impl $name {
             /// Parses one of the names, in any case.
             pub fn parse(text: &str) -> Result<$name, String> {
-                match text.trim().to_ascii_lowercase().as_str() {
-                    $($text => Ok($name::$variant),)+
-                    _ => Err(format!(
-                        "'{text}' is invalid: expected one of {}",
-                        [$($text),+].join(", ")
-                    )),
-                }
+                let mut all = [$($name::$variant),+].into_iter();
+                all.find(|it| it.name().eq_ignore_ascii_case(text.trim())).ok_or_else(|| {
+                    format!("'{text}' is invalid: expected one of {}", [$($text),+].join(", "))
+                })
             }
 
             /// The name that `parse` accepts.
@@ -85,6 +82,20 @@ choice! {
         Optional = "optional",
         /// A valid certificate is required.
         Yes = "yes",
+    }
+}
+
+choice! {
+    /// The part of a client's certificate that names its ACL user.
+    #[derive(Default)]
+    CertificateUser {
+        /// A certificate logs no client in.
+        #[default]
+        Off = "off",
+        /// The subject's common name.
+        CommonName = "CN",
+        /// A URI among the subject's alternative names.
+        Uri = "URI",
     }
 }
 
@@ -252,6 +263,7 @@ mod tests {
     fn names_round_trip_and_errors_list_them() {
         assert_eq!(DriverChoice::parse("IO_URING"), Ok(DriverChoice::IoUring));
         assert_eq!(DriverChoice::parse(DriverChoice::Epoll.name()), Ok(DriverChoice::Epoll));
+        assert_eq!(CertificateUser::parse(" cn"), Ok(CertificateUser::CommonName));
         let error = LogLevel::parse("loud").unwrap_err();
         assert!(error.contains("off, error, warn, info, debug, trace"), "{error}");
     }

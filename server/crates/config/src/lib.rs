@@ -52,9 +52,9 @@ use velodrome_engine::{Codec, Compression, DatabaseSet, DictionaryMode};
 pub use address::{ANY_ORIGIN, Address, MovingAddress, parse_bind, parse_peers, show_peers};
 pub use bloom::BloomConfig;
 pub use choice::{
-    ChannelDefault, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
-    FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
-    UncleanFailover,
+    CertificateUser, ChannelDefault, ClientCertificates, ClusterMode, CompressionChoice,
+    Consistency, DriverChoice, FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice,
+    ReadPreference, RecoveryMode, UncleanFailover,
 };
 pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
@@ -69,7 +69,7 @@ pub use secrets::ClusterSecrets;
 pub use settings::DATABASES_MAX;
 pub use size::MemoryLimit;
 pub use thresholds::Thresholds;
-pub use tls::{CertificateUser, TlsFiles, TlsProtocols};
+pub use tls::{TlsFiles, TlsProtocols};
 
 /// Memory reserved for the process itself and for the kernel's socket buffers.
 pub const RESERVE_BYTES: u64 = 32 << 20;

@@ -12,9 +12,9 @@ use super::address::{
     parse_port, show_bind, show_peers,
 };
 use super::choice::{
-    self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
-    FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
-    UncleanFailover,
+    self, CertificateUser, ClientCertificates, ClusterMode, CompressionChoice, Consistency,
+    DriverChoice, FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference,
+    RecoveryMode, UncleanFailover,
 };
 use super::events::EventClasses;
 use super::kept;
@@ -23,7 +23,7 @@ use super::secrets::ClusterSecrets;
 use super::setting::{Alias, Kind, Setting, field, plain};
 use super::size::{self, MemoryLimit, parse_ms, show_seconds};
 use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
-use super::tls::{CertificateUser, TlsProtocols};
+use super::tls::TlsProtocols;
 
 /// The kernel's upper limit on the busy-poll timeout.
 const BUSY_POLL_US_MAX: u32 = 10_000;
@@ -187,8 +187,7 @@ const TLS: [Setting; 10] = [
         "FIELD",
         "Log a client in as the ACL user that its certificate names: CN for the common name, URI \
          for a subject alternative name, or off",
-        field!(tls.auth_clients_user, CertificateUser::parse, |it| CertificateUser::name(it)
-            .into()),
+        field!(tls.auth_clients_user, CertificateUser::parse),
     ),
     Setting::new(
         "tls-protocols",

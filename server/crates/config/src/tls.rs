@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::ClientCertificates;
+use super::{CertificateUser, ClientCertificates};
 
 /// Certificate paths, and the rules for TLS handshakes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,34 +29,6 @@ impl TlsFiles {
             Some(_) => ClientCertificates::Yes,
             None => ClientCertificates::No,
         })
-    }
-}
-
-/// The part of a client's certificate that names its ACL user.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CertificateUser {
-    /// A certificate logs no client in.
-    #[default]
-    Off,
-    /// The subject's common name.
-    CommonName,
-    /// A URI among the subject's alternative names.
-    Uri,
-}
-
-impl CertificateUser {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let mut all = [Self::Off, Self::CommonName, Self::Uri].into_iter();
-        all.find(|it| it.name().eq_ignore_ascii_case(text.trim()))
-            .ok_or_else(|| format!("'{text}' is invalid: expected one of off, CN, URI"))
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::CommonName => "CN",
-            Self::Uri => "URI",
-        }
     }
 }
 
