@@ -81,7 +81,7 @@ impl InertValues {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis_directives::{Verdict, verdict};
+    use crate::redis_directives::{Translation, verdict};
 
     #[test]
     fn a_value_reads_back_under_every_name() {
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_redis_conf_may_have_all_of_them() {
         for (name, _) in InertValues::default().iter() {
-            assert!(matches!(verdict(name, &[]), Some(Verdict::Harmless(None))), "{name}");
+            assert!(matches!(verdict(name, &[]), Some(Translation::Ignored(None))), "{name}");
         }
     }
 }

@@ -12,22 +12,10 @@ use velodrome_protocol::resp::inline_words;
 
 use super::error::{Origin, nearest};
 use super::load::{Loaded, ReadFile};
-use super::redis_directives::{self, Verdict};
+use super::redis_directives::{self, Translation};
 use super::redis_names::{self, Parameter};
-use super::rules::Requirement;
 use super::setting::{Kind, Setting};
 use super::{RedisFiles, settings};
-
-/// How a Redis directive is translated.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Translation {
-    /// Sets the named setting to this value.
-    Sets(&'static str, String),
-    /// Accepted if the configuration meets this requirement, but has no effect.
-    Ignored(Option<Requirement>),
-    /// Cannot be honoured, for this reason.
-    Rejected(String),
-}
 
 /// One line of a redis.conf, or one option in its syntax on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,12 +57,10 @@ pub(crate) fn read(
             problems.push(format!("{path} line {}: unbalanced quotes", index + 1));
             continue;
         };
-        let mut words = words.into_iter();
-        let Some(name) = words.next() else { continue };
-        let words: Vec<String> = words.collect();
+        let Some((name, words)) = words.split_first() else { continue };
         let origin = Origin::File { path: path.into(), line: index + 1, key: name.clone() };
         if name != "include" {
-            found.push(Directive { name, words, origin });
+            found.push(Directive { name: name.clone(), words: words.to_vec(), origin });
             continue;
         }
         for included in expand(&words.join(" ")) {
@@ -214,10 +200,8 @@ pub(crate) fn is_known(name: &str) -> bool {
 
 /// Maps a redis.conf directive to a Velodrome setting, or ignores or rejects it.
 pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
-    match redis_directives::verdict(name, words) {
-        Some(Verdict::Harmless(requirement)) => return Translation::Ignored(requirement),
-        Some(Verdict::Unsupported(advice)) => return Translation::Rejected(advice.into()),
-        None => {}
+    if let Some(verdict) = redis_directives::verdict(name, words) {
+        return verdict;
     }
     let text = words.join(" ");
     match name {
@@ -264,6 +248,7 @@ fn translate_unknown(name: &str, text: &str) -> Translation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::Requirement;
 
     fn check(line: &str, expected: Translation) {
         let mut words = line.split(' ').map(str::to_owned);

@@ -199,30 +199,28 @@ const FOR_CLUSTERS: &[(&[&str], Requirement)] = &[
     ),
 ];
 
-/// What becomes of a directive without an equivalent.
-pub(crate) enum Verdict {
-    /// It is ignored, provided that this holds.
-    Harmless(Option<Requirement>),
-    /// It stops the start, with this alternative.
-    Unsupported(&'static str),
+/// How a Redis directive is translated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Translation {
+    /// Sets the named setting to this value.
+    Sets(&'static str, String),
+    /// Accepted if the configuration meets this requirement, but has no effect.
+    Ignored(Option<Requirement>),
+    /// Cannot be honoured, for this reason.
+    Rejected(String),
 }
 
 /// The verdict on a directive with these values; `None` if it is not listed here.
-pub(crate) fn verdict(name: &str, words: &[String]) -> Option<Verdict> {
+pub(crate) fn verdict(name: &str, words: &[String]) -> Option<Translation> {
     let text = words.join(" ").to_ascii_lowercase();
-    if let Some((_, harmless, advice)) = UNSUPPORTED.iter().find(|it| it.0.contains(&name)) {
-        let is_harmless = harmless.contains(&&*text);
-        return Some(if is_harmless {
-            Verdict::Harmless(None)
-        } else {
-            Verdict::Unsupported(advice)
-        });
+    if let Some((_, harmless, advice)) = UNSUPPORTED.iter().find(|it| it.0.contains(&name))
+        && !harmless.contains(&&*text)
+    {
+        return Some(Translation::Rejected((*advice).into()));
     }
-    if let Some((_, requirement)) = FOR_CLUSTERS.iter().find(|it| it.0.contains(&name)) {
-        let is_on = !["", "0", "no"].contains(&&*text);
-        return Some(Verdict::Harmless(is_on.then_some(*requirement)));
-    }
-    names().any(|it| it == name).then_some(Verdict::Harmless(None))
+    let is_on = !["", "0", "no"].contains(&&*text);
+    let requirement = FOR_CLUSTERS.iter().find(|it| is_on && it.0.contains(&name)).map(|it| it.1);
+    names().any(|it| it == name).then_some(Translation::Ignored(requirement))
 }
 
 /// The names of all directives that are listed here.

@@ -12,9 +12,9 @@ use std::sync::{Mutex, PoisonError};
 
 use super::error::{ConfigError, Origin};
 use super::load::{Format, Loaded, ReadFile, environment, read_to_limit};
-use super::redis_conf::{self, Translation};
+use super::redis_directives::Translation;
 use super::setting::Setting;
-use super::{Config, file, redis_names, sections, settings};
+use super::{Config, file, redis_conf, redis_names, sections, settings};
 
 /// Loads the configuration as the next start would, with these files.
 type Load<'a> = &'a dyn Fn(ReadFile<'_>) -> Result<Loaded, ConfigError>;
