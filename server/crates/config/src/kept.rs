@@ -59,15 +59,18 @@ pub(crate) fn parse_limit(text: &str) -> Result<MemoryLimit, String> {
 /// The kept databases must exist, and must leave one for the cache.
 pub(crate) fn invalid_databases(config: &Config) -> Option<String> {
     let (kept, count) = (config.keep_databases, config.databases);
-    match kept.iter().find(|db| *db >= count) {
-        Some(db) => Some(format!(
-            "keep-databases: there is no database {db}: name one below {count}, or raise databases"
-        )),
-        None => (0..count).all(|db| kept.contains(db)).then(|| {
-            "keep-databases: no database is left to evict from: set eviction to noeviction instead"
-                .into()
-        }),
-    }
+    let full =
+        "keep-databases: no database is left to evict from: set eviction to noeviction instead";
+    missing_database("keep-databases", kept, count)
+        .or_else(|| (0..count).all(|db| kept.contains(db)).then(|| full.into()))
+}
+
+/// The databases that a setting lists must be among the first `count`.
+pub(crate) fn missing_database(setting: &str, listed: DatabaseSet, count: u8) -> Option<String> {
+    let db = listed.iter().find(|db| *db >= count)?;
+    Some(format!(
+        "{setting}: there is no database {db}: name one below {count}, or raise databases"
+    ))
 }
 
 /// The limit of the kept databases is a part of the node's.

@@ -258,35 +258,22 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     // If `requirepass` was never set, the start-up check was satisfied by the ACL file.
     let has_password = next.requirepass.is_some() || config.requirepass.is_none();
-    if let Some(reason) = rules::exposed_without_password(&next.bind, has_password, next.insecure) {
-        return Err(failed(if next.bind == config.bind { "requirepass" } else { "bind" }, &reason));
-    }
-    if let Some(reason) = rules::missing_certificate(&next) {
-        return Err(failed("tls-cert-file", &reason));
-    }
-    if let Some(reason) = rules::certificate_user_without_certificates(&next) {
-        return Err(failed("tls-auth-clients-user", &reason));
-    }
-    if let Some(reason) = ports::bypass_until_restart(config, &next) {
-        return Err(failed("tls-auth-clients", reason));
-    }
-    if let Some(reason) = rules::invalid_compression_level(&next) {
-        return Err(failed("compression-level", &reason));
-    }
-    if let Some(reason) = kept::invalid_databases(&next) {
-        return Err(failed("keep-databases", &reason));
-    }
-    if let Some(reason) = crate::reserves::invalid_databases(&next) {
-        return Err(failed("reserve-databases", &reason));
-    }
-    if let Some(reason) = rules::missing_colocated_database(&next) {
-        return Err(failed("colocate-databases", &reason));
-    }
+    let exposed_by = if next.bind == config.bind { "requirepass" } else { "bind" };
     // A lower `maxmemory` is not refused: it lowers that limit too.
-    if next.keep_memory != config.keep_memory
-        && let Some(reason) = kept::limit_above_max_memory(&next)
-    {
-        return Err(failed("keep-memory-max", &reason));
+    let has_new_kept_limit = next.keep_memory != config.keep_memory;
+    let violations = [
+        (exposed_by, rules::exposed_without_password(&next.bind, has_password, next.insecure)),
+        ("tls-cert-file", rules::missing_certificate(&next)),
+        ("tls-auth-clients-user", rules::certificate_user_without_certificates(&next)),
+        ("tls-auth-clients", ports::bypass_until_restart(config, &next).map(String::from)),
+        ("compression-level", rules::invalid_compression_level(&next)),
+        ("keep-databases", kept::invalid_databases(&next)),
+        ("reserve-databases", crate::reserves::invalid_databases(&next)),
+        ("colocate-databases", rules::missing_colocated_database(&next)),
+        ("keep-memory-max", kept::limit_above_max_memory(&next).filter(|_| has_new_kept_limit)),
+    ];
+    if let Some((name, Some(reason))) = violations.iter().find(|(_, reason)| reason.is_some()) {
+        return Err(failed(name, reason));
     }
     *config = next;
     Ok(())

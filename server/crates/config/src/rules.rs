@@ -134,30 +134,23 @@ pub fn duplicate_port(config: &Config) -> Option<String> {
         ("sentinel-tls-port", config.sentinel_tls_port),
         ("peer-port", if config.is_clustered() { config.peer_port() } else { 0 }),
     ];
-    for (index, (name, port)) in ports.iter().enumerate() {
-        let duplicate = ports[..index].iter().find(|(_, other)| other == port && *port != 0);
-        if let Some((other, _)) = duplicate {
-            let hint = match (*other, *name) {
-                ("resp-port", "http-port") => {
-                    ". --port and PORT set the HTTP port; the port for Redis clients is --resp-port"
-                }
-                _ => "",
-            };
-            return Some(format!(
-                "{other} and {name} are both {port}: expected different ports{hint}"
-            ));
+    let (other, name, port) = ports.iter().enumerate().find_map(|(index, &(name, port))| {
+        let (other, _) = ports[..index].iter().find(|it| it.1 == port && port != 0)?;
+        Some((*other, name, port))
+    })?;
+    let hint = match (other, name) {
+        ("resp-port", "http-port") => {
+            ". --port and PORT set the HTTP port; the port for Redis clients is --resp-port"
         }
-    }
-    None
+        _ => "",
+    };
+    Some(format!("{other} and {name} are both {port}: expected different ports{hint}"))
 }
 
 /// At least one listener must be enabled.
 pub fn no_listener(config: &Config) -> Option<String> {
     let plain = [config.resp_port, config.memcached_port, config.http_port];
-    let tls = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
-    let all_disabled =
-        plain.iter().chain(&tls).all(|port| *port == 0) && config.unix_socket.is_none();
-    all_disabled
+    (plain == [0; 3] && !config.has_tls_port() && config.unix_socket.is_none())
         .then(|| "every port is 0 and unix-socket is not set: enable at least one".to_string())
 }
 
@@ -226,11 +219,7 @@ pub fn invalid_compression_level(config: &Config) -> Option<String> {
 }
 
 pub(crate) fn missing_colocated_database(config: &Config) -> Option<String> {
-    let count = config.databases;
-    let db = config.colocate_databases.iter().find(|db| *db >= count)?;
-    Some(format!(
-        "colocate-databases: there is no database {db}: name one below {count}, or raise databases"
-    ))
+    kept::missing_database("colocate-databases", config.colocate_databases, config.databases)
 }
 
 /// The append-only log and snapshots require a data directory.
