@@ -84,10 +84,7 @@ impl Address {
                 host.parse::<Ipv6Addr>().ok()?;
                 (host, if rest.is_empty() { None } else { Some(rest.strip_prefix(':')?) })
             }
-            None => match text.split_once(':') {
-                Some((host, port)) => (host, Some(port)),
-                None => (text, None),
-            },
+            None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
         };
         let port = match port {
             Some(port) => Some(parse_port(port).ok().filter(|port| *port != 0)?),
@@ -118,9 +115,8 @@ impl Address {
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = &self.host;
-        if let Some(port) = self.http_port {
-            let bare = Address { port: Some(port), http_port: None, host: host.clone() };
-            return write!(f, "http://{bare}");
+        if self.http_port.is_some() {
+            return write!(f, "http://{}", self.http_address());
         }
         if host.contains(':') { write!(f, "[{host}]") } else { write!(f, "{host}") }?;
         self.port.map_or(Ok(()), |port| write!(f, ":{port}"))

@@ -210,10 +210,8 @@ fn command(is_help_short: bool) -> Command {
         .disable_version_flag(true)
         .after_help(if is_help_short { EXAMPLES.to_owned() } else { [VARIABLES, EXAMPLES, MORE_EXAMPLES].concat() });
     for (heading, setting) in flags() {
-        command = command.arg(
-            flag(setting, heading, &defaults)
-                .hide(is_help_short && !COMMON.contains(&setting.name)),
-        );
+        let is_hidden = is_help_short && !COMMON.contains(&setting.name);
+        command = command.arg(flag(setting, heading, &defaults).hide(is_hidden));
         for alias in setting.aliases {
             let hidden = Arg::new(alias.name).long(alias.name).hide(true);
             command = command.arg(hidden.conflicts_with(setting.name).action(action(setting)));
@@ -225,17 +223,11 @@ fn command(is_help_short: bool) -> Command {
     let config = "Configuration file in TOML or JSON, with flag names as keys, such as max_memory = \
                   \"4gb\". A redis.conf is also accepted, here or as the first argument";
     let check = "Validate the configuration, print each value and its source, and exit";
+    let help = "Print the common settings with -h, and all with --help";
     command
         .arg(general("config", ArgAction::Set, config).value_name("FILE"))
         .arg(general("check-config", ArgAction::SetTrue, check))
-        .arg(
-            general(
-                "help",
-                ArgAction::Help,
-                "Print the common settings with -h, and all with --help",
-            )
-            .short('h'),
-        )
+        .arg(general("help", ArgAction::Help, help).short('h'))
         .arg(general("version", ArgAction::Version, "Print the version").short('V'))
 }
 

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::args::{self, Arguments};
+use super::args::{self, Arguments, with_unit};
 use super::error::{ConfigError, Origin, nearest};
 use super::redis_conf::{self, INCLUDES_MAX};
 use super::rules::Requirement;
@@ -384,7 +384,7 @@ impl Loaded {
                 }
                 Some((setting, unit)) => {
                     lines.insert(setting.name, line);
-                    self.apply(setting, &args::with_unit(&text, unit), origin);
+                    self.apply(setting, &with_unit(&text, unit), origin);
                     continue;
                 }
             };
@@ -432,11 +432,7 @@ impl Loaded {
                     continue;
                 }
                 self.notices.push(format!("environment {name} is read as --{}", setting.name));
-                self.apply(
-                    setting,
-                    &args::with_unit(&text, unit),
-                    Origin::Environment(name.into()),
-                );
+                self.apply(setting, &with_unit(&text, unit), Origin::Environment(name.into()));
             }
         }
         self.report_ignored("the environment", ignored);
@@ -445,12 +441,10 @@ impl Loaded {
     /// Applies the `VELODROME_*` variables. A setting's own name overrides its aliases.
     fn apply_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
         for (_, setting) in settings::all() {
-            let derived = setting.aliases.iter().map(|it| (env_name(it.name), it.unit));
-            let derived =
-                derived.filter(|(name, _)| env(name).is_some_and(|it| !is_service_link(name, &it)));
-            for (name, unit) in derived {
-                if let Some(text) = env(&name) {
-                    self.apply(setting, &args::with_unit(&text, unit), Origin::Environment(name));
+            for alias in setting.aliases {
+                let name = env_name(alias.name);
+                if let Some(text) = env(&name).filter(|text| !is_service_link(&name, text)) {
+                    self.apply(setting, &with_unit(&text, alias.unit), Origin::Environment(name));
                 }
             }
             let name = setting.env_name();

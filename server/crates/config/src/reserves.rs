@@ -43,10 +43,8 @@ impl Config {
             if self.keep_databases.is_empty() { 0 } else { self.kept_bytes_max(memory_bytes) };
         let wanted =
             self.reserves.values().filter_map(|it| it.bytes(memory_bytes)).map(u128::from).sum();
-        (
-            wanted,
-            (u128::from(memory_bytes) * u128::from(PERCENT_MAX) / 100).saturating_sub(kept.into()),
-        )
+        let allowed = u128::from(memory_bytes) * u128::from(PERCENT_MAX) / 100;
+        (wanted, allowed.saturating_sub(kept.into()))
     }
 }
 
