@@ -135,7 +135,7 @@ choice! {
 choice! {
     /// Whether the cluster takes over from nodes that stay down, even if that loses writes.
     UncleanFailover {
-        /// With fewer than three replicas and no persistence.
+        /// With one replica and no persistence.
         Auto = "auto",
         /// Always.
         Yes = "yes",

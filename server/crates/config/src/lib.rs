@@ -203,7 +203,7 @@ pub struct Config {
     pub keep_databases: DatabaseSet,
     /// The databases in which keys without a hash tag share a slot.
     pub colocate_databases: DatabaseSet,
-    /// Their memory limit; see `kept_bytes_max`.
+    /// The memory limit of the kept databases; see `kept_bytes_max`.
     pub keep_memory: MemoryLimit,
     /// The memory below which a database is not evicted.
     pub reserves: reserves::Reserves,

@@ -85,7 +85,7 @@ impl MemoryLimit {
         parse(text).map(MemoryLimit::Bytes).map_err(|reason| format!("{reason}, 25% or auto"))
     }
 
-    /// The limit in bytes if 100 % is `whole_bytes`; `None` if it is automatic.
+    /// The limit in bytes if 100 % is `total_bytes`; `None` if it is automatic.
     pub fn bytes(self, total_bytes: u64) -> Option<u64> {
         match self {
             MemoryLimit::Auto | MemoryLimit::Bytes(0) => None,
