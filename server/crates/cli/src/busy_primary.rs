@@ -20,7 +20,7 @@ pub(crate) fn advice(
     cluster: &Status,
 ) -> Option<(String, &'static str)> {
     let primary = cluster.primary.as_ref().filter(|_| cluster.nodes.len() > 1)?;
-    let mut stats = || serde_json::from_str(&connection.call(&["CLUSTER", "STATS"]).ok()?).ok();
+    let mut stats = || connection.call_json(&["CLUSTER", "STATS"]).ok();
     let before: ClusterStats = stats()?;
     std::thread::sleep(INTERVAL);
     let after = stats()?;

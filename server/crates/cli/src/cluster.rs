@@ -159,7 +159,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
 /// Says which majority the cluster lacks, if it would go on without one once this member is forgotten.
 fn lost_majority(connection: &mut Connection, name: &str) -> Result<Option<&'static str>, Failure> {
     for _ in 0..FAILURE_POLLS_MAX {
-        let status: Status = serde_json::from_str(&connection.call(&["CLUSTER", "STATUS"])?)?;
+        let status = connection.cluster_status()?;
         match status.nodes.iter().find(|node| node.name == name || name.starts_with(&node.id)) {
             Some(node) if node.name == status.this_node => break,
             // If it has just failed, the cluster has yet to find out whether a majority is left.

@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use velodrome_config::kept::{parse_databases, show_databases};
-use velodrome_control::status::Status;
 
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions};
+use crate::connection::NodeOptions;
 
 /// Requests may wait this long without `--force`.
 const PAUSE_S_MAX: u64 = 2;
@@ -30,7 +29,7 @@ pub(crate) struct Colocate {
 impl Colocate {
     pub(crate) fn run(&self, node: &NodeOptions) -> Result<String, Failure> {
         let (wanted, mut connection) = (parse_databases(&self.databases)?, node.open()?);
-        let before = status(&mut connection)?;
+        let before = connection.cluster_status()?;
         let moves = |db: &u8| wanted.contains(*db) != before.colocated.contains_key(db);
         let (info, mut pause_s) = (connection.call(&["INFO", "keyspace", "memory"])?, 0);
         for db in wanted.iter().chain(before.colocated.keys().copied()).filter(moves) {
@@ -48,7 +47,7 @@ impl Colocate {
         let list = show_databases(wanted);
         connection.call(&["CONFIG", "SET", "colocate-databases", &list])?;
         let until = Instant::now() + PATIENCE + Duration::from_secs(pause_s);
-        while !status(&mut connection)?.closed.is_empty() {
+        while !connection.cluster_status()?.closed.is_empty() {
             if Instant::now() > until {
                 return Err(
                     "the keys are still moving: see velodrome cluster status and the server log"
@@ -57,15 +56,11 @@ impl Colocate {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        if !status(&mut connection)?.colocated.into_keys().eq(wanted.iter()) {
+        if !connection.cluster_status()?.colocated.into_keys().eq(wanted.iter()) {
             return Err("the keys do not fit, so the move was undone: delete some, or raise maxmemory and keep-memory-max".into());
         }
         Ok(format!("colocated databases: {}", if list.is_empty() { "none" } else { &list }))
     }
-}
-
-fn status(connection: &mut Connection) -> Result<Status, Failure> {
-    Ok(serde_json::from_str(&connection.call(&["CLUSTER", "STATUS"])?)?)
 }
 
 /// The keys and the bytes of a database. Unless INFO has the latter, all keys count as equally large.

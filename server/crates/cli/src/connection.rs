@@ -9,8 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
+use serde::de::DeserializeOwned;
 use velodrome_config::{Address, Config, TlsFiles};
-use velodrome_control::status::WAITING;
+use velodrome_control::status::{Status, WAITING};
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, explain, own_client_config};
 
@@ -275,6 +276,18 @@ impl Connection {
     /// Sends a request and returns the text of the reply.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<String, RequestError> {
         self.call_with(args, text_of)
+    }
+
+    /// Sends a request whose reply is JSON.
+    pub(crate) fn call_json<T: DeserializeOwned>(
+        &mut self,
+        args: &[&str],
+    ) -> Result<T, RequestError> {
+        self.call_with(args, |reply| serde_json::from_slice(reply.as_bytes()?).ok())
+    }
+
+    pub(crate) fn cluster_status(&mut self) -> Result<Status, Failure> {
+        Ok(serde_json::from_str(&self.call(&["CLUSTER", "STATUS"])?)?)
     }
 
     pub(crate) fn select(&mut self, database: u64) -> Result<(), RequestError> {

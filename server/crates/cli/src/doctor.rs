@@ -107,7 +107,9 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let mut connection = node.open()?;
     let node_info = NodeInfo::query(&mut connection)?;
     let mut findings = diagnose(&node_info);
-    let settings = crate::settings::query(&mut connection);
+    // Empty if the user or the release cannot read them.
+    let settings: SettingsReport =
+        connection.call_json(&["CLUSTER", "SETTINGS"]).unwrap_or_default();
     findings.extend(unapplied_users(&settings));
     findings.extend(settings.differences().iter().map(crate::settings::mismatch).map(|it| {
         finding(
@@ -217,10 +219,7 @@ impl NodeInfo {
             info,
             cluster,
             is_waiting,
-            stats: connection
-                .call(&["CLUSTER", "STATS"])
-                .ok()
-                .and_then(|it| serde_json::from_str(&it).ok()),
+            stats: connection.call_json(&["CLUSTER", "STATS"]).ok(),
             commands: commands.map_or(Ok(Vec::new()), |text| serde_json::from_str(&text))?,
             memory: permitted(memory, "MEMORY DOCTOR", &mut denied)?.unwrap_or_default(),
             sizes: connection.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply).ok(),
@@ -242,14 +241,13 @@ impl NodeInfo {
 fn fresh_diagnosis(
     connection: &mut Connection,
 ) -> Result<(Diagnosis, BTreeMap<String, u64>), RequestError> {
-    let parse = |reply: &Value<'_>| serde_json::from_slice::<GaugesReply>(reply.as_bytes()?).ok();
-    let GaugesReply { reading, mut diagnosis } = connection.call_with(&["GAUGES"], parse)?;
+    let GaugesReply { reading, mut diagnosis } = connection.call_json(&["GAUGES"])?;
     for _ in 0..DIAGNOSIS_POLLS_MAX {
         if diagnosis.at_ms > reading.at_ms {
             break;
         }
         std::thread::sleep(DIAGNOSIS_POLL_INTERVAL);
-        diagnosis = connection.call_with(&["GAUGES"], parse)?.diagnosis;
+        diagnosis = connection.call_json::<GaugesReply>(&["GAUGES"])?.diagnosis;
     }
     Ok((diagnosis, reading.user_us))
 }

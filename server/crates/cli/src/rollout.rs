@@ -105,7 +105,7 @@ fn is_needed(status: &Status) -> bool {
 }
 
 fn read_status(node: &NodeOptions) -> Result<Status, Failure> {
-    Ok(serde_json::from_str(&node.open()?.call(&["CLUSTER", "STATUS"])?)?)
+    node.open()?.cluster_status()
 }
 
 /// Returns whether the condition became true in time.

@@ -6,7 +6,6 @@ use velodrome_acl::{SECRET_DIGITS, new_secret};
 use velodrome_config::{ClusterSecrets, Config, cluster_wide, redis_names};
 use velodrome_control::settings::{Difference, SECRET, SettingsReport};
 
-use crate::connection::Connection;
 use crate::table::table;
 use crate::{Failure, usage_error};
 
@@ -16,12 +15,6 @@ pub(crate) struct Mismatch {
     pub(crate) is_harmful: bool,
     pub(crate) problem: String,
     pub(crate) fix: String,
-}
-
-/// The settings of all nodes. Empty if the user or the release cannot read them.
-pub(crate) fn query(connection: &mut Connection) -> SettingsReport {
-    let reply = connection.call(&["CLUSTER", "SETTINGS"]).ok();
-    reply.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default()
 }
 
 pub(crate) fn mismatch(Difference { name, values }: &Difference<'_>) -> Mismatch {

@@ -300,8 +300,7 @@ pub(super) fn restore_requests<'a>(
 
 /// The evictions on all nodes that reply. `None` if the user may not ask.
 fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
-    let parse = |reply: &Value<'_>| serde_json::from_slice::<ClusterStats>(reply.as_bytes()?).ok();
-    let stats = match connection.call_with(&["CLUSTER", "STATS"], parse) {
+    let stats = match connection.call_json::<ClusterStats>(&["CLUSTER", "STATS"]) {
         Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => return Ok(None),
         stats => stats?,
     };

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use velodrome_config::human::bytes;
 use velodrome_monitoring::health::GaugesReply;
-use velodrome_protocol::resp::Value;
 
 use crate::Failure;
 use crate::connection::Connection;
@@ -23,8 +22,7 @@ pub(super) struct Database {
 
 /// The databases that are in use or have a reserve.
 pub(super) fn query(connection: &mut Connection) -> Result<Vec<Database>, Failure> {
-    let parse = |reply: &Value<'_>| serde_json::from_slice::<GaugesReply>(reply.as_bytes()?).ok();
-    let sum = connection.call_with(&["GAUGES"], parse)?.reading.summed().shards[0];
+    let sum = connection.call_json::<GaugesReply>(&["GAUGES"])?.reading.summed().shards[0];
     let info = connection.call(&["INFO", "keyspace"])?;
     let reserve_of = |db: usize| {
         let fields = info.lines().find_map(|it| it.strip_prefix(&format!("memory_db{db}:")))?;

@@ -128,12 +128,7 @@ impl Lists {
 
     fn read(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, RequestError> {
         match tab {
-            Tab::Commands => {
-                let commands = connection.call_with(&["LATENCY", "COMMANDS"], |reply| {
-                    serde_json::from_slice(reply.as_bytes()?).ok()
-                });
-                Ok(self.commands(commands?))
-            }
+            Tab::Commands => Ok(self.commands(connection.call_json(&["LATENCY", "COMMANDS"])?)),
             Tab::HotKeys => {
                 let keys = hot_keys(connection, ROWS_MAX)?.into_iter().map(|key| {
                     let [accesses, db] = [key.accesses, key.db].map(Cell::count);

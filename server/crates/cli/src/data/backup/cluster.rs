@@ -58,8 +58,7 @@ pub(super) fn report<T: DeserializeOwned>(
     connection: &mut Connection,
     subcommand: &str,
 ) -> Result<Option<T>, RequestError> {
-    let request = ["CLUSTER", subcommand];
-    match connection.call_with(&request, |it| serde_json::from_slice(it.as_bytes()?).ok()) {
+    match connection.call_json(&["CLUSTER", subcommand]) {
         Err(error @ RequestError::Rejected(_)) if !is_transient(&error) => Ok(None),
         reply => reply.map(Some),
     }
