@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Parser;
 use serde::Serialize;
 use velodrome_config::human::bytes;
-use velodrome_config::{Config, redis_names};
-use velodrome_control::settings::SettingsReport;
+use velodrome_config::{Config, cluster_wide, redis_names};
+use velodrome_control::settings::{Difference, SECRET, SettingsReport};
 use velodrome_control::status::{Status, WAITING};
 use velodrome_monitoring::alerts::kinds::KINDS;
 use velodrome_monitoring::alerts::{self, Alert, NOT_JOINED};
@@ -21,9 +21,9 @@ use velodrome_monitoring::sizes::{SizingReport, UNREAD_PREFIX_CURE};
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
 
-use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
+use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, text_of};
 use crate::hot_transactions::HotTransaction;
-use crate::table::{has_colour, number};
+use crate::table::{has_colour, number, sanitise};
 use crate::{Failure, Output, busy_primary, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
@@ -111,34 +111,23 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let settings: SettingsReport =
         connection.call_json(&["CLUSTER", "SETTINGS"]).unwrap_or_default();
     findings.extend(unapplied_users(&settings));
-    findings.extend(settings.differences().iter().map(crate::settings::mismatch).map(|it| {
-        finding(
-            if it.is_harmful { Severity::Serious } else { Severity::Slight },
-            it.problem,
-            it.fix,
-        )
-    }));
+    findings.extend(settings.differences().iter().map(differing_setting));
     let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
     findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Note, problem, fix)));
     let busy = node_info.cluster.as_ref().and_then(|it| busy_primary::advice(&mut connection, it));
     findings.extend(busy.map(|(problem, fix)| finding(Severity::Serious, problem, fix)));
     if connection.is_local {
-        findings.extend(host_findings()?);
+        findings.extend(tune::local_findings()?.into_iter().filter_map(host_finding));
     }
     findings.sort_by_key(|finding| finding.severity);
     Ok((findings, node_info.denied))
 }
 
-/// Returns the important tuning findings for this host.
-fn host_findings() -> Result<Vec<Finding>, Failure> {
-    let findings = tune::local_findings()?;
-    let important = findings.into_iter().filter(|finding| finding.verdict == Verdict::Important);
-    let output = important.map(|finding| {
-        let tuning::Finding { check, found, wanted, why: reason, fix, .. } = finding;
-        let problem = format!("This host: {check} is {found}, recommended is {wanted}: {reason}.");
-        self::finding(Severity::Serious, problem, fix)
-    });
-    Ok(output.collect())
+/// Reports a tuning check of this host, if it is important.
+fn host_finding(checked: tuning::Finding) -> Option<Finding> {
+    let tuning::Finding { check, verdict, found, wanted, why, fix, .. } = checked;
+    let problem = format!("This host: {check} is {found}, recommended is {wanted}: {why}.");
+    (verdict == Verdict::Important).then(|| finding(Severity::Serious, problem, fix))
 }
 
 /// The state queried from a node.
@@ -178,8 +167,7 @@ impl NodeInfo {
         let mut denied = Vec::new();
         let settings = connection.call_with(&["CONFIG", "GET", "*"], |reply| {
             let Value::Array(args) = reply else { return None };
-            let text = |value: &Value<'_>| value.as_bytes().map(lossy_string);
-            args.chunks_exact(2).map(|pair| Some((text(&pair[0])?, text(&pair[1])?))).collect()
+            args.chunks_exact(2).map(|pair| text_of(&pair[0]).zip(text_of(&pair[1]))).collect()
         });
         if settings.as_ref().is_err_and(RequestError::is_waiting_for_cluster) {
             let settings = assumed_settings(&info);
@@ -343,16 +331,12 @@ fn smallest_node(node_info: &NodeInfo) -> Option<Finding> {
     let usable = limit / groups * nodes.clone().map(|(_, groups, _)| groups).sum::<u64>();
     let all: u64 = nodes.map(|(limit, ..)| limit).sum();
     (usable * 100 < all * USABLE_PERCENT_MIN).then(|| {
-        finding(
-            Severity::Serious,
-            format!(
-                "Node {name}, with {}, limits the cluster: only {} of all nodes' {} can be used.",
-                bytes(limit),
-                bytes(usable),
-                bytes(all)
-            ),
-            format!("Raise maxmemory on {name}, or add a node, in the same zone if you use zones."),
-        )
+        let [limit, usable, all] = [limit, usable, all].map(bytes);
+        let problem = format!(
+            "Node {name}, with {limit}, limits the cluster: only {usable} of all nodes' {all} can be used."
+        );
+        let fix = format!("Raise maxmemory on {name}, or add a node, in the same zone if you use zones.");
+        finding(Severity::Serious, problem, fix)
     })
 }
 
@@ -362,49 +346,34 @@ fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
     let used = node_info.info_number("used_memory").saturating_sub(clients);
     let is_noeviction = node_info.setting("maxmemory-policy") == "noeviction";
     (is_noeviction && limit > 0 && used * 100 >= limit * NEAR_PERCENT).then(|| {
-        finding(
-            Severity::Severe,
-            format!(
-                "{} of {} are used and eviction is disabled: writes will be rejected.",
-                bytes(used),
-                bytes(limit)
-            ),
-            "CONFIG SET maxmemory-policy allkeys-lru, or raise maxmemory.",
-        )
-        .explaining("memory")
+        let [used, limit] = [used, limit].map(bytes);
+        let problem = format!(
+            "{used} of {limit} are used and eviction is disabled: writes will be rejected."
+        );
+        let fix = "CONFIG SET maxmemory-policy allkeys-lru, or raise maxmemory.";
+        finding(Severity::Severe, problem, fix).explaining("memory")
     })
 }
 
 /// Reports a connection count close to `maxclients`.
 fn clients(node_info: &NodeInfo) -> Option<Finding> {
-    let (now, max) =
-        (node_info.info_number("connected_clients"), node_info.info_number("maxclients"));
+    let [now, max] = ["connected_clients", "maxclients"].map(|name| node_info.info_number(name));
     (max > 0 && now * 100 >= max * NEAR_PERCENT).then(|| {
-        finding(
-            Severity::Severe,
-            format!(
-                "{} of {} connections are in use: new ones will be rejected.",
-                number(now),
-                number(max)
-            ),
-            "Raise maxclients with CONFIG SET, or find connection leaks with velodrome top.",
-        )
+        let [now, max] = [now, max].map(number);
+        let problem = format!("{now} of {max} connections are in use: new ones will be rejected.");
+        let fix = "Raise maxclients with CONFIG SET, or find connection leaks with velodrome top.";
+        finding(Severity::Severe, problem, fix)
     })
 }
 
 fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     let addresses = node_info.setting("bind").split([' ', ',']).filter(|word| !word.is_empty());
     let is_open = |address: &str| !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let open: Vec<&str> = addresses.filter(|address| is_open(address)).collect();
+    let open = addresses.filter(|address| is_open(address)).collect::<Vec<_>>().join(", ");
     (!open.is_empty() && node_info.is_open).then(|| {
-        finding(
-            Severity::Serious,
-            format!(
-                "No password: any client that reaches {} can read and delete all data.",
-                open.join(", ")
-            ),
-            "Set VELODROME_REQUIREPASS, or bind to 127.0.0.1.",
-        )
+        let problem =
+            format!("No password: any client that reaches {open} can read and delete all data.");
+        finding(Severity::Serious, problem, "Set VELODROME_REQUIREPASS, or bind to 127.0.0.1.")
     })
 }
 
@@ -421,11 +390,8 @@ fn open_memcached_port(node_info: &NodeInfo) -> Option<Finding> {
 
 /// Reports keys that push others out and are hardly read.
 fn unread_prefix(node_info: &NodeInfo) -> Option<Finding> {
-    let problem = node_info
-        .sizes
-        .as_ref()?
-        .unread_prefix()
-        .filter(|_| node_info.info_number("evicted_keys") > 0)?;
+    let has_evicted = node_info.info_number("evicted_keys") > 0;
+    let problem = node_info.sizes.as_ref()?.unread_prefix().filter(|_| has_evicted)?;
     let is_cured =
         ["s3fifo", "lfu"].iter().any(|it| node_info.setting("maxmemory-policy").contains(it))
             || !node_info.setting("reserve-databases").is_empty();
@@ -438,10 +404,25 @@ fn busiest_user(node_info: &NodeInfo) -> Option<String> {
     let (user, us) =
         node_info.user_us.iter().max_by_key(|it| it.1).filter(|_| node_info.user_us.len() > 1)?;
     let percent = us * 100 / node_info.user_us.values().sum::<u64>().max(1);
-    Some(format!(
-        " The user {} takes {percent} % of the commands' time.",
-        crate::table::sanitise(user)
-    ))
+    Some(format!(" The user {} takes {percent} % of the commands' time.", sanitise(user)))
+}
+
+/// Reports a setting in which the nodes differ.
+fn differing_setting(Difference { name, values }: &Difference<'_>) -> Finding {
+    let values = values.iter().map(|(value, nodes)| format!("'{value}' on {}", nodes.join(", ")));
+    let values = values.collect::<Vec<_>>().join("; ");
+    // Keys are then treated differently by node. Any other difference may be intended.
+    let is_harmful = cluster_wide::sharing(name).is_some();
+    let fix = match redis_names::mutable_name(name) {
+        Some(parameter) if is_harmful => {
+            format!("CONFIG SET {parameter} on any node's ordinary port changes it on all nodes.")
+        }
+        Some(parameter) => format!("Unless that is intended, CONFIG SET {parameter} on each node."),
+        None if *name == SECRET => "Finish the rotation: give all nodes the same secrets.".into(),
+        None => format!("Unless that is intended, restart the nodes with the same --{name}."),
+    };
+    let severity = if is_harmful { Severity::Serious } else { Severity::Slight };
+    finding(severity, format!("The nodes differ in {name}: {values}."), fix)
 }
 
 /// Reports the nodes whose `requirepass` or `aclfile` is not what the cluster goes by.
@@ -515,15 +496,11 @@ fn slow(node_info: &NodeInfo) -> Option<Finding> {
         .map(|command| command.name.replace('|', " ").to_uppercase())
         .collect();
     (!slow.is_empty()).then(|| {
-        finding(
-            Severity::Serious,
-            format!(
-                "Slow commands block the other clients of their shard: {}.{}",
-                slow.join(", "),
-                busiest_user(node_info).unwrap_or_default()
-            ),
-            "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.",
-        )
+        let (slow, user) = (slow.join(", "), busiest_user(node_info).unwrap_or_default());
+        let problem =
+            format!("Slow commands block the other clients of their shard: {slow}.{user}");
+        let fix = "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.";
+        finding(Severity::Serious, problem, fix)
     })
 }
 
@@ -544,22 +521,15 @@ fn queueing(node_info: &NodeInfo) -> Option<Finding> {
     };
     let command =
         node_info.commands.iter().filter(is_queued).max_by_key(|command| command.calls)?;
-    let p99_us = command.total.map_or(0, |total| total.p99_us);
-    Some(finding(
-        Severity::Serious,
-        format!(
-            "{} has a p99 latency of {} ms, nearly all of it queueing time.",
-            command.name.to_uppercase(),
-            p99_us / 1000
-        ),
-        "velodrome top shows which shards are busy, and with which commands.",
-    ))
+    let (name, p99_ms) = (command.name.to_uppercase(), command.total?.p99_us / 1000);
+    let problem =
+        format!("{name} has a p99 latency of {p99_ms} ms, nearly all of it queueing time.");
+    let fix = "velodrome top shows which shards are busy, and with which commands.";
+    Some(finding(Severity::Serious, problem, fix))
 }
 
 fn json(findings: &[Finding], denied: &[&str]) -> String {
-    let output = serde_json::json!({ "findings": findings, "unasked": denied });
-    let text = serde_json::to_string_pretty(&output);
-    format!("{}\n", text.expect("findings are serialisable"))
+    format!("{:#}\n", serde_json::json!({ "findings": findings, "unasked": denied }))
 }
 
 fn report(findings: &[Finding], denied: &[&str]) -> String {

@@ -22,28 +22,19 @@ impl HotTransaction {
     /// The most frequent ones.
     pub(crate) fn query(connection: &mut Connection) -> Result<Vec<Self>, RequestError> {
         let parse = |entry: &Value<'_>| {
-            Some(Self {
-                name: printable(entry.field("transaction")?.as_bytes()?),
-                commits: entry.field("commits")?.as_count()?,
-                example_keys: strings_of(entry.field("keys")?)?
-                    .iter()
-                    .map(|key| printable(key))
-                    .collect(),
-            })
+            let name = printable(entry.field("transaction")?.as_bytes()?);
+            let keys = strings_of(entry.field("keys")?)?;
+            let example_keys = keys.iter().map(|key| printable(key)).collect();
+            Some(Self { name, commits: entry.field("commits")?.as_count()?, example_keys })
         };
         let reply = connection.call_with(&["HOTKEYS", "TRANSACTIONS"], |reply| {
             reply.items().iter().map(parse).collect::<Option<Vec<_>>>()
         });
-        match reply {
-            Err(RequestError::Rejected(reason)) if !reason.starts_with(NOPERM_PREFIX) => {
-                Ok(Vec::new())
-            }
-            reply => Ok(reply?
-                .into_iter()
-                .filter(|it| it.commits >= COMMITS_MIN)
-                .take(REPORTED_MAX)
-                .collect()),
-        }
+        let all = match reply {
+            Err(RequestError::Rejected(reason)) if !reason.starts_with(NOPERM_PREFIX) => Vec::new(),
+            reply => reply?,
+        };
+        Ok(all.into_iter().filter(|it| it.commits >= COMMITS_MIN).take(REPORTED_MAX).collect())
     }
 
     pub(crate) fn problem(&self) -> String {
@@ -58,16 +49,15 @@ impl HotTransaction {
     }
 
     pub(crate) fn fix(&self) -> String {
-        let tagged: Vec<String> = match self.common_prefix() {
-            Some(tag) => self
-                .example_keys
-                .iter()
-                .map(|key| format!("{{{tag}}}{}", &key[tag.len()..]))
-                .collect(),
-            None if self.example_keys.is_empty() => vec!["{app}:key".to_owned()],
-            None => self.example_keys.iter().map(|key| format!("{{app}}:{key}")).collect(),
+        let tag = |key: &String| match self.common_prefix() {
+            Some(tag) => format!("{{{tag}}}{}", &key[tag.len()..]),
+            None => format!("{{app}}:{key}"),
         };
-        format!("Give all its keys the same hash tag, as in {}.", tagged.join(" and "))
+        let tagged = match &self.example_keys[..] {
+            [] => "{app}:key".to_owned(),
+            keys => keys.iter().map(tag).collect::<Vec<_>>().join(" and "),
+        };
+        format!("Give all its keys the same hash tag, as in {tagged}.")
     }
 
     /// The longest prefix before a colon that the example keys share, if it can be a hash tag.

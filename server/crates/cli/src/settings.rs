@@ -1,36 +1,13 @@
-//! The settings of a cluster's nodes, for `velodrome cluster` and `velodrome doctor`.
+//! The settings of a cluster's nodes, for `velodrome cluster`.
 
 use std::path::Path;
 
 use velodrome_acl::{SECRET_DIGITS, new_secret};
-use velodrome_config::{ClusterSecrets, Config, cluster_wide, redis_names};
+use velodrome_config::{ClusterSecrets, Config};
 use velodrome_control::settings::{Difference, SECRET, SettingsReport};
 
 use crate::table::table;
 use crate::{Failure, usage_error};
-
-/// A setting in which the nodes differ, as `doctor` reports it.
-pub(crate) struct Mismatch {
-    /// Keys are treated differently by node. Any other difference may be intended.
-    pub(crate) is_harmful: bool,
-    pub(crate) problem: String,
-    pub(crate) fix: String,
-}
-
-pub(crate) fn mismatch(Difference { name, values }: &Difference<'_>) -> Mismatch {
-    let values = values.iter().map(|(value, nodes)| format!("'{value}' on {}", nodes.join(", ")));
-    let values = values.collect::<Vec<_>>().join("; ");
-    let is_harmful = cluster_wide::sharing(name).is_some();
-    let fix = match redis_names::mutable_name(name) {
-        Some(parameter) if is_harmful => {
-            format!("CONFIG SET {parameter} on any node's ordinary port changes it on all nodes.")
-        }
-        Some(parameter) => format!("Unless that is intended, CONFIG SET {parameter} on each node."),
-        None if *name == SECRET => "Finish the rotation: give all nodes the same secrets.".into(),
-        None => format!("Unless that is intended, restart the nodes with the same --{name}."),
-    };
-    Mismatch { is_harmful, problem: format!("The nodes differ in {name}: {values}."), fix }
-}
 
 /// The output of `velodrome cluster settings`.
 pub(crate) fn show(report: &SettingsReport) -> String {
