@@ -216,24 +216,10 @@ fn restart_blocker(status: &Status) -> Option<String> {
 
 fn status(status: &Status) -> String {
     let percent = |groups| share(status, groups);
-    let mut rows = vec![
-        [
-            "node",
-            "state",
-            "cores",
-            "primary of",
-            "replica of",
-            "clients",
-            "nodes",
-            "zone",
-            "version",
-        ]
-        .map(str::to_owned),
-    ];
-    for node in &status.nodes {
+    let rows = status.nodes.iter().map(|node| {
         let marker = if node.name == status.this_node { " (this)" } else { "" };
         let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
-        rows.push([
+        [
             format!("{}{marker}", node.name),
             if node.is_standby && node.state == "up" { "standby" } else { &node.state }.to_owned(),
             node.cores.to_string(),
@@ -246,10 +232,20 @@ fn status(status: &Status) -> String {
                 (Some(version), Some(commit)) => format!("{version} ({commit})"),
                 _ => "-".to_owned(),
             },
-        ]);
-    }
-    let mut text = table(&rows, 0);
-    text.push('\n');
+        ]
+    });
+    let titles = [
+        "node",
+        "state",
+        "cores",
+        "primary of",
+        "replica of",
+        "clients",
+        "nodes",
+        "zone",
+        "version",
+    ];
+    let mut text = table(titles, rows, 0) + "\n";
     if let Some(name) = &status.primary {
         text.push_str(&format!("Primaries are together, on node {name}.\n"));
     }
@@ -322,17 +318,17 @@ fn location(location: &Location) -> String {
     let is_primary = |replica: &ReplicaLocation| {
         location.primary.as_ref().is_some_and(|primary| primary.node == replica.node)
     };
-    let mut rows = vec![["node", "role", "state", "clients", "core"].map(str::to_owned)];
-    for replica in &location.replicas {
-        rows.push([
+    let rows = location.replicas.iter().map(|replica| {
+        [
             replica.node.clone(),
             if is_primary(replica) { "primary" } else { "replica" }.to_owned(),
             replica.state.clone(),
             replica.client_address.clone(),
             replica.core.map_or("-".to_owned(), |core| core.to_string()),
-        ]);
-    }
-    format!("{} is in slot {}.\n\n{}", sanitise(&location.key), location.slot, table(&rows, 0))
+        ]
+    });
+    let table = table(["node", "role", "state", "clients", "core"], rows, 0);
+    format!("{} is in slot {}.\n\n{table}", sanitise(&location.key), location.slot)
 }
 
 #[cfg(test)]

@@ -121,23 +121,21 @@ fn hot_table(keys: &[HotKey], bars: bool) -> String {
     if keys.is_empty() {
         return "No key had more than 1 % of the last minute's traffic.\n".into();
     }
-    let mut rows = vec![["ops/min", "share", "db", "key", ""].map(str::to_owned)];
-    rows.extend(keys.iter().map(|key| {
+    let rows = keys.iter().map(|key| {
         let bar_text = if bars { bar(key.share) } else { String::new() };
         [number(key.accesses), percent(key.share), key.db.to_string(), sanitise(&key.key), bar_text]
-    }));
-    table(&rows, 3)
+    });
+    table(["ops/min", "share", "db", "key", ""], rows, 3)
 }
 
 fn big_table(keys: &[BigKey], bars: bool) -> String {
     let Some(largest) = keys.first() else { return "There are no keys.\n".into() };
-    let mut rows = vec![["memory", "db", "key", ""].map(str::to_owned)];
-    rows.extend(keys.iter().map(|key| {
+    let rows = keys.iter().map(|key| {
         let share = key.bytes as f64 / largest.bytes.max(1) as f64;
         let bar_text = if bars { bar(share) } else { String::new() };
         [bytes(key.bytes), key.db.to_string(), sanitise(&key.key), bar_text]
-    }));
-    table(&rows, 2)
+    });
+    table(["memory", "db", "key", ""], rows, 2)
 }
 
 /// One level of the prefix tree: the reply to KEYTREE.
@@ -219,8 +217,6 @@ impl TreeLevel {
         }
         let mut others = self.omitted.clone();
         all.iter().skip(count).for_each(|entry| others.add(&entry.sum));
-        let mut rows =
-            vec![["memory", "share", "keys", "expiring", "next in", "name", ""].map(str::to_owned)];
         let row = |name: String, sum: &KeyTotals| {
             let share = sum.bytes as f64 / total.bytes.max(1) as f64;
             [
@@ -233,14 +229,12 @@ impl TreeLevel {
                 if bars { bar(share) } else { String::new() },
             ]
         };
-        for TreeEntry { name, sum } in all.iter().take(count) {
-            rows.push(row(sanitise(&format!("{}{name}", self.prefix)), sum));
-        }
-        if others.keys > 0 {
-            rows.push(row("all others".into(), &others));
-        }
-        rows.push(row("total".into(), &total));
-        table(&rows, 5)
+        let listed = all.iter().take(count);
+        let listed =
+            listed.map(|it| row(sanitise(&format!("{}{}", self.prefix, it.name)), &it.sum));
+        let others = (others.keys > 0).then(|| row("all others".into(), &others));
+        let rows = listed.chain(others).chain([row("total".into(), &total)]);
+        table(["memory", "share", "keys", "expiring", "next in", "name", ""], rows, 5)
     }
 }
 

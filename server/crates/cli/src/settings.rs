@@ -14,13 +14,11 @@ pub(crate) fn show(report: &SettingsReport) -> String {
     let row = |name: &str, value: &str, nodes: &str| {
         [name, if value.is_empty() { "-" } else { value }, nodes].map(str::to_owned)
     };
-    let (mut rows, differences) = (vec![row("setting", "value", "set on")], report.differences());
-    rows.extend(report.cluster.iter().map(
-        |(name, value)| match report.from_flags.contains(name) {
-            true => row(name, value, "the cluster, from flags"),
-            false => row(name, value, "the cluster"),
-        },
-    ));
+    let (mut rows, differences) = (Vec::new(), report.differences());
+    for (name, value) in &report.cluster {
+        let origin = if report.from_flags.contains(name) { ", from flags" } else { "" };
+        rows.push(row(name, value, &format!("the cluster{origin}")));
+    }
     let secret = report.nodes.values().find_map(|values| values.get(SECRET));
     if let Some(secret) = secret.filter(|_| differences.iter().all(|it| it.name != SECRET)) {
         rows.push(row(SECRET, secret, "each node"));
@@ -28,7 +26,7 @@ pub(crate) fn show(report: &SettingsReport) -> String {
     for Difference { name, values } in &differences {
         rows.extend(values.iter().map(|(value, nodes)| row(name, value, &nodes.join(", "))));
     }
-    let mut text = table(&rows, 0) + "\n";
+    let mut text = table(["setting", "value", "set on"], rows, 0) + "\n";
     let names: Vec<&str> = differences.iter().map(|it| it.name).collect();
     if !names.is_empty() {
         text += &format!("The nodes differ in {}.\n", names.join(", "));

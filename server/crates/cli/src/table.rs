@@ -7,12 +7,17 @@ const CELL_LEN_MAX: usize = 80;
 /// Width of a full bar.
 const BAR_WIDTH: f64 = 20.0;
 
-/// Formats rows as aligned columns. The first `numbers` columns are right-aligned.
-pub(crate) fn table<const N: usize>(rows: &[[String; N]], numbers: usize) -> String {
+/// Formats rows as aligned columns under their titles. The first `numbers` columns are right-aligned.
+pub(crate) fn table<const N: usize>(
+    titles: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+    numbers: usize,
+) -> String {
+    let rows: Vec<_> = [titles.map(String::from)].into_iter().chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: Vec<usize> = (0..N).filter_map(width).collect();
     let mut text = String::new();
-    for row in rows {
+    for row in &rows {
         let cells = row.iter().zip(&widths).enumerate();
         let cells = cells.map(|(at, (cell, &width))| match at < numbers {
             true => format!("{cell:>width$}"),
@@ -103,8 +108,8 @@ mod tests {
 
     #[test]
     fn columns_are_aligned() {
-        let rows = [["a", "bcd", "x"], ["10", "7", ""]].map(|row| row.map(str::to_owned));
-        assert_eq!(table(&rows, 1), " a  bcd  x\n10  7\n");
+        let row = ["10", "7", ""].map(str::to_owned);
+        assert_eq!(table(["a", "bcd", "x"], [row], 1), " a  bcd  x\n10  7\n");
         assert_eq!([0.0, 0.5, 7.0].map(|share| bar(share).chars().count()), [0, 10, 20]);
     }
 }

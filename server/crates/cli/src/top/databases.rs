@@ -43,22 +43,17 @@ pub(super) fn query(connection: &mut Connection) -> Result<Vec<Database>, Failur
 }
 
 pub(super) fn report(databases: &[Database]) -> String {
-    let mut rows =
-        vec![["db", "keys", "memory", "reserve", "hits", "hit ratio", "evicted"].map(String::from)];
-    rows.extend(databases.iter().map(|it| {
+    let rows = databases.iter().map(|it| {
+        let reads = it.hits + it.misses;
         [
             it.db.to_string(),
             number(it.keys),
             bytes(it.bytes),
             if it.reserve_bytes > 0 { bytes(it.reserve_bytes) } else { "-".into() },
             number(it.hits),
-            if it.hits + it.misses > 0 {
-                percent(it.hits as f32 / (it.hits + it.misses) as f32)
-            } else {
-                "-".into()
-            },
+            if reads > 0 { percent(it.hits as f32 / reads as f32) } else { "-".into() },
             number(it.evicted),
         ]
-    }));
-    table(&rows, 7)
+    });
+    table(["db", "keys", "memory", "reserve", "hits", "hit ratio", "evicted"], rows, 7)
 }

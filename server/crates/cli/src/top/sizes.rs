@@ -26,17 +26,14 @@ fn curve(sizes: &SizingReport) -> String {
         }
     }
     points.sort_by_key(|(size, ..)| *size);
-    let mut rows = vec![["memory", "hits", "", ""].map(String::from)];
-    for (size, hit_ratio, note) in points {
-        rows.push([bytes(size), percent(hit_ratio), bar(hit_ratio.into()), note]);
-    }
-    table(&rows, 2)
+    let row = |(size, ratio, note): (_, f32, _)| {
+        [bytes(size), percent(ratio), bar(f64::from(ratio)), note]
+    };
+    table(["memory", "hits", "", ""], points.into_iter().map(row), 2)
 }
 
 fn prefixes(sizes: &SizingReport) -> String {
-    let titles = ["keys", "memory", "of all memory", "of all hits", "hit ratio", "prefix"];
-    let mut rows = vec![titles.map(String::from)];
-    rows.extend(sizes.prefixes.iter().map(|it| {
+    let rows = sizes.prefixes.iter().map(|it| {
         [
             if it.items > 0 { number(it.items) } else { "few".into() },
             if it.items > 0 { bytes(it.bytes) } else { "-".into() },
@@ -45,6 +42,6 @@ fn prefixes(sizes: &SizingReport) -> String {
             it.hit_ratio.map_or("-".into(), percent),
             if it.prefix.is_empty() { "(others)".into() } else { sanitise(&it.prefix) },
         ]
-    }));
-    table(&rows, 5)
+    });
+    table(["keys", "memory", "of all memory", "of all hits", "hit ratio", "prefix"], rows, 5)
 }
