@@ -3,8 +3,6 @@
 //! Options that Velodrome lacks are rebuilt too: the node alone decides what it supports, and its
 //! error names the option.
 
-use std::fmt;
-
 use velodrome_monitoring::names::printable;
 use velodrome_protocol::resp::Value;
 
@@ -24,8 +22,8 @@ pub(super) struct Index {
 /// What became of the indexes of an import or a restore.
 #[derive(Default)]
 pub(super) struct IndexTally {
-    lines: String,
-    has_failure: bool,
+    pub(super) lines: String,
+    pub(super) has_failure: bool,
 }
 
 impl Index {
@@ -64,18 +62,6 @@ impl Index {
         let text = outcome.map_or_else(|reason| format!("not created: {reason}"), str::to_owned);
         tally.lines += &format!("Search index '{}' {text}.\n", printable(&self.name));
         Ok(())
-    }
-}
-
-impl IndexTally {
-    pub(super) fn has_failure(&self) -> bool {
-        self.has_failure
-    }
-}
-
-impl fmt::Display for IndexTally {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.lines)
     }
 }
 

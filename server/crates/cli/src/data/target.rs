@@ -30,8 +30,8 @@ pub(super) struct Target {
     requests: Vec<u8>,
     /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
-    /// The longest value that the node accepts; `None` if the user may not ask.
-    pub(super) value_len_max: Option<usize>,
+    /// The longest value that the node accepts; unlimited if the user may not ask.
+    pub(super) value_len_max: usize,
     /// The evictions in the cluster before the first write; `None` if the user may not ask.
     evictions_before: Option<u64>,
     pub(super) tally: Tally,
@@ -61,8 +61,8 @@ impl Target {
         let parse = |reply: &Value<'_>| text_of(reply.items().get(1)?)?.parse().ok();
         let value_len_max =
             match connection.call_with(&["CONFIG", "GET", "proto-max-bulk-len"], parse) {
-                Err(RequestError::Rejected(_)) => None,
-                len_max => Some(len_max?),
+                Err(RequestError::Rejected(_)) => usize::MAX,
+                len_max => len_max?,
             };
         let evictions_before = evictions(&mut connection)?;
         if evictions_before.is_none() {
@@ -133,12 +133,12 @@ impl Target {
 
     /// Whether the node accepts an argument of this length. If not, the key is counted as skipped.
     fn accepts(&mut self, len: usize) -> bool {
-        let Some(len_max) = self.value_len_max.filter(|len_max| len > *len_max) else {
+        if len <= self.value_len_max {
             return true;
-        };
+        }
         self.skip(format!(
             "the value is longer than the node's limit of {} bytes; raise --value-len-max",
-            number(len_max as u64)
+            number(self.value_len_max as u64)
         ));
         false
     }
@@ -335,12 +335,12 @@ impl Tally {
         for (reason, count) in &self.skipped {
             text += &format!("{} skipped: {reason}.\n", number(*count));
         }
-        text += &self.indexes.to_string();
+        text += &self.indexes.lines;
         if self.rejected > 0 {
             let (rejected, reason) = (number(self.rejected), &self.first_rejection);
             text += &format!("{rejected} rejected by the node. The first error was: {reason}");
         }
-        match self.rejected == 0 && self.skipped.is_empty() && !self.indexes.has_failure() {
+        match self.rejected == 0 && self.skipped.is_empty() && !self.indexes.has_failure {
             true => Ok(text),
             false => Err(text.trim_end().into()),
         }

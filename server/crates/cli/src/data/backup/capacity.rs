@@ -30,7 +30,7 @@ pub(super) struct Footprint {
     selected: u64,
     all_bytes: u64,
     /// What `all_bytes` took in the source's memory.
-    measured_bytes: Option<u64>,
+    pub(super) measured_bytes: Option<u64>,
     string_len_max: usize,
 }
 
@@ -80,10 +80,6 @@ impl Footprint {
         {
             self.string_len_max = self.string_len_max.max(value.len());
         }
-    }
-
-    pub(super) fn calibrate(&mut self, measured_bytes: u64) {
-        self.measured_bytes = Some(measured_bytes);
     }
 
     /// Bytes in memory for each byte here: more for collections and search indexes, fewer with compression.

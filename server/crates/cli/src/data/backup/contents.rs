@@ -71,7 +71,8 @@ impl Contents {
                 }
                 MEMORY_FIELD => {
                     let bytes = sink::number(value, "memory usage");
-                    self.footprint.calibrate(bytes.map_err(|_| damaged("memory usage"))?);
+                    self.footprint.measured_bytes =
+                        Some(bytes.map_err(|_| damaged("memory usage"))?);
                 }
                 POINT_IN_TIME_FIELD => self.is_point_in_time = true,
                 _ => {}

@@ -97,12 +97,12 @@ impl Backup {
                     "--keep and --every need a directory or s3://BUCKET/PREFIX",
                 ));
             }
-            return job.back_up(&|summary| eprint!("{summary}"));
+            return job.conclude(job.store(), &|summary| eprint!("{summary}"));
         }
         job.catch_signals().map_err(|error| format!("cannot handle signals: {error}"))?;
         match self.every {
             Some(interval) => job.run_schedule(interval, announce),
-            None => job.back_up(announce),
+            None => job.conclude(job.store(), announce),
         }
     }
 
@@ -158,10 +158,6 @@ impl Job<'_> {
             thread::sleep(left.min(SIGNAL_POLL_INTERVAL));
         }
         false
-    }
-
-    fn back_up(&self, announce: &dyn Fn(String)) -> Result<(), Failure> {
-        self.conclude(self.store(), announce)
     }
 
     fn conclude(
@@ -292,7 +288,7 @@ impl Job<'_> {
             rdb.field(MEMORY_FIELD, bytes.to_string().as_bytes());
         }
         let destination: Box<dyn Destination> = match folder {
-            Some(folder) => folder.create(memory_bytes).map_err(unusable(name))?,
+            Some(folder) => folder.create(BACKUP_FILE, memory_bytes).map_err(unusable(name))?,
             None => Box::new(standard_output().map_err(unusable(name))?),
         };
         let mut out = Transfer::new(destination, &self.is_stopped);

@@ -287,20 +287,15 @@ impl Folder {
         Ok(Series::new(members))
     }
 
-    /// Begins the backup in this folder, of keys that take this much memory.
-    pub(super) fn create(&self, memory_bytes: Option<u64>) -> io::Result<Box<dyn Destination>> {
-        self.create_file(BACKUP_FILE, memory_bytes)
-    }
-
     /// Records that the backup in this folder must not count as a good one.
     pub(super) fn mark_failed(&self, reason: &str) -> io::Result<()> {
-        let mut file = self.create_file(FAILED_FILE, Some(0))?;
+        let mut file = self.create(FAILED_FILE, Some(0))?;
         writeln!(file, "{reason}")?;
         file.commit()
     }
 
-    /// It never replaces one.
-    fn create_file(
+    /// Begins a file in this folder, for keys that take this much memory. It never replaces one.
+    pub(super) fn create(
         &self,
         name: &str,
         memory_bytes: Option<u64>,

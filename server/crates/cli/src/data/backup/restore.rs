@@ -54,7 +54,7 @@ impl Restore {
         let contents = Contents::verify(&backup)?;
         let mut text = format!("{backup} has {contents}.\n");
         let (settings, forecast) = self.plan(&contents, &mut connection)?;
-        text += settings.describe();
+        text += &settings.description;
         match forecast {
             Forecast::Fails(reason) if self.dry_run => {
                 obstacle = Some(obstacle.map(|it| it + ". Also, ").unwrap_or_default() + &reason);
@@ -77,7 +77,7 @@ impl Restore {
             // Also with --keys-only: the flush that a restore undoes has dropped them.
             contents.indexes.iter().try_for_each(|index| target.index(index))?;
             let loaded = self.load_keys(&backup, contents.keys, &mut target);
-            text += &loaded.inspect_err(|_| eprint!("{}", settings.describe()))?;
+            text += &loaded.inspect_err(|_| eprint!("{}", settings.description))?;
         }
         if self.keys_only {
             text += "Users, functions and scripts stay as they are.\n";
@@ -167,10 +167,8 @@ fn replaced_libraries(connection: &mut Connection, contents: &Contents) -> Resul
     let current = libraries(connection)?;
     let names: Vec<String> =
         current.iter().filter(is_replaced).map(|it| printable(library_name(it))).collect();
-    Ok(match names.is_empty() {
-        true => String::new(),
-        false => {
-            format!("The backup's code replaces these function libraries: {}.\n", names.join(", "))
-        }
-    })
+    if names.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!("The backup's code replaces these function libraries: {}.\n", names.join(", ")))
 }

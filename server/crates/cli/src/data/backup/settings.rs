@@ -24,7 +24,7 @@ pub(super) struct SettingChanges {
     before_keys: Values,
     /// A lower `value-len-max` could reject the restore's own requests.
     after_keys: Values,
-    description: String,
+    pub(super) description: String,
 }
 
 impl Settings {
@@ -83,10 +83,6 @@ impl SettingChanges {
             }
         }
         changes
-    }
-
-    pub(super) fn describe(&self) -> &str {
-        &self.description
     }
 
     pub(super) fn apply_before_keys(&self, connection: &mut Connection) -> Result<(), Failure> {

@@ -108,10 +108,10 @@ pub(super) fn follow(
     let mut source = follower.source.connect()?;
     copy_indexes(&mut source, &mut follower.writer.target)?;
     let indexes = std::mem::take(&mut follower.writer.target.tally.indexes);
-    eprint!("{indexes}");
+    eprint!("{}", indexes.lines);
     if follower.ending.awaits_cutover() {
         follower.source.require_primary()?;
-        if indexes.has_failure() {
+        if indexes.has_failure {
             return Err("no cutover, because a search index is missing".into());
         }
     }
@@ -122,12 +122,9 @@ pub(super) fn follow(
         if follower.follow_link(&mut link)? {
             follower.writer.retrying(Target::check_evictions)?;
             follower.writer.conflicts.check()?;
-            if indexes.has_failure() {
-                return Err(format!(
-                    "the node has every write, but not every search index.\n{indexes}"
-                )
-                .trim_end()
-                .into());
+            if indexes.has_failure {
+                let text = "the node has every write, but not every search index.";
+                return Err(format!("{text}\n{}", indexes.lines.trim_end()).into());
             }
             if follower.ending.held_for().is_some() {
                 follower.source.require_primary()?;
@@ -362,7 +359,7 @@ impl Follower<'_> {
             self.recent.extend(&write.written);
         }
         // The keys of a write that is not sent are repaired.
-        let len_max = self.writer.target.value_len_max.unwrap_or(usize::MAX);
+        let len_max = self.writer.target.value_len_max;
         let fits =
             write.keys().count() <= BATCH_KEYS_MAX && command.iter().all(|it| it.len() <= len_max);
         if is_known && fits {

@@ -131,7 +131,7 @@ impl<'a> Writer<'a> {
     }
 
     fn len_max(&self) -> usize {
-        self.target.value_len_max.unwrap_or(usize::MAX).min(QUEUED_VALUE_BYTES_MAX)
+        self.target.value_len_max.min(QUEUED_VALUE_BYTES_MAX)
     }
 
     fn queue_copy_in_batch(&mut self, mut write: Write) -> Result<(), Failure> {

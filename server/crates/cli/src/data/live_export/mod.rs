@@ -172,7 +172,7 @@ impl Exporter<'_> {
         for index in self.admitted_indexes()? {
             index.create(&mut self.target.connection, &mut tally).map_err(target_error)?;
         }
-        if tally.has_failure() { Err(tally.to_string().trim_end().into()) } else { Ok(()) }
+        if tally.has_failure { Err(tally.lines.trim_end().into()) } else { Ok(()) }
     }
 
     /// Copies everything, follows if it is asked to, and returns the summary.
