@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use velodrome_commands::file::split_payload;
 use velodrome_process::clock::wall_ms;
-use velodrome_protocol::resp::{Value, encode_command};
+use velodrome_protocol::resp::Value;
 
+use super::round::Round;
 use super::source::{Key, KeyCopy, Source};
 use super::writer::Writer;
 use crate::Failure;
@@ -44,27 +45,21 @@ fn first_difference(
     copies: &[KeyCopy],
     node: &mut Connection,
 ) -> Result<Option<String>, RequestError> {
-    let (mut requests, horizon_ms) = (Vec::new(), wall_ms() + EXPIRY_TOLERANCE_MS);
+    let (mut round, horizon_ms) = (Round::default(), wall_ms() + EXPIRY_TOLERANCE_MS);
     for KeyCopy { key: (database, name), .. } in copies {
-        encode_command(&mut requests, &[b"SELECT", database.to_string().as_bytes()]);
-        encode_command(&mut requests, &[b"DUMPITEM", name]);
+        round.push(*database, &[b"DUMPITEM", name]);
     }
-    node.send(&requests)?;
-    let mut first = None;
-    for KeyCopy { key, payload, expires_at_ms } in copies {
-        let difference = |reply: &Value<'_>| match payload.as_deref().and_then(split_payload) {
+    let stays = |expiry: &Value<'_>| expiry.as_count().is_none_or(|at_ms| at_ms > horizon_ms);
+    let mut copies = copies.iter();
+    let differences = round.run(node, |reply| {
+        let KeyCopy { key, payload, expires_at_ms } = copies.next()?;
+        let difference = match payload.as_deref().and_then(split_payload) {
             Some(value) => {
                 Expected::object(value, *expires_at_ms, horizon_ms).difference(reply, horizon_ms)
             }
-            None => {
-                let stays =
-                    |expiry: &Value<'_>| expiry.as_count().is_none_or(|at_ms| at_ms > horizon_ms);
-                reply.items().get(1).is_some_and(stays).then_some("only on the node")
-            }
+            None => reply.items().get(1).is_some_and(stays).then_some("only on the node"),
         };
-        node.receive(|_| Some(()))?;
-        let difference = node.receive(|reply| Some(difference(reply)))?;
-        first = first.or(difference.map(|it| format!("{}, {it}", shown_key(key.0, &key.1))));
-    }
-    Ok(first)
+        difference.map(|it| format!("{}, {it}", shown_key(key.0, &key.1)))
+    })?;
+    Ok(differences.into_iter().flatten().next())
 }

@@ -7,6 +7,7 @@ use velodrome_protocol::resp::encode_command;
 use super::source::Key;
 use crate::data::target::{LONG_STRING_BYTES, restore_requests};
 
+#[derive(Default)]
 pub(super) struct Write {
     pub(super) database: u64,
     /// The encoded commands, and their number: 0 if the node cannot run the write.
@@ -26,8 +27,10 @@ pub(super) struct Write {
     pub(super) joins_next: bool,
 }
 
+#[derive(Default)]
 pub(super) enum Kind {
     /// The result depends on the old values.
+    #[default]
     Update,
     Overwrite,
     Delete,
@@ -46,18 +49,7 @@ pub(super) struct Item {
 impl Write {
     /// A write without commands yet.
     pub(super) fn new(database: u64, written: Vec<Key>, kind: Kind) -> Self {
-        Self {
-            database,
-            requests: Vec::new(),
-            commands: 0,
-            written,
-            read: Vec::new(),
-            kind,
-            is_requested: true,
-            is_doubtful: false,
-            has_field_ttl: false,
-            joins_next: false,
-        }
+        Self { database, written, kind, is_requested: true, ..Self::default() }
     }
 
     pub(super) fn deletion(database: u64, name: &[u8], is_requested: bool) -> Self {
