@@ -378,6 +378,17 @@ pub(crate) fn strings_of(reply: &Value<'_>) -> Option<Vec<Vec<u8>>> {
     reply.items().iter().map(|item| item.as_bytes().map(<[u8]>::to_vec)).collect()
 }
 
+/// The cursor and the keys in a reply to SCAN.
+pub(crate) fn page_of(reply: &Value<'_>) -> Option<(String, Vec<Vec<u8>>)> {
+    let [cursor, names @ Value::Array(_)] = reply.items() else { return None };
+    text_of(cursor).zip(strings_of(names))
+}
+
+/// The value of a field of INFO.
+pub(crate) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
 /// Decodes bytes as UTF-8, lossily.
 pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use velodrome_config::kept::parse_databases;
 use velodrome_engine::Samples;
 use velodrome_engine::limits::DICTIONARY_VALUE_BYTES_MAX;
-use velodrome_protocol::resp::{Value, encode_command};
+use velodrome_protocol::resp::encode_command;
 
-use crate::connection::{Connection, RequestError, lossy_string};
+use crate::connection::{Connection, RequestError, page_of};
 use crate::table::number;
 
 /// Keys are sampled in up to this many pages of about this size.
@@ -88,11 +88,4 @@ fn sample(connection: &mut Connection, db: u64) -> Result<(Samples, u64), Reques
         }
     }
     Ok((samples, count))
-}
-
-/// The cursor and the keys in a reply to SCAN.
-fn page_of(reply: &Value<'_>) -> Option<(String, Vec<Vec<u8>>)> {
-    let [cursor, keys] = reply.items() else { return None };
-    let keys = keys.items().iter().filter_map(|key| key.as_bytes().map(<[u8]>::to_vec));
-    Some((lossy_string(cursor.as_bytes()?), keys.collect()))
 }

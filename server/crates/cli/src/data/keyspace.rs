@@ -4,10 +4,9 @@ use std::hash::{BuildHasher, RandomState};
 
 use velodrome_commands::parse_functions;
 use velodrome_monitoring::names::printable;
-use velodrome_protocol::resp::Value;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::connection::{Connection, RequestError, strings_of, text_of};
+use crate::connection::{Connection, RequestError, page_of};
 
 /// The COUNT argument of SCAN.
 const PAGE_KEYS: &str = "1000";
@@ -18,10 +17,7 @@ pub(super) fn scan(
     cursor: &str,
     pattern: &str,
 ) -> Result<(String, Vec<Vec<u8>>), RequestError> {
-    connection.call_with(&["SCAN", cursor, "MATCH", pattern, "COUNT", PAGE_KEYS], |reply| {
-        let [cursor, names @ Value::Array(_)] = reply.items() else { return None };
-        text_of(cursor).zip(strings_of(names))
-    })
+    connection.call_with(&["SCAN", cursor, "MATCH", pattern, "COUNT", PAGE_KEYS], page_of)
 }
 
 /// The databases that have keys, each with their number. Unlike INFO, it covers all nodes of a cluster.

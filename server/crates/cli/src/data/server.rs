@@ -95,11 +95,6 @@ fn choose_master(masters: Vec<(String, String)>, name: Option<&str>) -> Result<S
     )))
 }
 
-/// The value of a field of INFO.
-pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use velodrome_monitoring::sample::{MetricsReading, Sample};
 
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions};
+use crate::connection::{Connection, NodeOptions, info_field};
 use crate::top::lists::{List, Lists, Tab};
 
 /// A message from the polling thread to the UI.
@@ -31,15 +31,10 @@ impl Feed {
         let mut connection = node.open()?;
         let previous = read(&mut connection)?;
         let info = connection.call(&["INFO", "server"])?;
-        let field =
-            |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let field = |name| info_field(&info, name).unwrap_or_default();
         let (version, driver) = (field("velodrome_version"), field("multiplexing_api"));
-        let title = format!(
-            "velodrome {}  {}  {}",
-            version.unwrap_or_default(),
-            node.address().unwrap_or_default(),
-            driver.unwrap_or_default()
-        );
+        let title =
+            format!("velodrome {version}  {}  {driver}", node.address().unwrap_or_default());
         Ok(Self { connection, previous, lists: Lists::default(), title })
     }
 

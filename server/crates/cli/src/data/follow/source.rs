@@ -3,9 +3,9 @@
 use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::Failure;
-use crate::connection::{Connection, RequestError, TlsOptions, strings_of, text_of};
+use crate::connection::{Connection, RequestError, TlsOptions, info_field, strings_of, text_of};
 use crate::data::redis::{connect, source_error};
-use crate::data::server::{Url, info_field};
+use crate::data::server::Url;
 
 /// A database and the name of a key in it.
 pub(super) type Key = (u64, Vec<u8>);

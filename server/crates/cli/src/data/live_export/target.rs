@@ -4,12 +4,12 @@ use velodrome_commands::file::{Dialect, RdbWriter, module_type};
 use velodrome_commands::module_types;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use crate::connection::{Connection, RequestError, TlsOptions, text_of};
+use crate::connection::{Connection, RequestError, TlsOptions, info_field, text_of};
 use crate::data::incompatible::Incompatible;
 use crate::data::items::{Item, NamedItem, UNREADABLE_PAYLOAD};
 use crate::data::keyspace::shown_key;
 use crate::data::redis::databases;
-use crate::data::server::{Url, connect, info_field};
+use crate::data::server::{Url, connect};
 use crate::table::number;
 use crate::{Failure, usage_error};
 
