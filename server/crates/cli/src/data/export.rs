@@ -85,7 +85,7 @@ pub(super) enum Timing {
     PointInTime,
     Fuzzy,
     /// Fuzzy, because the nodes offer nothing else, for this reason.
-    Unavailable(&'static str),
+    Unavailable(String),
     /// Fuzzy, because a node aborted the point in time, for this reason.
     Aborted(String),
 }
@@ -99,10 +99,10 @@ pub(super) struct Written {
 }
 
 pub(super) fn execute(export: &Export) -> Result<String, Failure> {
-    let file = &export.to.clone().or_else(|| std::env::var_os(URL_VAR).map(PathBuf::from));
-    let file = file
-        .as_ref()
-        .ok_or_else(|| usage_error(format!("specify a file or a URL, or set {URL_VAR}")))?;
+    let Some(file) = &export.to.clone().or_else(|| std::env::var_os(URL_VAR).map(PathBuf::from))
+    else {
+        return Err(usage_error(format!("specify a file or a URL, or set {URL_VAR}")));
+    };
     let url = file.to_str().and_then(|it| Url::parse(it.trim()));
     if let Some(url) = url.filter(|it| it.is_redis && it.database.is_none()) {
         return live_export::execute(&url, export);
@@ -132,14 +132,9 @@ pub(super) fn execute(export: &Export) -> Result<String, Failure> {
         true => Box::new(standard_output().map_err(unusable(&name))?),
         false => Box::new(PartialFile::create(file).map_err(unusable(&name))?),
     };
-    let written = write(
-        &mut connection,
-        rdb,
-        (&mut out, &name),
-        Mode::Preferred,
-        true,
-        Some(&mut incompatible),
-    )?;
+    let named: (&mut dyn Write, &str) = (&mut out, &name);
+    let written =
+        write(&mut connection, rdb, named, Mode::Preferred, true, Some(&mut incompatible))?;
     out.commit().map_err(unusable(&name))?;
     eprint!("{}", incompatible.warning());
     let text = written.summary(&name, started);
@@ -197,12 +192,7 @@ impl Written {
     pub(super) fn summary(&self, name: &str, started: Instant) -> String {
         let (keys, seconds) = (number(self.keys), started.elapsed().as_secs_f64());
         let mut text = format!("{keys} keys written to {name} in {seconds:.1} s.\n");
-        let reason = match &self.timing {
-            Timing::PointInTime | Timing::Fuzzy => None,
-            Timing::Unavailable(reason) => Some(*reason),
-            Timing::Aborted(reason) => Some(reason.as_str()),
-        };
-        if let Some(reason) = reason {
+        if let Timing::Unavailable(reason) | Timing::Aborted(reason) = &self.timing {
             text += &format!("They are not from one point in time, because {reason}.\n");
         }
         if self.unportable_streams > 0 {
@@ -271,7 +261,7 @@ impl Exporter<'_> {
         match PointInTime::begin(self.connection) {
             Ok(begun) => (self.point_in_time, self.timing) = (Some(begun), Timing::PointInTime),
             Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => {
-                self.timing = Timing::Unavailable("this user may not run EXPORT");
+                self.timing = Timing::Unavailable("this user may not run EXPORT".into());
             }
             Err(error) => return self.give_up_point_in_time(error),
         }

@@ -107,9 +107,8 @@ impl Series {
         for member in members.filter(|it| it.state <= own_state) {
             let count = |state| staying.iter().filter(|it| it.state == state).count();
             let is_replaced = match member.state {
-                State::Good => count(State::Good) >= keep,
+                State::Good | State::Unfinished => count(State::Good) >= keep,
                 State::Failed => count(State::Good) > 0 || count(State::Failed) >= keep,
-                State::Unfinished => count(State::Good) >= keep,
             };
             if is_replaced {
                 let mut later = staying.iter().filter(|it| it.state >= member.state);

@@ -78,11 +78,7 @@ impl<'a> UserChanges<'a> {
 }
 
 fn lines(changed: &[(User<'_>, String)]) -> String {
-    let mut text = String::new();
-    for (user, change) in changed {
-        text += &format!("  {}: {change}\n", printable(user.name));
-    }
-    text
+    changed.iter().map(|(user, change)| format!("  {}: {change}\n", printable(user.name))).collect()
 }
 
 impl<'a> User<'a> {

@@ -81,12 +81,10 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
         exporter.interrupted_copies += 1;
         let may_repeat = exporter.interrupted_copies < COPIES_MAX && !exporter.ending.is_due();
         match copied {
-            Err(Failure { code: ABORTED, text }) if may_repeat => {
-                eprintln!("Copying all keys again: {text}")
-            }
-            Err(Failure { code: ABORTED, text }) => {
-                return Err(format!("changes were missed: {text}").into());
-            }
+            Err(Failure { code: ABORTED, text }) => match may_repeat {
+                true => eprintln!("Copying all keys again: {text}"),
+                false => return Err(format!("changes were missed: {text}").into()),
+            },
             copied => break copied?,
         }
         must_flush = true;
@@ -111,9 +109,8 @@ impl Exporter<'_> {
         if !self.target.holds_every_value() {
             self.for_all_keys(|it, database, items| {
                 for (name, item) in items {
-                    item.iter().for_each(|item| {
-                        _ = it.target.admit(database, name, item, &mut it.incompatible)
-                    });
+                    let Some(item) = item else { continue };
+                    it.target.admit(database, name, item, &mut it.incompatible);
                 }
                 Ok(())
             })?;
