@@ -15,8 +15,6 @@ const MOUNT: &str = "sys/fs/cgroup";
 /// The limits set by control groups; `None` means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cgroup {
-    /// The version (1 or 2) that limits CPUs and memory, if there is one.
-    pub version: Option<u8>,
     /// CPU time per wall time, in thousandths of a CPU: 1500 is one and a half CPUs.
     pub cpu_quota_milli: Option<u64>,
     /// In a Kubernetes pod, the container's CPU request in thousandths of a CPU. It is derived from the
@@ -73,11 +71,6 @@ impl Cgroup {
                 _ => {}
             }
         }
-        // If both are mounted, version 1 has the controllers, and its own lines are read.
-        let controllers = tree.read(&format!("{mount}/cgroup.controllers")).unwrap_or_default();
-        if controllers.split_ascii_whitespace().any(|name| name == "cpu" || name == "memory") {
-            self.version = Some(2);
-        }
     }
 
     fn read_v1(&mut self, tree: &Tree, controllers: &str, path: &str) {
@@ -88,7 +81,6 @@ impl Cgroup {
         };
         let mounts = [format!("{MOUNT}/{controllers}"), format!("{MOUNT}/{name}")];
         let Some(mount) = mounts.iter().find(|mount| tree.has(mount)) else { return };
-        self.version = Some(1);
         for group in ancestor_dirs(mount, path) {
             let quota = tree.number(&format!("{group}/cpu.cfs_quota_us"));
             let period = tree.number(&format!("{group}/cpu.cfs_period_us"));
@@ -98,7 +90,10 @@ impl Cgroup {
             let inherited =
                 tree.field(&format!("{group}/memory.stat"), "hierarchical_memory_limit");
             self.bound_memory(inherited.and_then(|bytes| bytes.parse().ok()));
-            self.set_shares(tree.number(&format!("{group}/cpu.shares")));
+            // The innermost group's shares are its request. One CPU is 1024, and no request is 2.
+            if let Some(shares) = tree.number(&format!("{group}/cpu.shares")) {
+                self.cpu_request_milli = (shares > 2).then(|| shares.saturating_mul(1000) / 1024);
+            }
             let effective = tree.read(&format!("{group}/cpuset.effective_cpus"));
             self.set_cpus(effective.or_else(|| tree.read(&format!("{group}/cpuset.cpus"))));
         }
@@ -107,13 +102,6 @@ impl Cgroup {
     /// Lowers the CPU quota (in thousandths of a CPU) to `milli`, if that is tighter.
     fn bound_quota(&mut self, milli: Option<u64>) {
         self.cpu_quota_milli = min_limit(self.cpu_quota_milli, milli);
-    }
-
-    /// Takes the innermost group's CPU shares for its request. One CPU is 1024, and no request is 2.
-    fn set_shares(&mut self, shares: Option<u64>) {
-        if let Some(shares) = shares {
-            self.cpu_request_milli = (shares > 2).then(|| shares.saturating_mul(1000) / 1024);
-        }
     }
 
     /// Lowers the memory limit to `bytes`, if that is tighter.

@@ -86,7 +86,7 @@ fn garbage_is_treated_as_unknown() {
         .read("");
     assert_eq!(host.topology.cpus.len(), 1);
     assert_eq!((host.memory_bytes, host.kernel.huge_pages), (None, None));
-    assert_eq!(host.cgroup, Cgroup { version: Some(2), ..Cgroup::default() });
+    assert_eq!(host.cgroup, Cgroup::default());
 }
 
 #[test]
@@ -104,7 +104,6 @@ fn cgroup_v2_uses_the_tightest_limit_of_all_ancestors() {
         .read("");
     let cpus = CpuSet::parse("2-5").ok();
     let expected = Cgroup {
-        version: Some(2),
         cpu_quota_milli: Some(1500),
         cpu_request_milli: None,
         memory_bytes_max: Some(2048 * MIB),
@@ -152,7 +151,6 @@ fn cgroup_v1_has_one_hierarchy_per_controller() {
         .file("sys/fs/cgroup/unified/cgroup.controllers", "\n")
         .read("");
     let expected = Cgroup {
-        version: Some(1),
         cpu_quota_milli: Some(3500),
         cpu_request_milli: None,
         memory_bytes_max: Some(1024 * MIB),
