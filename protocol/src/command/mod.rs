@@ -52,7 +52,7 @@ pub use table::pubsub::{PubSubCommand, Topic, channels_of};
 pub use table::scripts::{ScriptCommand, ScriptRef};
 pub use table::search::SearchCommand;
 pub use table::sentinel::SentinelCommand;
-pub use table::server::{ConfigCommand, FlushMode, LatencyCommand, MemoryCommand, Shutdown};
+pub use table::server::{ConfigCommand, LatencyCommand, MemoryCommand, Shutdown};
 pub use table::sets::{MemberScan, SetCommand};
 pub use table::sort::Sort;
 pub use table::sorted_sets::{
@@ -253,9 +253,9 @@ pub enum Command<'a> {
     /// `DBSIZE`
     DbSize,
     /// `FLUSHDB [ASYNC|SYNC]`
-    FlushDb { mode: FlushMode },
+    FlushDb,
     /// `FLUSHALL [ASYNC|SYNC]`
-    FlushAll { mode: FlushMode },
+    FlushAll,
     /// `SWAPDB index index`
     SwapDb { dbs: [i64; 2] },
     /// `MONITOR`

@@ -136,8 +136,8 @@ impl<'a> Command<'a> {
             | Self::Remove(_)
             | Self::RandomKey
             | Self::DbSize
-            | Self::FlushDb { .. }
-            | Self::FlushAll { .. }
+            | Self::FlushDb
+            | Self::FlushAll
             | Self::SwapDb { .. }
             | Self::Wait { .. }
             | Self::WaitAof { .. }

@@ -39,7 +39,7 @@ pub(crate) fn change_of(
     match command {
         Command::Function(FunctionCommand::List { .. } | FunctionCommand::Dump) => None,
         Command::Function(command) => Some(function_change_of(shard, session, command)),
-        Command::Script(ScriptCommand::Flush { .. }) => {
+        Command::Script(ScriptCommand::Flush) => {
             shard.env.node_state.scripts.flush();
             Some(Ok(Operation::ChangeScripts(ProgramEdit::FlushScripts, SimpleReply::Ok)))
         }

@@ -44,8 +44,8 @@ pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
         )
         | Command::Slowlog(_, SlowlogCommand::Len)
         | Command::Latency(LatencyCommand::Reset { .. }) => out.integer(integers().sum()),
-        Command::FlushDb { .. }
-        | Command::FlushAll { .. }
+        Command::FlushDb
+        | Command::FlushAll
         | Command::SwapDb { .. }
         | Command::Watch { .. }
         | Command::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause)

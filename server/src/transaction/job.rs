@@ -365,7 +365,7 @@ fn database(number: i64) -> Option<u8> {
 /// Whether a command must wait for a closed database. `db` is the selected one.
 pub(crate) fn uses_closed(closed: Databases, db: u8, spec: &Spec, command: &Command<'_>) -> bool {
     match command {
-        Command::FlushAll { .. }
+        Command::FlushAll
         | Command::SwapDb { .. }
         | Command::Export(ExportCommand::Begin { .. })
         | Command::Memcached(MemcachedCommand::Flush { .. }) => !closed.is_empty(),
@@ -401,8 +401,8 @@ pub(crate) fn runs_on_any_node(command: &Command<'_>) -> bool {
 fn changes_all_shards(command: &Command<'_>) -> bool {
     matches!(
         command,
-        Command::FlushAll { .. }
-            | Command::FlushDb { .. }
+        Command::FlushAll
+            | Command::FlushDb
             | Command::SwapDb { .. }
             | Command::Memcached(MemcachedCommand::Flush { .. })
             | Command::Config(ConfigCommand::Set { .. })
@@ -467,8 +467,8 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::Scan(_)
             | Command::Remove(_)
             | Command::RandomKey
-            | Command::FlushAll { .. }
-            | Command::FlushDb { .. }
+            | Command::FlushAll
+            | Command::FlushDb
             | Command::HotKeys { .. }
             | Command::HotTransactions
             | Command::BigKeys { .. }
@@ -523,8 +523,8 @@ pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &
             | Command::Export(ExportCommand::Begin { .. } | ExportCommand::Changes { .. })
             | Command::RandomKey
             | Command::SwapDb { .. }
-            | Command::FlushAll { .. }
-            | Command::FlushDb { .. }
+            | Command::FlushAll
+            | Command::FlushDb
             | Command::Memcached(MemcachedCommand::Flush { .. })
     );
     is_exact && scope == Scope::Cluster && routes.is_clustered()

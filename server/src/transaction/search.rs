@@ -99,8 +99,8 @@ fn with<'a>(
 /// Whether a command that has succeeded takes all indexes with it, as a flush does in Redis.
 pub(super) fn drops_indexes(attempt: &Attempt, command: &Command<'_>) -> bool {
     let flushes = match command {
-        Command::FlushAll { .. } => true,
-        Command::FlushDb { .. } => attempt.origin.caller.db == 0,
+        Command::FlushAll => true,
+        Command::FlushDb => attempt.origin.caller.db == 0,
         _ => false,
     };
     flushes && !attempt.host.indexes().is_empty()

@@ -6,7 +6,7 @@ use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
-use super::server::flush_mode;
+use super::server::is_flush_mode;
 
 /// `FUNCTION …`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,8 +103,7 @@ fn flush(args: Args<'_>) -> Decoded<'_> {
         return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
     }
     let error = CommandError::Static("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
-    flush_mode(args.slice(2)).ok_or(error)?;
-    Ok(Command::Function(FunctionCommand::Flush))
+    is_flush_mode(args.slice(2)).then_some(Command::Function(FunctionCommand::Flush)).ok_or(error)
 }
 
 /// Decodes FUNCTION LIST.

@@ -10,7 +10,7 @@ use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 use super::functions;
-use super::server::{FlushMode, flush_mode};
+use super::server::is_flush_mode;
 
 /// `SCRIPT …`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum ScriptCommand<'a> {
     /// `EXISTS sha1…`
     Exists { sha1s: Args<'a> },
     /// `FLUSH [ASYNC|SYNC]`
-    Flush { mode: FlushMode },
+    Flush,
     /// `DUMP` (Velodrome extension).
     Dump,
     /// `SHOW sha1`
@@ -139,6 +139,5 @@ fn eval<'a>(args: Args<'a>, script: fn(&'a [u8]) -> ScriptRef<'a>, read_only: bo
 
 fn flush(args: Args<'_>) -> Decoded<'_> {
     let error = CommandError::Static("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
-    let mode = flush_mode(args.slice(2)).ok_or(error)?;
-    Ok(Command::Script(ScriptCommand::Flush { mode }))
+    is_flush_mode(args.slice(2)).then_some(Command::Script(ScriptCommand::Flush)).ok_or(error)
 }

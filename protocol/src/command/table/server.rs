@@ -12,18 +12,6 @@ use crate::resp::Args;
 use super::acl;
 use super::introspection::{self, CommandCommand};
 
-/// The mode of FLUSHDB and FLUSHALL.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FlushMode {
-    /// No mode given.
-    #[default]
-    Default,
-    /// `ASYNC`
-    Async,
-    /// `SYNC`
-    Sync,
-}
-
 /// `SHUTDOWN`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shutdown {
@@ -98,7 +86,7 @@ const SAVE_FLAGS: Flags = ADMIN.and(NOSCRIPT).and(NO_ASYNC_LOADING);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("flushdb", -1, WRITE, |args| {
-        Ok(Command::FlushDb { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
+        is_flush_mode(args.slice(1)).then_some(Command::FlushDb).ok_or(CommandError::Syntax)
     })
     .doc("1.0.0", "Deletes all keys in the current database")
     .complexity("O(1) immediately, O(N) in the background")
@@ -106,7 +94,7 @@ pub(super) const SPECS: &[Spec] = &[
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]"),
     Spec::new("flushall", -1, WRITE, |args| {
-        Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
+        is_flush_mode(args.slice(1)).then_some(Command::FlushAll).ok_or(CommandError::Syntax)
     })
     .doc("1.0.0", "Deletes all keys in all databases")
     .complexity("O(1) immediately, O(N) in the background")
@@ -306,14 +294,9 @@ fn swapdb(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::SwapDb { dbs: [first, second] })
 }
 
-/// `ASYNC`, `SYNC` or nothing; `None` for anything else.
-pub(super) fn flush_mode(options: Args<'_>) -> Option<FlushMode> {
-    match options.len() {
-        0 => Some(FlushMode::Default),
-        1 if is(options.get(0), "ASYNC") => Some(FlushMode::Async),
-        1 if is(options.get(0), "SYNC") => Some(FlushMode::Sync),
-        _ => None,
-    }
+/// Whether the options are `ASYNC`, `SYNC` or nothing, which all mean the same.
+pub(super) fn is_flush_mode(options: Args<'_>) -> bool {
+    options.len() <= 1 && options.iter().all(|mode| is(mode, "ASYNC") || is(mode, "SYNC"))
 }
 
 fn replica_config(args: Args<'_>) -> Decoded<'_> {

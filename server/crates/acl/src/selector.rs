@@ -390,7 +390,7 @@ fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
         Ok(Command::Select { db }) => vec![db],
         Ok(Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) => vec![current, db],
         Ok(Command::SwapDb { dbs }) => dbs.to_vec(),
-        Ok(Command::FlushAll { .. }) => (0..DATABASES_MAX.into()).collect(),
+        Ok(Command::FlushAll) => (0..DATABASES_MAX.into()).collect(),
         _ if spec.touches_keys() || spec.keys_in(args).next().is_some() => vec![current],
         _ => Vec::new(),
     }

@@ -22,8 +22,8 @@ pub fn on_shard(
 ) -> bool {
     match command {
         Command::DbSize => out.integer(engine.len(db) as i64),
-        Command::FlushDb { .. } => flush(engine, Some(db), out),
-        Command::FlushAll { .. } => flush(engine, None, out),
+        Command::FlushDb => flush(engine, Some(db), out),
+        Command::FlushAll => flush(engine, None, out),
         Command::RandomKey => random_key(engine, db, ctx, out),
         Command::HotKeys { .. } => ranking::write_hot(engine.hot_keys(usize::MAX, ctx.now_ms), out),
         Command::BigKeys { count } => {

@@ -98,8 +98,8 @@ impl Undo {
     pub fn save(&mut self, engine: &Engine<impl CommandEffects>, command: &Command<'_>, db: u8) {
         match (command, command.route()) {
             (
-                Command::FlushDb { .. }
-                | Command::FlushAll { .. }
+                Command::FlushDb
+                | Command::FlushAll
                 | Command::SwapDb { .. }
                 | Command::Memcached(MemcachedCommand::Flush { .. }),
                 _,

@@ -150,7 +150,7 @@ impl Replay {
         match command {
             FunctionCommand::Load { text, .. } => self.add_library(text),
             FunctionCommand::Delete { library } => drop(self.libraries.remove(library)),
-            FunctionCommand::Flush { .. } => self.libraries.clear(),
+            FunctionCommand::Flush => self.libraries.clear(),
             FunctionCommand::Restore { payload, policy } => {
                 if policy == RestorePolicy::Flush {
                     self.libraries.clear();
