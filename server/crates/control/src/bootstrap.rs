@@ -84,6 +84,12 @@ pub(crate) async fn join_or_create(
                 }
                 format!("the cluster has not admitted this node yet: {error}")
             }
+            // Its cluster no longer calls it, but may still serve.
+            Discovery::NoCluster { .. } if may_create && has_left(local) => format!(
+                "this node has left its cluster: run `velodrome cluster stay {}` there and restart \
+                 it with --join, or delete {LEFT_MARKER} in its data directory to found a new one",
+                local.info.name
+            ),
             Discovery::NoCluster { others } if may_create => {
                 if local.started_at.elapsed() >= CALL_WAIT {
                     return create_cluster(local, others).await;
@@ -259,10 +265,14 @@ pub(crate) fn write_left_marker(local: &LocalNode) {
     }
 }
 
+fn has_left(local: &LocalNode) -> bool {
+    local.config.data_dir.as_ref().is_some_and(|directory| directory.join(LEFT_MARKER).exists())
+}
+
 /// Whether this node is known never to have been decommissioned: it has a data directory without
 /// the `LEFT_MARKER` file.
 fn is_new(local: &LocalNode) -> bool {
-    local.config.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
+    local.config.data_dir.is_some() && !has_left(local)
 }
 
 /// Creates a cluster with this node as its only member. That many `others` will join.

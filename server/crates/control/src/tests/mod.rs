@@ -384,6 +384,12 @@ impl Node {
         }
     }
 
+    /// Why the node has not joined or founded a cluster.
+    fn reason_to_wait(&self) -> String {
+        let local = &self.control.as_ref().expect("it runs").local;
+        self.wait("reason to wait", |_| lock(&local.waits_for).clone())
+    }
+
     /// Stops the node without a handover.
     fn kill(&mut self) {
         if let Some(control) = self.control.take() {
@@ -816,6 +822,18 @@ fn a_node_leaves() {
         assert!(started.elapsed() < DEADLINE, "{reason}");
     }
     leaving_node.wait_cluster("cluster of four", is_complete);
+}
+
+#[test]
+fn a_first_node_that_has_left_founds_no_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("cluster.left");
+    std::fs::write(&marker, "").unwrap();
+    let node = Node::start("a", 0, |setup| setup.data_dir = Some(directory.path().to_owned()));
+    let reason = node.reason_to_wait();
+    assert!(reason.contains("cluster stay a"), "{reason}");
+    std::fs::remove_file(marker).unwrap();
+    node.wait_cluster("new cluster", |cluster| cluster.nodes.len() == 1);
 }
 
 /// Three nodes that persist their Raft logs in these directories.
