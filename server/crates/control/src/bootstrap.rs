@@ -82,7 +82,10 @@ pub(crate) async fn join_or_create(
                         Err(reason) => error = reason,
                     }
                 }
-                format!("the cluster has not admitted this node yet: {error}")
+                format!(
+                    "the cluster has not admitted this node yet: {error}. At a member, `velodrome \
+                     cluster status` names any node to start or to forget"
+                )
             }
             // Its cluster no longer calls it, but may still serve.
             Discovery::NoCluster { .. } if may_create && has_left(local) => format!(
@@ -144,7 +147,14 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
                 rejected.push(format!("node {address} cannot be used: {error}"));
             }
             Ok((address, Err(error))) => {
-                unreachable.push(format!("waiting for node {address}: {error}"));
+                let cure = match local.config.join.is_empty() {
+                    true => "remove it from --peers on all nodes",
+                    false => "give --join a running member",
+                };
+                unreachable.push(format!(
+                    "waiting for node {address}: {error}. Start it as a member or, if it is known \
+                     to be stopped for good, {cure}"
+                ));
             }
             Err(error) => unreachable.push(error.to_string()),
         }

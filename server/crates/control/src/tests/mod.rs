@@ -836,6 +836,14 @@ fn a_first_node_that_has_left_founds_no_cluster() {
     node.wait_cluster("new cluster", |cluster| cluster.nodes.len() == 1);
 }
 
+#[test]
+fn a_node_that_waits_for_a_peer_names_it_and_the_cure() {
+    let [port] = free_ports::<1>();
+    let peer = format!("127.0.0.1:{port}");
+    let reason = Node::start("a", 0, |setup| setup.peers = vec![peer.clone()]).reason_to_wait();
+    assert!(reason.contains(&peer) && reason.contains("remove it from --peers"), "{reason}");
+}
+
 /// Three nodes that persist their Raft logs in these directories.
 fn three_nodes_in(directories: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
     let all: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
