@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use velodrome_control::status::{Location, MAJORITY_LOSS, NodeStatus, ReplicaLocation, Status};
+use velodrome_control::status::{
+    Location, MAJORITY_LOSS, NodeStatus, REJOINING, ReplicaLocation, Status,
+};
 use velodrome_ring::growth::STANDBY_CURE;
 
 use crate::colocate::Colocate;
@@ -258,12 +260,16 @@ fn status(status: &Status) -> String {
     for db in &status.closed {
         text.push_str(&format!("Requests for database {db} wait while its keys move.\n"));
     }
-    for node in status.nodes.iter().filter(|node| node.state != "down") {
+    let (stopped, running): (Vec<&NodeStatus>, Vec<&NodeStatus>) = status
+        .nodes
+        .iter()
+        .partition(|node| node.state == "down" && node.sync.as_deref() != Some(REJOINING));
+    for node in running {
         if let Some(problem) = node.sync_problem() {
             text.push_str(&format!("Node {} is not in sync: {problem}.\n", node.name));
         }
     }
-    for node in status.nodes.iter().filter(|node| node.state == "down" && node.replicas > 0) {
+    for node in stopped.iter().filter(|node| node.replicas > 0) {
         text.push_str(&format!("Node {} is down, so its keys lack a replica.\n", node.name));
     }
     let sick = status.nodes.iter().filter(|node| node.state == "sick");
@@ -295,8 +301,7 @@ fn status(status: &Status) -> String {
         text.push_str("The cluster has no Raft leader. Keep all data directories.\n");
     }
     let is_waiting = lacks_leader || status.groups_unserved > 0;
-    for NodeStatus { name, .. } in status.nodes.iter().filter(|it| is_waiting && it.state == "down")
-    {
+    for NodeStatus { name, .. } in stopped.into_iter().filter(|_| is_waiting) {
         text.push_str(&format!(
             "The cluster waits for node {name}, which may have acknowledged writes. Start it or, if it is \
              known to be stopped for good, run: velodrome cluster forget {name}\n"
@@ -384,6 +389,15 @@ mod tests {
         decoded.groups_unwritable = 0;
         decoded.nodes[0].state = "down".into();
         assert_eq!(restart_blocker(&decoded).unwrap(), "node n1 is down");
+        let down = replies::with_unreachable(&cluster.clone().into(), &[member.node].into());
+        for (running, is_awaited) in [(None, true), (Some(member.node), false)] {
+            let running = running.into_iter().collect();
+            let raft = replies::RaftStatus { running, ..replies::RaftStatus::default() };
+            let reply = replies::status(&down, member.node, &raft);
+            let text = status(&serde_json::from_str(&reply).unwrap());
+            assert_eq!(text.contains("cluster forget n1"), is_awaited, "{text}");
+            assert_eq!(text.contains("waiting to rejoin"), !is_awaited, "{text}");
+        }
         let text = location(&serde_json::from_str(&replies::locate(&cluster, 0, b"a")).unwrap());
         assert!(text.starts_with("a is in slot 15495.\n"), "{text}");
         assert!(text.contains("n1    primary  up     10.0.0.1:6379  3\n"), "{text}");

@@ -52,6 +52,10 @@ pub(crate) async fn run(
     let text = match operation {
         Operation::Status => {
             let leader = context.leader().filter(|_| has_leader);
+            let is_running = |node: &NodeId| {
+                let heard_at = local.heard_at(*node);
+                !has_leader && heard_at.is_some_and(|at| at.elapsed() < recovery::LEADER_TIMEOUT)
+            };
             let raft_status = RaftStatus {
                 term: context.raft.metrics().borrow().current_term,
                 leader: leader.map(|(_, at)| at.node),
@@ -59,6 +63,7 @@ pub(crate) async fn run(
                 builds: local.builds(),
                 vitals: local.vitals(),
                 unresponsive,
+                running: cluster.nodes.keys().copied().filter(is_running).collect(),
             };
             let shown = match context.is_rejoining {
                 true => as_seen_before_rejoining(local, &cluster).await,

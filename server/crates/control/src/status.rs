@@ -175,6 +175,9 @@ pub struct ReplicaLocation {
 /// The error of a node that has not joined its cluster yet.
 pub const WAITING: &str = "this node is still waiting for its cluster: see the server log";
 
+/// The `sync` of a restarted node that counts as down until there is a leader to admit it.
+pub const REJOINING: &str = "waiting to rejoin";
+
 /// How long a new client waits for this node to join its cluster, before it gets [`WAITING`].
 pub const JOIN_WAIT_MS_MAX: u64 = 2000;
 
@@ -198,6 +201,8 @@ pub struct RaftStatus {
     pub vitals: Arc<ClusterVitals>,
     /// The nodes that are not marked down, and have not responded just now.
     pub unresponsive: BTreeSet<NodeId>,
+    /// While there is no leader: the nodes that have just sent a request, even if they count as down.
+    pub running: BTreeSet<NodeId>,
 }
 
 /// The cluster state with the `unreachable` nodes shown as down and serving nothing. This is a
@@ -233,6 +238,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         };
         let (version, commit) = build.map(|build| (build.version, build.commit)).unzip();
         let sync = match raft.vitals.state_of(cluster, member.node) {
+            _ if state.is_down && raft.running.contains(&member.node) => REJOINING,
             SyncState::InSync if raft.unresponsive.contains(&member.node) => "unresponsive",
             SyncState::Resynchronising if groups_unserved > 0 => "waiting for a primary",
             state => state.name(),
