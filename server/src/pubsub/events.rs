@@ -5,7 +5,7 @@
 
 use hashbrown::HashMap;
 use velodrome_config::EventClasses;
-use velodrome_engine::{Cause, Change, Effect};
+use velodrome_engine::{Cause, Change, Effect, is_string_tag};
 use velodrome_protocol::command::{Command, End, Expiry, SortedSetCommand, Spec};
 
 /// One shard's unpublished events.
@@ -165,7 +165,8 @@ impl Events {
             && self.replaces
         {
             self.add(effect.db, "overwritten", key);
-            if before != *tag {
+            // Strings have several tags, such as that of a counter.
+            if before != *tag && !(is_string_tag(before) && is_string_tag(*tag)) {
                 self.add(effect.db, "type_changed", key);
             }
         }

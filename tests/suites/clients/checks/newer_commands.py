@@ -246,7 +246,8 @@ def newer_settings_and_events_equal_redis_8(node):
         CONFIG SET min-replicas-to-write 1 ; SET k 1 ; GET k ; EVAL return(1) 0 ; CONFIG SET min-replicas-to-write 0
         XADD i IDMP p m 5-1 f v ; XADD i IDMPAUTO p 5-* f v ; XLEN i
         CONFIG SET notify-keyspace-events Eoc ; SET k 1 ; SET k 2 ; APPEND k 3 ; RPUSH l a ; SET l 1 ; SADD s a
-        SUNIONSTORE k s ; RENAME l k ; PUBLISH __keyevent@0__:end end
+        SUNIONSTORE k s ; RENAME l k ; INCR n ; SET n 0 ; INCR n ; RENAME n k
+        PUBLISH __keyevent@0__:end end
     """
 
     def run(server):
