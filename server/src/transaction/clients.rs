@@ -29,7 +29,8 @@ struct Answers {
 pub(crate) fn covers_nodes(command: &Command<'_>, caller: &Caller, routes: &Routes) -> bool {
     let Command::Client(command) = command else { return false };
     let looks = match command {
-        ClientCommand::Tracking(options) => options.redirect.is_some_and(|id| id != 0),
+        // The search could not find the caller, whose session is in use while it begins.
+        ClientCommand::Tracking(it) => it.redirect.is_some_and(|id| id != 0 && id != caller.client),
         _ => matches!(
             command,
             ClientCommand::List(_)

@@ -27,7 +27,7 @@ impl Worker {
         options: &TrackingOptions<'_>,
         out: &mut Encoder<'_>,
     ) {
-        // In a cluster, `transaction/clients.rs` has looked for it.
+        // In a cluster, it is the caller, or `transaction/clients.rs` has looked for it.
         let was_found = env.routes.is_clustered() && session.options().scope == Scope::Cluster;
         if options.redirect.is_some_and(|id| !(was_found || env.node_state.may_have_client(id))) {
             return out.error(NO_REDIRECT_TARGET);
