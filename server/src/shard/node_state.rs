@@ -195,6 +195,7 @@ impl NodeState {
             full_below: PerShard::new(shards),
             heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
+            first_client_number: 1,
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
             ..Self::default()
         }
@@ -527,7 +528,7 @@ impl NodeState {
     /// Whether this id may have been assigned to a client.
     pub(crate) fn may_have_client(&self, id: u64) -> bool {
         let numbers = self.first_client_number..self.client_ids.load(Ordering::Relaxed);
-        id == 0 || numbers.contains(&(id / self.shard_count() as u64))
+        numbers.contains(&(id / self.shard_count() as u64))
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn covers_nodes(command: &Command<'_>, caller: &Caller, routes: &Rout
     let Command::Client(command) = command else { return false };
     let looks = match command {
         // The search could not find the caller, whose session is in use while it begins.
-        ClientCommand::Tracking(it) => it.redirect.is_some_and(|id| id != 0 && id != caller.client),
+        ClientCommand::Tracking(it) => it.redirect.is_some_and(|id| id != caller.client),
         _ => matches!(
             command,
             ClientCommand::List(_)
@@ -112,7 +112,7 @@ pub(super) async fn locate_target(
         if option.eq_ignore_ascii_case(b"PREFIX") {
             options.next();
         } else if option.eq_ignore_ascii_case(b"REDIRECT")
-            && let Some(target) = options.next().filter(|it| **it != b"0")
+            && let Some(target) = options.next()
         {
             *target = located.as_bytes();
         }

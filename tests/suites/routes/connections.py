@@ -141,6 +141,7 @@ def redirects_invalidations(clients: Clients) -> Iterator[object]:
         yield target.read()
         reader.require("CLIENT", "TRACKING", "OFF")
     yield reader.call("CLIENT", "TRACKING", "ON", "REDIRECT", JAVASCRIPT_INTEGER_MAX)
+    yield reader.call("CLIENT", "TRACKING", "ON", "REDIRECT", 0)
     listener, own_number = clients.named("listener")
     listener.require("CLIENT", "TRACKING", "ON", "REDIRECT", own_number, "BCAST", "PREFIX", "own")
     listener.require("SUBSCRIBE", "__redis__:invalidate")

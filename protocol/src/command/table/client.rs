@@ -351,7 +351,12 @@ fn tracking(args: Args<'_>) -> Decoded<'_> {
     let mut tokens = Tokens::new(args, 3);
     while let Some(token) = tokens.next() {
         if is(token, "REDIRECT") {
-            tracking.redirect = Some(u64::try_from(tokens.integer()?).unwrap_or(u64::MAX));
+            let id = u64::try_from(tokens.integer()?).unwrap_or(u64::MAX);
+            if tracking.redirect.replace(id).is_some() {
+                return Err(CommandError::Static(
+                    "ERR A client can only redirect to a single other client",
+                ));
+            }
         } else if is(token, "PREFIX") {
             tokens.value()?;
         } else if is(token, "BCAST") {

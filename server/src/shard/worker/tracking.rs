@@ -54,7 +54,6 @@ impl Worker {
         }
         prefixes.append(&mut added);
         prefixes.sort_unstable();
-        let redirect = redirect.filter(|id| *id != 0);
         let tracking = Tracking {
             redirect,
             broadcast,
