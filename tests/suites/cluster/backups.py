@@ -418,6 +418,12 @@ def dry_run_predicts_the_restore(velodrome: str) -> None:
                 tool.run(*restore, "--dry-run", node=target, says=f"keep-databases: the backup's '2' {says}")
                 assert rb"'a\x1b[2K\x0ab'" in tool.run(*restore, node=target, says="--colocate-databases 2")
                 equal(target.client().config_get("keep-databases"), {"keep-databases": kept})
+        # As after a cutover.
+        source.client().config_set("min-replicas-to-write", 1000)
+        tool.run("cluster", "backup", "read-only", node=source)
+        with Node(config) as target:
+            tool.run("cluster", "restore", "read-only", node=target, says="'1000' is not applied")
+            equal((target.client(db=2).dbsize(), target.client().set("key", 1)), (200, True))
 
 
 def check_round_trip(tool: Tool, source: Node, location: str) -> None:

@@ -20,7 +20,7 @@ use super::failover::RETRY_DELAY;
 use crate::connection::{Connection, RequestError, text_of};
 use crate::{Failure, usage_error};
 
-const REPLICAS: &str = "min-replicas-to-write";
+pub(super) const REPLICAS: &str = "min-replicas-to-write";
 const REPLICAS_HELD: &str = "1000";
 /// At 0, Redis ignores the other setting.
 const LAG: &str = "min-replicas-max-lag";

@@ -13,6 +13,7 @@ use velodrome_ring::settings::{COLOCATE_DATABASES, Values};
 use super::cluster::report;
 use crate::Failure;
 use crate::connection::{Connection, RequestError};
+use crate::data::cutover::REPLICAS;
 use crate::data::failover::{FAILOVER_MAX, RETRY_DELAY, retrying};
 
 /// The settings of a running node or cluster.
@@ -22,7 +23,7 @@ pub(super) struct Settings(SettingsReport);
 #[derive(Default)]
 pub(super) struct SettingChanges {
     before_keys: Values,
-    /// A lower `value-len-max` could reject the restore's own requests.
+    /// A lower `value-len-max` and `min-replicas-to-write` could reject the restore's own requests.
     after_keys: Values,
     pub(super) description: String,
 }
@@ -113,8 +114,12 @@ impl SettingChanges {
             return Err("the target has no such cluster-wide setting".into());
         } else if name == COLOCATE_DATABASES && !target.is_clustered() {
             return Err(format!("restart a standalone node with --{name} {value}"));
+        } else if name == REPLICAS
+            && value.parse::<usize>().is_ok_and(|it| it >= target.0.nodes.len())
+        {
+            return Err("the target has too few nodes, and would refuse every write".into());
         }
-        let mut is_late = false;
+        let mut is_late = name == REPLICAS;
         for mut config in target.0.nodes.keys().filter_map(|node| target.config_of(node, self)) {
             let value_len_max = config.value_len_max;
             redis_names::set(&mut config, &[(name, value)])?;
