@@ -169,6 +169,9 @@ def an_export_checks_its_target(velodrome: str) -> None:
         equal((client.dbsize(), valkey.client().keys(), redis_7.client().keys()), (103, [b"theirs"], []))
         succeeds(node, "export", url_of(redis_7), "--skip-incompatible")
         equal((redis_7.client().dbsize(), redis_7.client().hlen("fields")), (102, 2))
+        valkey.client().function_load(LIBRARY.replace("name=lib", "name=old"))
+        succeeds(node, "export", url_of(valkey), "--replace", "--skip-incompatible")
+        equal((len(valkey.client().function_list()), valkey.client().fcall("one", 0)), (1, 1))
 
 
 def an_export_outlives_a_flush(velodrome: str) -> None:

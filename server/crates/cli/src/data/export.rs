@@ -53,7 +53,7 @@ pub(super) struct Export {
     pub(super) follow: bool,
     #[command(flatten)]
     pub(super) cutover: CutoverOptions,
-    /// Delete all keys of the running server first. Without this, it must be empty
+    /// Delete the running server's keys and functions first. Otherwise it must be empty
     #[arg(long)]
     pub(super) replace: bool,
     #[command(flatten)]

@@ -70,6 +70,10 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
         target,
     };
     exporter.survey()?;
+    if options.replace {
+        // Redis 6 has no functions. Where an old library stays and conflicts, FUNCTION LOAD reports that.
+        let _ = exporter.target.call(&["FUNCTION", "FLUSH"]);
+    }
     let mut must_flush = options.replace;
     let summary = loop {
         if must_flush {
