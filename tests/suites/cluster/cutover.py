@@ -203,6 +203,8 @@ def a_sentinel_is_a_source(velodrome: str) -> None:
             sentinel.wait_until_ready(lambda: "#NAME" in data(node, "import", url)[1])
             succeeds(node, "import", url + "#cache", "--follow", "--cutover", "--yes")
             equal(node.client().get("key"), b"1")
+            text = succeeds(node, "import", url + "#cache", "--follow", "--cutover", "--yes")
+            assert "again, run there: CONFIG SET min-replicas-to-write 0" in text, text
         finally:
             sentinel.kill()
 

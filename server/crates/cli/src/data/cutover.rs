@@ -179,7 +179,14 @@ impl Hold {
         let mut changes =
             vec![(REPLICAS, setting(source, REPLICAS).map_err(cannot_hold)?, REPLICAS_HELD)];
         changes.extend(setting(source, LAG).ok().filter(|it| it == "0").map(|it| (LAG, it, "10")));
-        let undo = changes.iter().map(|(name, before, _)| format!("CONFIG SET {name} {before}"));
+        // An earlier cutover has left its hold, and the value before that is unknown.
+        let was_held = changes[0].1 == REPLICAS_HELD;
+        let undo = changes.iter().map(|(name, before, _)| {
+            format!(
+                "CONFIG SET {name} {}",
+                if before == REPLICAS_HELD { "0" } else { before.as_str() }
+            )
+        });
         let undo = undo.collect::<Vec<_>>().join(", and ");
         eprintln!("Holding the source's writes. Should this command be killed, run there: {undo}");
         let (has_succeeded, outcome) = channel();
@@ -187,7 +194,7 @@ impl Hold {
             let (connect, changes, is_signalled) =
                 (connect.clone(), changes.clone(), is_signalled.clone());
             move || {
-                watch(&outcome, &is_signalled, || {
+                watch(&outcome, &is_signalled, was_held, || {
                     let source = &mut connect()?;
                     Ok(changes
                         .iter()
@@ -216,6 +223,7 @@ impl Drop for Hold {
 fn watch(
     has_succeeded: &Receiver<bool>,
     is_signalled: &AtomicBool,
+    was_held: bool,
     release: impl Fn() -> Result<(), Failure>,
 ) {
     let since = Instant::now();
@@ -230,6 +238,7 @@ fn watch(
     };
     let retry = |_| release().inspect_err(|_| thread::sleep(RETRY_DELAY)).is_ok();
     match (0..RELEASE_ATTEMPTS_MAX).any(retry) {
+        true if was_held => eprintln!("The source refuses writes, as it did before: see above."),
         true => eprintln!("The source accepts writes again."),
         false => eprintln!("The source is unreachable, and may still refuse writes: see above."),
     }
