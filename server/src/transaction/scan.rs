@@ -73,9 +73,16 @@ pub(super) async fn remove(
         && let Command::Del { keys } = unlink.command
     {
         let db = attempt.origin.caller.db;
-        if let Some(user) = attempt.user() {
-            user.authorize(unlink.spec, unlink.args, db, Context::TopLevel)
-                .map_err(|_| KEY_DENIED)?;
+        // Key by key: different selectors of the user may allow them.
+        let denial = attempt.user().and_then(|user| {
+            let mut singles = ArgumentBuffer::default();
+            keys.iter().find_map(|(key, _)| {
+                let single = singles.push([&b"UNLINK"[..], key].into_iter());
+                user.authorize(unlink.spec, singles.get(single), db, Context::TopLevel).err()
+            })
+        });
+        if denial.is_some() {
+            return Err(KEY_DENIED.into());
         }
         deleted = bulk::for_each(attempt, EachKey::Delete, keys).await?;
     }

@@ -59,7 +59,8 @@ def patterns(node: Node, _: list[Node]) -> None:
     [(cursor, in_multi)] = app.pipeline().execute_command("RM", 0, "MATCH", "b:*", "COUNT", 10).execute()
     cursor, in_script = app.eval("return redis.call('RM', ARGV[1], 'MATCH', 'b:*', 'COUNT', 10)", 0, cursor)
     equal(in_multi + in_script + remove(app, "MATCH", "b:*", cursor=int(cursor))[1], 1500)
-    equal((remove(client)[1], client.dbsize()), (40_300, 0))
+    client.execute_command("ACL", "SETUSER", "two", "reset", "on", ">two", "~page:*", "+@all", "(~a* +unlink)")
+    equal((remove(node.client(username="two", password="two"))[1], client.dbsize()), (40_300, 0))
 
 
 def a_loop_outlives_a_failover(velodrome: str) -> None:
