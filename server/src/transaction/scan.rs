@@ -8,7 +8,7 @@ use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{Command, Scan};
 use velodrome_protocol::resp::{ArgumentBuffer, Elements, Encoded};
 use velodrome_ring::colocation::Slots;
-use velodrome_transactions::{Call, LockSet, Mode, Reply, Transaction};
+use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::mail::batch::{NO_SLOT, Scope};
 use crate::mail::step::Abort;
@@ -73,15 +73,22 @@ pub(super) async fn remove(
         && let Command::Del { keys } = unlink.command
     {
         let db = attempt.origin.caller.db;
+        let context = match call.source {
+            Source::Client | Source::Blocked => Context::TopLevel,
+            Source::Multi => Context::Exec,
+            Source::Script => Context::Script,
+        };
         // Key by key: different selectors of the user may allow them.
         let denial = attempt.user().and_then(|user| {
             let mut singles = ArgumentBuffer::default();
             keys.iter().find_map(|(key, _)| {
                 let single = singles.push([&b"UNLINK"[..], key].into_iter());
-                user.authorize(unlink.spec, singles.get(single), db, Context::TopLevel).err()
+                user.authorize(unlink.spec, singles.get(single), db, context).err()
             })
         });
-        if denial.is_some() {
+        if let Some(mut denial) = denial {
+            denial.command = call.spec.full_name;
+            attempt.side_effects.record_denial(*denial);
             return Err(KEY_DENIED.into());
         }
         deleted = bulk::for_each(attempt, EachKey::Delete, keys).await?;

@@ -56,6 +56,7 @@ def patterns(node: Node, _: list[Node]) -> None:
     app = node.client(username="app", password="app")
     raises(redis.exceptions.NoPermissionError, "this user may not delete all keys", remove, app, "COUNT", 100_000)
     equal(client.dbsize(), 41_800)
+    eventually(lambda: any(it["reason"] == "key" for it in client.acl_log()), 10, "ACL LOG has the denial")
     [(cursor, in_multi)] = app.pipeline().execute_command("RM", 0, "MATCH", "b:*", "COUNT", 10).execute()
     cursor, in_script = app.eval("return redis.call('RM', ARGV[1], 'MATCH', 'b:*', 'COUNT', 10)", 0, cursor)
     equal(in_multi + in_script + remove(app, "MATCH", "b:*", cursor=int(cursor))[1], 1500)
