@@ -665,6 +665,24 @@ fn an_edit_counts_against_its_users_rate_limit() {
 }
 
 #[test]
+fn a_changed_setting_is_listed_as_it_was_set() {
+    let http = HttpNode::start(&["--eviction=lfu"]);
+    for (name, value) in [
+        ("eviction", "auto"),
+        ("keep-databases", "0"),
+        ("eviction", "fifo"),
+        ("default-ttl", "1500ms"),
+        ("log-level", "error"),
+        ("max-memory", "100mb"),
+    ] {
+        let list = http.request("PATCH", "/settings", &json!({ name: value }).to_string()).json();
+        let settings = list["settings"].as_array().expect("a list");
+        let setting = settings.iter().find(|it| it["name"] == name).expect("the setting");
+        assert_eq!(setting["value"], value, "{name}");
+    }
+}
+
+#[test]
 fn shutdown_closes_open_event_streams() {
     let mut http = HttpNode::start(&[]);
     let mut stream = http.connect();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use hashbrown::HashMap;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -14,7 +13,6 @@ use velodrome_protocol::resp::Value;
 
 use crate::AppState;
 use crate::body::{JsonBody, QueryParams};
-use crate::gateway::text;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 
@@ -45,30 +43,18 @@ struct Setting {
 /// Lists all settings.
 #[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
 async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
-    let reply = app.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
-    let value = reply.value();
-    let live: HashMap<String, String> = (value.items().chunks_exact(2))
-        .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
-        .collect();
-    let at_start: HashMap<_, _> =
-        redis_names::get(&app.config, &mut |_| true).into_iter().collect();
+    // This only checks the permission: CONFIG GET rounds and renames values, as Redis clients expect.
+    app.gateway.call(&[b"CONFIG", b"GET", b"port"]).await?;
     let (unset, current) = (Config::default(), app.backend.config());
     let settings = settings::all().map(|(group, setting)| {
-        let redis_name = redis_names::mutable_name(setting.name);
-        let hidden = setting.kind.is_secret();
-        // CONFIG GET formats some values as Redis does, so use it only for settings changed since
-        // startup.
-        let changed = redis_name.and_then(|name| {
-            live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
-        });
-        let value = changed.unwrap_or_else(|| (setting.show)(&current));
+        let (value, hidden) = ((setting.show)(&current), setting.kind.is_secret());
         Setting {
             name: setting.name,
             value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
             default: (setting.show)(&unset),
             help: setting.help,
             group,
-            changeable: redis_name.is_some(),
+            changeable: redis_names::mutable_name(setting.name).is_some(),
             cluster_wide: cluster_wide::sharing(setting.name).is_some(),
         }
     });
