@@ -42,11 +42,12 @@ def values(nodes: Sequence[Node], name: str) -> list[str]:
     return [call(node, "CONFIG", "GET", name)[1].decode() for node in nodes]
 
 
-def http_send(node: Node, method: str, path: str, body: object) -> None:
+def http_send(node: Node, method: str, path: str, body: object) -> Any:
     request = urllib.request.Request(
         node.http_url + path, json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method
     )
-    urllib.request.urlopen(request, timeout=WAIT_MAX_S).close()
+    with urllib.request.urlopen(request, timeout=WAIT_MAX_S) as response:
+        return json.load(response)
 
 
 def cli(node: Node, *words: object) -> subprocess.CompletedProcess[str]:
@@ -78,6 +79,7 @@ def one_address_configures_all_nodes(velodrome: str) -> None:
             check_rejections_change_nothing(cluster)
             check_concurrent_changes_converge(cluster)
             check_differences_are_shown(cluster)
+            check_item_limit_is_previewed(cluster)
             check_key_counts(cluster)
             check_notifications_and_eviction(cluster)
 
@@ -152,6 +154,16 @@ def check_differences_are_shown(cluster: Cluster) -> None:
     equal(cli(cluster[1], "unset", "maxmemory-policy").returncode, 0)
     equal(values(cluster.nodes, "maxmemory-policy"), ["allkeys-lru"] * 3)
     assert "not a cluster-wide setting" in cli(cluster[1], "unset", "maxmemory").stderr
+
+
+def check_item_limit_is_previewed(cluster: Cluster) -> None:
+    def evicted() -> set[int]:
+        paths = ["/settings/preview", "/settings/preview?cluster=true"]
+        previews = [http_send(node, "POST", path, {"max-items": 100}) for node in cluster.nodes for path in paths]
+        return {it["evictedItems"] for it in previews}
+
+    pipeline(cluster[0], [["FLUSHALL"], *(["SET", key, 1] for key in KEYS)])
+    eventually(lambda: evicted() == {len(KEYS) - 100}, WAIT_MAX_S, "the limit counts the keys of replicas too")
 
 
 def check_key_counts(cluster: Cluster) -> None:

@@ -9,6 +9,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_config::{Config, cluster_wide, redis_names, settings};
 use velodrome_engine::Policy;
+use velodrome_monitoring::sizes::ShardCurves;
 use velodrome_protocol::resp::Value;
 
 use crate::AppState;
@@ -161,10 +162,27 @@ async fn preview(
             let bytes = sample
                 .memory_bytes
                 .saturating_sub(memory_max_bytes.unwrap_or(sample.memory_max_bytes));
-            let items = sample.items.saturating_sub(config.max_items.unwrap_or(u64::MAX));
             preview.evicted_bytes = preview.evicted_bytes.max(bytes);
-            preview.evicted_items = preview.evicted_items.max(items);
+        }
+        if let Some(items_max) = config.max_items {
+            preview.evicted_items = most_items(&app, &nodes).await?.saturating_sub(items_max);
         }
     }
     Ok(Json(preview))
+}
+
+/// The items of the fullest node. `max-items` counts those in replica slots, which the nodes' samples
+/// leave out.
+async fn most_items(app: &AppState, nodes: &Nodes) -> Result<u64, Problem> {
+    // A reply is that of one shard, or a list for all shards of this node.
+    let read = |node: &str, reply: &Value<'_>| {
+        let shards = std::iter::once(reply).chain(reply.items());
+        let items: u64 = shards.filter_map(ShardCurves::from_reply).map(|it| it.curves.items).sum();
+        (node.to_owned(), items)
+    };
+    let mut sums = BTreeMap::<String, u64>::new();
+    for (node, items) in nodes.call(app, &[b"MEMORY", b"FORECAST"], read).await? {
+        *sums.entry(node).or_default() += items;
+    }
+    Ok(sums.into_values().max().unwrap_or(0))
 }
