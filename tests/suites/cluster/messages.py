@@ -7,11 +7,12 @@ import shutil
 import signal
 import subprocess
 import time
+import urllib.error
 from collections.abc import Iterator
 
 from cluster.job_queues import CLIENTS, primary_of
 from cluster.operating import http_get
-from cluster.settings import OK, WAIT_MAX_S, call, cluster_port, pipeline
+from cluster.settings import OK, WAIT_MAX_S, call, cluster_port, http_send, pipeline, values
 from harness import Skipped, equal, eventually
 from node import Cluster, Node
 from raw_client import RawClient, parsed
@@ -113,6 +114,18 @@ def client_commands_go_on_without_a_silent_node(velodrome: str) -> None:
             assert error.startswith(b"-ERR Node node-%d did not answer" % (cluster.nodes.index(silent) + 1)), error
 
 
+def a_partly_applied_setting_is_reported(velodrome: str) -> None:
+    with Cluster(velodrome, http=True) as cluster:
+        silent, asked = followers(cluster)
+        with stalled(silent):
+            # The request succeeds if the silent node counts as down by then.
+            try:
+                http_send(asked, "PATCH", "/settings?cluster=true", {"maxclients": 500})
+            except urllib.error.HTTPError as error:
+                equal(json.load(error)["detail"], "This node has the new value, but not all others have confirmed it")
+        equal(values([asked], "maxclients"), ["500"])
+
+
 def writes_need_their_replicas(velodrome: str) -> None:
     with Cluster(velodrome) as cluster:
         lost, node = followers(cluster)
@@ -142,6 +155,7 @@ CHECKS = {
     "a stop, a crash and silence": a_loss_disconnects_subscribers,
     "large messages": large_messages_count_once,
     "CLIENT with a silent node": client_commands_go_on_without_a_silent_node,
+    "a setting beside a silent node": a_partly_applied_setting_is_reported,
     "min-replicas-to-write": writes_need_their_replicas,
     "BullMQ's workers behind a balancer": bullmq_counts_all_workers,
 }

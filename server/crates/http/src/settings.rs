@@ -97,7 +97,13 @@ async fn change_settings(
             }
             _ => None,
         };
-        let refusals = nodes.call(&app, &config_set(&pairs_of(&changes)?), refusal).await?;
+        let unconfirmed = |_| {
+            Problem::unavailable(
+                "This node has the new value, but not all others have confirmed it",
+            )
+        };
+        let refusals = nodes.call(&app, &config_set(&pairs_of(&changes)?), refusal).await;
+        let refusals = refusals.map_err(unconfirmed)?;
         if let Some(refusal) = refusals.into_iter().flatten().next() {
             return Err(Problem::bad_request(format!(
                 "This node has the new value, but {refusal}"
