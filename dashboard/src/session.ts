@@ -5,7 +5,10 @@ let hasSession = false;
 /** Takes note of a response. The page is wiped if the node no longer accepts its session. */
 export function watchSession(path: string, { ok, status }: Response): void {
   if (ok && path === "/node") hasSession = true;
-  if (status !== 401 || !hasSession) return;
+  if (status !== 401) return;
+  // The session may also have ended before this page was loaded.
+  sessionStorage.clear();
+  if (!hasSession) return;
   hasSession = false;
   restartPage(location.pathname);
 }

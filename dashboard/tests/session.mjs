@@ -18,6 +18,11 @@ async function logIn(page, user, path) {
 const ENDINGS = {
   "logging out": (page) => click(page, "Log out"),
   "losing the session": (page) => api(page, "DELETE", "/session"),
+  "losing the session while away": async (page) => {
+    await page.goto("about:blank");
+    await api(page, "DELETE", "/session");
+    await open(page, "test");
+  },
 };
 for (const [name, end] of Object.entries(ENDINGS)) {
   const leaveNothing = async (page) => {
