@@ -265,6 +265,22 @@ await check("the Console prints what redis-cli prints, and keeps its database", 
   equal(await type(page, "GET where"), '"six"');
 });
 
+await check("the Console locates a key in its database", async (page) => {
+  await command(page, "CONFIG", "SET", "colocate-databases", "7");
+  const slotIn = async (db) => (await json(page, `/cluster/locate/greeting?db=${db}`)).slot;
+  await eventually(page, async () => ok((await slotIn(7)) !== (await slotIn(0))));
+  const slot = await slotIn(7);
+  await open(page, "test");
+  await type(page, "SELECT 7");
+  await click(page, "Locate");
+  await see(page, `slot ${slot},`);
+  await page.getByRole("link", { name: "Show it on the ring" }).click();
+  await page
+    .getByRole("listitem")
+    .filter({ hasText: `slot ${slot}` })
+    .waitFor();
+});
+
 await check("a value keeps the bytes that were not edited, and a new TTL is no conflict", async (page) => {
   for (const text of ['{ "a":1,\t"b": [1.0] }\n', '{"a":1,"b":"\\u00e4"}', '{\r\n "a": 1\r\n}']) {
     await command(page, "SET", "text", text);

@@ -6,7 +6,7 @@ import { type Column, Table } from "../components/Table";
 import { bytes, count, exact, micros, percent, rate } from "../format";
 import { useResource, useResources } from "../resource";
 import { downText, useOverview } from "../shell/node";
-import { useView } from "../view";
+import { inDatabase, useView } from "../view";
 import css from "./cluster/Cluster.module.css";
 import { NodeActions } from "./cluster/NodeActions";
 import { hueOf, type KeyRoute, Ring } from "./cluster/Ring";
@@ -14,7 +14,7 @@ import { hueOf, type KeyRoute, Ring } from "./cluster/Ring";
 export default function Cluster() {
   const [view] = useView();
   const { data: topology, error } = useResource<Topology>("/cluster/topology", 2000);
-  const locate = view.key ? [`/cluster/locate/${encodeURIComponent(view.key)}`] : [];
+  const locate = view.key ? [inDatabase(`/cluster/locate/${encodeURIComponent(view.key)}`, view.db)] : [];
   const [located] = useResources<KeyLocation>(locate, 2000);
   const [hovered, setHovered] = useState<number>();
 
@@ -114,7 +114,7 @@ function LocateForm() {
     <form
       onSubmit={(event) => {
         event.preventDefault();
-        setView({ key: text });
+        setView({ key: text, db: undefined });
       }}
     >
       <input

@@ -4,6 +4,7 @@ import type { CommandHelp, CommandResult, KeyLocation } from "../../api";
 import { Action } from "../../components/Action";
 import { duration, parseDuration } from "../../format";
 import { get, send } from "../../http";
+import { inDatabase } from "../../view";
 import { bytesOf } from "../keys/bytes";
 import css from "./Console.module.css";
 import { print, run, useConsole } from "./console";
@@ -14,6 +15,7 @@ const TEST_TTL_S = 3600;
 /** A form for common commands. Each button prints the equivalent command line. */
 export function Forms({ commands }: { commands: CommandHelp[] }) {
   const db = useConsole((state) => state.db);
+  const dbInUrl = db ? String(db) : undefined;
   const [key, setKey] = useState("greeting");
   const [value, setValue] = useState("hello");
   const [ttl, setTtl] = useState("");
@@ -24,7 +26,8 @@ export function Forms({ commands }: { commands: CommandHelp[] }) {
   const start = (...args: string[]) => run(args.map(bytesOf), commands);
 
   const locate = async () => {
-    const { slot, primary, copies } = await get<KeyLocation>(`/cluster/locate/${encodeURIComponent(key)}`);
+    const path = inDatabase(`/cluster/locate/${encodeURIComponent(key)}`, dbInUrl);
+    const { slot, primary, copies } = await get<KeyLocation>(path);
     const replicas = copies.map(({ node }) => node).filter((node) => node !== primary?.node);
     print({
       line: `locate ${key}`,
@@ -32,7 +35,7 @@ export function Forms({ commands }: { commands: CommandHelp[] }) {
         <>
           slot {slot}, {primary ? `node ${primary.node}, shard ${primary.core}` : "no primary"}
           {replicas.length > 0 && `, replicas on ${replicas.join(", ")}`}.{" "}
-          <Link to="/cluster" search={{ key }}>
+          <Link to="/cluster" search={{ key, db: dbInUrl }}>
             Show it on the ring
           </Link>
         </>
@@ -59,7 +62,7 @@ export function Forms({ commands }: { commands: CommandHelp[] }) {
         <>
           test:1 to test:{TEST_KEYS}, written in {duration(performance.now() - startMs)}. They expire in an
           hour.{" "}
-          <Link to="/keys" search={{ folder: "test:", db: db ? String(db) : undefined }}>
+          <Link to="/keys" search={{ folder: "test:", db: dbInUrl }}>
             Show them
           </Link>
         </>
