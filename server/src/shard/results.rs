@@ -134,7 +134,17 @@ impl Shard {
         let bytes_max = bytes * RESULT_ERROR_FACTOR;
         (self.results.reserved_bytes < reserved_bytes_max
             || has_one_key && self.results.reserved_up_to(bytes_max) < reserved_bytes_max)
-            && !self.env.client_budget.blames(bytes_max, self.client_bytes(wire))
+            && (!self.env.client_budget.blames(bytes_max, self.client_bytes(wire))
+                // The waiting requests themselves may fill the limit, and only running them frees that.
+                || self.result_bytes(wire) < reserved_bytes_max)
+    }
+
+    /// The memory of this shard's results: expected, being assembled, or unread.
+    fn result_bytes(&self, wire: &impl Wire) -> usize {
+        self.results.reserved_bytes
+            + self.worker.transactions().reply_bytes()
+            + wire.all_buffered_bytes()
+            + self.store.engine().pinned_bytes() as usize
     }
 
     /// The `current` connection, whose request is being admitted, is not in the worker's table.

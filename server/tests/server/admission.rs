@@ -82,6 +82,20 @@ fn simultaneous_reads_through_a_follower_stay_within_client_memory() {
 }
 
 #[test]
+fn reads_whose_requests_fill_client_memory_are_answered() {
+    let node =
+        Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &["--client-memory-max=4mb"]);
+    let (key, mut args) = ([b'k'; 100], vec![&b"EXISTS"[..]]);
+    args.extend([&key[..]; 2000]);
+    let bytes = request(&args);
+    let (head, last) = bytes.split_at(bytes.len() - 1);
+    let mut clients: Vec<_> = (0..40).map(|_| RawClient::connect(node.address())).collect();
+    clients.iter_mut().for_each(|client| client.send(head));
+    clients.iter_mut().for_each(|client| client.send(last));
+    clients.iter_mut().for_each(|client| client.expect(b":0\r\n"));
+}
+
+#[test]
 fn a_write_too_large_for_the_replicas_is_refused_and_others_go_on() {
     let nodes = cluster([128, 24, 24], &["--eviction=noeviction"]);
     let (value, keys) = (vec![b'x'; 100_000], (0..500).map(|at| format!("{{report}}{at}")));
