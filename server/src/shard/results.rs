@@ -6,7 +6,7 @@
 //! key does not wait for far larger results, because one long `MGET` would then stall all clients.
 
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
 use crate::limits::{
@@ -18,6 +18,9 @@ use crate::mail::waiting::Reason;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+
+/// The result of a transaction that reads this many keys is expected to be large.
+const MANY_KEYS: usize = LARGE_RESULT_BYTES / *RESULT_BYTES_PER_KEY.start();
 
 /// The results that one shard's clients await.
 #[derive(Debug, Default)]
@@ -54,8 +57,10 @@ impl Shard {
         has_one_key: bool,
         wire: &impl Wire,
     ) -> bool {
-        !(spec.flags.contains(flags::READONLY) || self.results.are_large && makes_calls(spec))
-            || self.reserve_result(session, (spec, args), has_one_key, wire)
+        let may_be_large = spec.flags.contains(flags::READONLY)
+            || makes_calls(spec)
+                && (self.results.are_large || keys_read(session, spec, args) >= MANY_KEYS);
+        !may_be_large || self.reserve_result(session, (spec, args), has_one_key, wire)
     }
 
     #[inline(never)]
@@ -66,10 +71,14 @@ impl Shard {
         has_one_key: bool,
         wire: &impl Wire,
     ) -> bool {
-        // Other commands on one key mostly return a small part of it.
-        let returns_items = !(has_one_key || makes_calls(spec)) || spec.name == "get";
-        let items_bytes =
-            if returns_items { (args.len() - 1) * self.item_bytes(session.db()) } else { 0 };
+        // Transactions and other commands on one key mostly return a small part of each key.
+        let items_bytes = if makes_calls(spec) {
+            keys_read(session, spec, args) * *RESULT_BYTES_PER_KEY.start()
+        } else if !has_one_key || spec.name == "get" {
+            (args.len() - 1) * self.item_bytes(session.db())
+        } else {
+            0
+        };
         let bytes = items_bytes.max(self.env.budget.mean_reply_bytes());
         let is_plain = has_one_key && !makes_calls(spec);
         if bytes < LARGE_RESULT_BYTES {
@@ -160,5 +169,21 @@ impl Shard {
                 })
         });
         *reserved_bytes = reservations.iter().map(|it| it.bytes).sum();
+    }
+}
+
+/// About how many keys an `EXEC` or a script may read. A script with few arguments is not decoded for that.
+#[inline]
+fn keys_read(session: &Session, spec: &Spec, args: Args<'_>) -> usize {
+    match session.queued() {
+        Some(queued) if queued.flags.contains(flags::READONLY) => {
+            queued.commands.len().max(queued.slots().count())
+        }
+        None if args.len() > MANY_KEYS
+            && let Ok(Command::Eval { keys, .. }) = spec.decode(args) =>
+        {
+            keys.len()
+        }
+        _ => 0,
     }
 }

@@ -37,15 +37,21 @@ fn cluster(memory_mib: [usize; 3], flags: &[&str]) -> Vec<Node> {
     nodes
 }
 
-/// 300 clients of the last node ask for 1 MB each at the same moment, and all get it.
-fn read_simultaneously(nodes: &[Node]) {
+/// 300 clients of the last node ask for 1 MB each at the same moment, and all get it. They send an `MGET`,
+/// or else as many `GET`s in a transaction.
+fn read_simultaneously(nodes: &[Node], is_exec: bool) {
     let (value, entry) = ([b'v'; 10_000], nodes.last().expect("a node"));
     let keys: Vec<String> = (0..100).map(|at| format!("product:{at}")).collect();
     let mut connection = entry.connect();
     keys.iter().for_each(|key| connection.set(key, &value[..]).expect("it is stored"));
     let args: Vec<&[u8]> =
         [&b"MGET"[..]].into_iter().chain(keys.iter().map(String::as_bytes)).collect();
-    let expected = [b"*100\r\n".to_vec(), bulk(&value).repeat(100)].concat();
+    let mut sent = request(&args);
+    let mut expected = [b"*100\r\n".to_vec(), bulk(&value).repeat(100)].concat();
+    if is_exec {
+        sent = format!("MULTI\r\nGET {}\r\nEXEC\r\n", keys.join("\r\nGET ")).into_bytes();
+        expected = [b"+OK\r\n".to_vec(), b"+QUEUED\r\n".repeat(100), expected].concat();
+    }
     let mut clients: Vec<_> = (0..300).map(|_| RawClient::connect(entry.address())).collect();
     for client in &mut clients {
         client.send(b"PING\r\n");
@@ -53,7 +59,7 @@ fn read_simultaneously(nodes: &[Node]) {
     }
     let before: Vec<usize> = nodes.iter().map(|node| node.memory_bytes("VmHWM")).collect();
     entry.signal(Signal::STOP);
-    clients.iter_mut().for_each(|client| client.send(&request(&args)));
+    clients.iter_mut().for_each(|client| client.send(&sent));
     entry.signal(Signal::CONT);
     thread::scope(|scope| {
         for client in &mut clients {
@@ -69,16 +75,18 @@ fn read_simultaneously(nodes: &[Node]) {
 #[test]
 fn simultaneous_reads_stay_within_client_memory() {
     for shards in [1, 4] {
-        read_simultaneously(&[Node::start(
-            Topology { shards, ..Topology::DEFAULT },
-            &[CLIENT_MEMORY],
-        )]);
+        read_simultaneously(
+            &[Node::start(Topology { shards, ..Topology::DEFAULT }, &[CLIENT_MEMORY])],
+            false,
+        );
     }
 }
 
 #[test]
 fn simultaneous_reads_through_a_follower_stay_within_client_memory() {
-    read_simultaneously(&cluster([64; 3], &[CLIENT_MEMORY]));
+    for is_exec in [false, true] {
+        read_simultaneously(&cluster([64; 3], &[CLIENT_MEMORY]), is_exec);
+    }
 }
 
 #[test]
