@@ -452,8 +452,8 @@ pub(crate) const SLOW_REQUEST_NS: u64 = 20_000;
 /// Requests to other shards that may always be in flight, however large their replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;
 
-/// Most requests to other shards in flight, however small their replies. With as many at other
-/// nodes, each connection that adds one waits for its replies.
+/// Most requests to other shards in flight, however small their replies. Those at other nodes have a
+/// window of the same size, beyond which each connection that adds one waits for its replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 
 /// A connection waits for its replies once it has sent this much to other nodes, where requests may

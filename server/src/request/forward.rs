@@ -7,7 +7,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange};
 use velodrome_ring::colocation::database_slot;
 
 use crate::admin;
-use crate::limits::{FORWARDED_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX, SLOW_REQUEST_NS};
+use crate::limits::{FORWARDED_BYTES_MAX, SLOW_REQUEST_NS};
 use crate::mail::batch::{Caller, ForwardedRequest, Scope, makes_calls};
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::waiting::Reason;
@@ -156,7 +156,7 @@ impl Shard {
         self.env.mail.remote_outstanding += 1;
         if is_large
             || pipeline.forwarded_bytes > FORWARDED_BYTES_MAX
-            || self.env.mail.remote_outstanding > REQUESTS_IN_FLIGHT_MAX
+            || self.env.mail.remote_outstanding > self.env.budget.window()
         {
             session.drain();
         }

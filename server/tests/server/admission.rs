@@ -37,21 +37,36 @@ fn cluster(memory_mib: [usize; 3], flags: &[&str]) -> Vec<Node> {
     nodes
 }
 
-/// 300 clients of the last node ask for 1 MB each at the same moment, and all get it. They send an `MGET`,
-/// or else as many `GET`s in a transaction.
-fn read_simultaneously(nodes: &[Node], is_exec: bool) {
+/// Ways to read 100 values.
+#[derive(Clone, Copy, Debug)]
+enum Read {
+    MGet,
+    Pipeline,
+    Exec,
+    Script,
+}
+
+/// 300 clients of the last node ask for 1 MB each at the same moment, and all get it.
+fn read_simultaneously(nodes: &[Node], read: Read) {
     let (value, entry) = ([b'v'; 10_000], nodes.last().expect("a node"));
     let keys: Vec<String> = (0..100).map(|at| format!("product:{at}")).collect();
     let mut connection = entry.connect();
     keys.iter().for_each(|key| connection.set(key, &value[..]).expect("it is stored"));
-    let args: Vec<&[u8]> =
-        [&b"MGET"[..]].into_iter().chain(keys.iter().map(String::as_bytes)).collect();
-    let mut sent = request(&args);
-    let mut expected = [b"*100\r\n".to_vec(), bulk(&value).repeat(100)].concat();
-    if is_exec {
-        sent = format!("MULTI\r\nGET {}\r\nEXEC\r\n", keys.join("\r\nGET ")).into_bytes();
-        expected = [b"+OK\r\n".to_vec(), b"+QUEUED\r\n".repeat(100), expected].concat();
-    }
+    let (names, gets) = (keys.join(" "), format!("GET {}", keys.join("\r\nGET ")));
+    let array = "*100\r\n".to_owned();
+    let (sent, head) = match read {
+        Read::MGet => (format!("MGET {names}"), array),
+        Read::Pipeline => (gets, String::new()),
+        Read::Exec => (
+            format!("MULTI\r\n{gets}\r\nEXEC"),
+            format!("+OK\r\n{}{array}", "+QUEUED\r\n".repeat(100)),
+        ),
+        Read::Script => {
+            (format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" 100 {names}"), array)
+        }
+    };
+    let sent = (sent + "\r\n").into_bytes();
+    let expected = [head.into_bytes(), bulk(&value).repeat(100)].concat();
     let mut clients: Vec<_> = (0..300).map(|_| RawClient::connect(entry.address())).collect();
     for client in &mut clients {
         client.send(b"PING\r\n");
@@ -68,7 +83,7 @@ fn read_simultaneously(nodes: &[Node], is_exec: bool) {
     });
     for (node, before) in nodes.iter().zip(before) {
         let grown_mib = (node.memory_bytes("VmHWM") - before) / MEBIBYTE;
-        assert!(grown_mib < 128, "replies of 300 MB have taken {grown_mib} MiB");
+        assert!(grown_mib < 128, "{read:?}: replies of 300 MB have taken {grown_mib} MiB");
     }
 }
 
@@ -77,15 +92,15 @@ fn simultaneous_reads_stay_within_client_memory() {
     for shards in [1, 4] {
         read_simultaneously(
             &[Node::start(Topology { shards, ..Topology::DEFAULT }, &[CLIENT_MEMORY])],
-            false,
+            Read::MGet,
         );
     }
 }
 
 #[test]
 fn simultaneous_reads_through_a_follower_stay_within_client_memory() {
-    for is_exec in [false, true] {
-        read_simultaneously(&cluster([64; 3], &[CLIENT_MEMORY]), is_exec);
+    for read in [Read::MGet, Read::Pipeline, Read::Exec, Read::Script] {
+        read_simultaneously(&cluster([64; 3], &[CLIENT_MEMORY]), read);
     }
 }
 
