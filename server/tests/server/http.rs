@@ -683,6 +683,12 @@ fn a_changed_setting_is_listed_as_it_was_set() {
 }
 
 #[test]
+fn a_write_without_its_replicas_is_unavailable() {
+    let http = HttpNode::start(&["--min-replicas-to-write=1"]);
+    assert_eq!(http.request("PUT", "/cache/k", r#"{"value":"v"}"#).status, 503);
+}
+
+#[test]
 fn shutdown_closes_open_event_streams() {
     let mut http = HttpNode::start(&[]);
     let mut stream = http.connect();

@@ -96,7 +96,7 @@ impl Problem {
             "OOM" | "MISCONF" => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
             "NOQUORUM" | "ISOLATED" | "UNCERTAIN" => failed("Failed to achieve write quorum"),
             "CLUSTERDOWN" => failed("No healthy nodes available"),
-            "TRYAGAIN" | "BUSY" | "LOADING" => Self::unavailable(text),
+            "TRYAGAIN" | "BUSY" | "LOADING" | "NOREPLICAS" => Self::unavailable(text),
             _ => Self::bad_request(&*error),
         }
     }
