@@ -214,7 +214,7 @@ impl From<RequestError> for Failure {
         match failure {
             RequestError::Io { address, error } if error.kind() == io::ErrorKind::UnexpectedEof => {
                 usage_error(format!(
-                    "{address} closed the connection: if that is a TLS port, pass --tls --cacert FILE"
+                    "{address} closed the connection: it is stopping, or is a TLS port, which needs --tls --cacert FILE"
                 ))
             }
             RequestError::Io { address, error } => usage_error(format!(
