@@ -43,14 +43,13 @@ impl GroupReader<'_> {
             ids.take_while(|id| self.size_max == 0 || fits(stream.entry(*id).as_ref())).collect();
         out.array(ids.len());
         for id in ids {
-            match stream.entry(id) {
-                Some(row) => write_entry(stream.schemas(), &row, out),
-                None => {
-                    out.array(2);
-                    write_id(id, out);
-                    out.null_array();
-                }
-            }
+            let Some(row) = stream.entry(id) else {
+                out.array(2);
+                write_id(id, out);
+                out.null_array();
+                continue;
+            };
+            write_entry(stream.schemas(), &row, out);
             if let Some(old) = PendingEntry::of(stream, group, id) {
                 let delivery =
                     PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old };

@@ -99,7 +99,13 @@ fn deleted_entries_count_for_a_claim_and_keep_their_ids() {
     let mut client = TestClient::new();
     let requests = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g a STREAMS s >; XDEL s 1 2";
     requests.split("; ").for_each(|request| _ = client.send(request));
-    client.check(&[("XAUTOCLAIM s g b 0 0 COUNT 1", "*3 $3 2-0 *0 *1 $3 1-0")]);
+    client.check(&[
+        ("@ 5000", ""),
+        // A deleted entry is listed, but not delivered again.
+        ("XREADGROUP GROUP g a COUNT 1 STREAMS s 0", "*1 *2 $1 s *1 *2 $3 1-0 *-1"),
+        ("XPENDING s g - + 1", "*1 *4 $3 1-0 $1 a :5000 :1"),
+        ("XAUTOCLAIM s g b 0 0 COUNT 1", "*3 $3 2-0 *0 *1 $3 1-0"),
+    ]);
     assert!(client.send("XSETID s 1").contains("smaller than current max_deleted_entry_id"));
     let info = client.send("XINFO STREAM s FULL");
     assert_eq!(info.matches("pel-count :1 $7 pending *1").count(), 2, "{info}");
