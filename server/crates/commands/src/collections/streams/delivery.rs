@@ -33,7 +33,7 @@ impl GroupReader<'_> {
         out: &mut Encoder<'_>,
     ) -> Edits {
         let (Self { group, consumer, .. }, mut edits) = (self, Edits::new(Kind::Stream));
-        touch_consumer(stream, (group, consumer), true, ctx, &mut edits);
+        touch_consumer(stream, (group, consumer), false, ctx, &mut edits);
         let rows = name(CONSUMER_PENDING, &[group, consumer]);
         let pending =
             after.next().map(|next| stream.rows_from_id(rows, next)).into_iter().flatten();
@@ -78,7 +78,8 @@ impl GroupReader<'_> {
         let new = stream.after(consumer_group.last).take(self.count_max - claimed.len());
         let new: Vec<Row<'_>> = new.take_while(|row| fits(Some(row))).collect();
         let len = claimed.len() + new.len();
-        touch_consumer(stream, (group, consumer), len > 0, ctx, &mut edits);
+        let is_active = !claimed.is_empty() || (len > 0 && !self.no_ack);
+        touch_consumer(stream, (group, consumer), is_active, ctx, &mut edits);
         if len == 0 {
             return (false, edits);
         }

@@ -95,7 +95,7 @@ impl ConsumerGroup {
 pub(super) struct Consumer {
     pub(super) name: Vec<u8>,
     pub(super) seen_ms: u64,
-    /// `None` until it has received an entry.
+    /// `None` until an entry has been assigned to it.
     pub(super) active_ms: Option<u64>,
 }
 
@@ -180,18 +180,18 @@ pub(super) fn incremented(count: u64) -> u64 {
     count.saturating_add(1).min(i64::MAX as u64)
 }
 
-/// Updates a consumer's seen time, and its active time if it received entries. Creates the consumer
-/// if necessary.
+/// Updates a consumer's seen time, and its active time if entries were assigned to it. Creates the
+/// consumer if necessary.
 pub(super) fn touch_consumer(
     stream: &Stream<'_>,
     (group, consumer): (&[u8], &[u8]),
-    was_delivered: bool,
+    is_active: bool,
     ctx: &ExecContext,
     edits: &mut Edits,
 ) {
     let (name, now_ms) = (name(CONSUMER, &[group, consumer]), ctx.wall_ms());
     let old = stream.view.get(&name).map(|row| row.value);
-    let active_ms = if was_delivered { now_ms } else { old.map_or(0, |old| number(old, 1)) };
+    let active_ms = if is_active { now_ms } else { old.map_or(0, |old| number(old, 1)) };
     let new = numbers(&[now_ms, active_ms]);
     // A busy consumer comes back within the millisecond.
     if old != Some(&new) {

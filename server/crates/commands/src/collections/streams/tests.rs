@@ -68,6 +68,26 @@ fn a_group_distributes_entries() {
 }
 
 #[test]
+fn a_consumer_is_active_only_when_entries_are_assigned_to_it() {
+    for (options, inactive_ms) in [
+        ("STREAMS s >", 0),
+        ("CLAIM 0 COUNT 1 NOACK STREAMS s >", 0),
+        ("NOACK STREAMS s >", 5000),
+        ("STREAMS s 0", 5000),
+        ("STREAMS s 9", 5000),
+    ] {
+        let mut client = TestClient::new();
+        let requests = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 1 STREAMS s >";
+        requests.split("; ").for_each(|request| _ = client.send(request));
+        client.check(&[("@ 5000", "")]);
+        client.send(&format!("XREADGROUP GROUP g c {options}"));
+        let info = client.send("XINFO CONSUMERS s g");
+        let expected = format!("idle :0 $8 inactive :{inactive_ms}");
+        assert!(info.ends_with(&expected), "{options}: {info}");
+    }
+}
+
+#[test]
 fn a_delivery_before_1970_or_in_the_future_counts_as_now() {
     for time in ["TIME -5", "TIME 9000000000000", "IDLE -5", "IDLE 9000000000000"] {
         check(&[
