@@ -57,7 +57,7 @@ use velodrome_net::ConnId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use crate::limits::LARGE_BATCH_BYTES_MIN;
+use crate::limits::{CLOSED_CLIENT_PAUSE_MS_MAX, LARGE_BATCH_BYTES_MIN};
 use crate::log::updates::Update;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
@@ -218,9 +218,12 @@ impl Shard {
         let is_parked = transaction
             .and_then(|id| self.worker.transactions_mut().get(id))
             .is_some_and(|it| it.state() == State::Parked);
+        // Clients that time out and reconnect would fill `maxclients`, and all their attempts would run.
+        let is_long_pause =
+            self.worker.clients().pause.until_ms > self.env.ctx.now_ms + CLOSED_CLIENT_PAUSE_MS_MAX;
         self.worker.session(conn).is_none_or(|session| {
-            let runnable =
-                session.inbound().in_backlog || session.is_stalled() && !session.is_closing();
+            let is_dropped = session.is_closing() || is_long_pause && session.is_delayed();
+            let runnable = session.inbound().in_backlog || session.is_stalled() && !is_dropped;
             // A blocked client that has disconnected must not be given an element.
             is_parked || session.replies().is_empty() && !runnable
         })

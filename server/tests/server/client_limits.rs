@@ -25,6 +25,7 @@ on_few_and_many_shards! {
     only_the_heaviest_client_is_closed,
     a_write_gets_its_whole_reply_or_none,
     waiting_is_not_idleness,
+    a_paused_client_that_leaves_is_closed,
     a_reset_pipeline_runs_to_its_end,
     any_number_of_writes_may_wait_for_a_lock,
 }
@@ -189,6 +190,18 @@ fn waiting_is_not_idleness(topology: Topology) {
     worker.send(b"PING\r\n");
     worker.expect(b"+PONG\r\n");
     worker.wait_for_close();
+}
+
+fn a_paused_client_that_leaves_is_closed(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut admin, mut paused) = (node.connect(), RawClient::connect(node.address()));
+    paused.send(b"CLIENT PAUSE 600000 WRITE\r\n");
+    paused.expect(b"+OK\r\n");
+    paused.send(b"INCR n\r\n");
+    paused.shutdown_write();
+    paused.expect_then_close(b"");
+    assert_eq!(send_command(&mut admin, "CLIENT UNPAUSE"), "+OK");
+    assert_eq!(send_command(&mut admin, "INCR n"), ":1");
 }
 
 /// A script that keeps `key` locked until it is killed, and a client that has sent it.
