@@ -25,6 +25,7 @@ use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply, Source};
 
 use crate::durability::aof::Durability;
+use crate::limits::WAIT_GRACE_MS;
 use crate::mail::batch::{Caller, Message, Request, Scope, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::distributed::Veto;
@@ -221,6 +222,8 @@ pub(crate) struct Exchange {
     pub(crate) connection: Option<(Caller, Arc<Client>)>,
     /// For `WAIT`: the groups that the connection may have written.
     pub(crate) written_groups: GroupSet,
+    /// For `WAIT`: it ends before its timeout, with this error or with the count so far.
+    pub(super) wait_end: Option<Option<String>>,
     /// Its client's node was lost, so it makes no further attempt.
     pub(crate) is_abandoned: bool,
     /// When an attempt was first delayed because a node could not be reached.
@@ -274,6 +277,7 @@ impl Exchange {
             may_park: false,
             connection: None,
             written_groups: GroupSet::default(),
+            wait_end: None,
             is_abandoned: false,
             delayed_since_ms: None,
             has_untracked_keys: false,
@@ -359,6 +363,12 @@ impl Exchange {
         let replies = (0..count).map(reply_at).collect();
         self.begin_lone_round();
         replies
+    }
+
+    /// Ends a `WAIT` as if its time were up. A round that has just begun still gets its counts.
+    pub(crate) fn end_wait(&mut self, error: Option<String>) {
+        self.wait_end.get_or_insert(error);
+        self.round_until_ms = self.round_until_ms.map(|it| it.min(self.now_ms + WAIT_GRACE_MS));
     }
 
     /// Whether the current round has a time limit that has passed.

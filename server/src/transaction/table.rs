@@ -195,6 +195,11 @@ impl Transaction {
         self.state
     }
 
+    /// Whether it is a `WAIT` or `WAITAOF` in a cluster.
+    pub(crate) fn awaits_replicas(&self) -> bool {
+        self.blocking.is_none() && self.is_blocked() && self.exchange.get().view.is_replicated
+    }
+
     /// Whether it may wait for ever, and has read nothing that its reply will contain.
     pub(crate) fn is_blocked(&self) -> bool {
         match &self.blocking {

@@ -75,7 +75,7 @@ impl Wait {
         let level = exchange.get().view.level_of(&caller);
         let first_primaries = exchange.get().view.primaries(groups);
         let mut best = Counts::default();
-        loop {
+        while exchange.get().wait_end.is_none() {
             let view = exchange.get().view.clone();
             let is_up = |it: &u16| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
             // The writes may be lost with their primary, and its successor cannot know.
@@ -125,6 +125,10 @@ impl Wait {
                 break;
             }
             exchange.perform(Action::Delay).await;
+        }
+        let error = exchange.get().wait_end.take().flatten();
+        if let Some(error) = error {
+            return Reply::of(caller.proto, |out| out.error(&error));
         }
         Reply::of(caller.proto, |out| {
             if self.local_fsync.is_some() {

@@ -12,7 +12,7 @@ use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::transaction::exchange::Wake;
 use crate::transaction::job::Work;
-use crate::transaction::table::{Claim, State, Transaction};
+use crate::transaction::table::{Claim, Recipient, State, Transaction};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -64,7 +64,10 @@ impl Worker {
 
     /// Ends a client's wait with an error or a null reply, unless it is being served.
     pub(crate) fn end_wait(&mut self, id: TransactionId, error: Option<String>) {
-        if let Some(blocking) = self.transactions.get(id).and_then(|it| it.blocking.as_mut()) {
+        let Some(transaction) = self.transactions.get(id) else { return };
+        if transaction.awaits_replicas() {
+            transaction.exchange.get().end_wait(error);
+        } else if let Some(blocking) = &mut transaction.blocking {
             blocking.end.get_or_insert(error);
             self.wake_if_due(id);
         }
@@ -101,13 +104,22 @@ impl Worker {
         }
     }
 
-    /// Closes the blocked clients that have gone unnoticed, because they are not read from.
+    /// Closes the blocked clients that have gone unnoticed, because they are not read from. Also ends
+    /// the `WAIT` of a client that has hung up, which may have no timeout.
     pub(crate) fn close_hung_up_waiters(&mut self, wire: &mut impl Wire) {
         let is_unread = |it: &Session| it.inbound().paused && it.is_blocking();
         for conn in self.conns(|it| is_unread(it) && wire.has_hung_up(it.conn())) {
             wire.close(conn);
             let id = self.session(conn).and_then(|session| session.transaction());
             id.into_iter().for_each(|id| self.end_wait(id, None));
+        }
+        let is_abandoned = |it: &Transaction| {
+            it.blocking.is_none()
+                && matches!(it.recipient, Recipient::Client { conn, .. } if wire.has_hung_up(conn))
+                && it.awaits_replicas()
+        };
+        for id in self.transactions.ids(is_abandoned) {
+            self.end_wait(id, None);
         }
     }
 
@@ -130,8 +142,9 @@ impl Worker {
 
     /// CLIENT UNBLOCK. Returns whether a client of this shard has that id and is blocked.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) -> bool {
-        let ids =
-            self.transactions.ids(|it| it.blocking.is_some() && it.job.caller.client == client);
+        let ids = self.transactions.ids(|it| {
+            it.job.caller.client == client && (it.blocking.is_some() || it.awaits_replicas())
+        });
         ids.iter().for_each(|id| self.end_wait(*id, with_error.then(|| UNBLOCKED.to_owned())));
         !ids.is_empty()
     }

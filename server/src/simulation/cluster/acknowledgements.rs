@@ -7,6 +7,7 @@ use velodrome_ring::cluster::Change;
 
 use super::{CONTROL_MS, SimCluster, TestConn};
 use crate::limits::CHUNK_BYTES;
+use crate::session::wire::Wire;
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
 
 type Sim = SimCluster<Writer>;
@@ -132,6 +133,30 @@ fn wait_answers_in_time_while_a_replica_hangs() {
         }
         assert_eq!(sim.request(client, "WAIT 1 0"), ":1");
         assert_eq!(sim.request(client, "MULTI\nWAIT 2 0\nEXEC"), "+OK +QUEUED *1 :1");
+    }
+}
+
+#[test]
+fn wait_without_a_timeout_ends_with_unblock_or_its_client() {
+    for mode in [Some("TIMEOUT"), Some("ERROR"), None] {
+        let mut sim = cluster(Consistency::Quorum);
+        let (client, admin) = (sim.connect_to(0), sim.connect_to(0));
+        let id = sim.request(client, "CLIENT ID").replace(':', "");
+        pause(&mut sim, VICTIM);
+        let write = with_keys(&sim, "SET @B 1", 0);
+        assert_eq!(sim.request(client, &write), "+OK");
+        sim.send(client, "WAIT 2 0");
+        sim.advance_time(100);
+        if let Some(mode) = mode {
+            assert_eq!(sim.request(admin, &format!("CLIENT UNBLOCK {id} {mode}")), ":1");
+            let reply = sim.replies(client);
+            let expected = if mode == "ERROR" { "-UNBLOCKED" } else { ":1" };
+            assert!(reply.starts_with(expected), "{reply}");
+        } else {
+            sim.wire_of(client).close(client.conn);
+            sim.advance_time(1_000);
+            assert!(sim.shards_of(0).all(|it| it.worker.transactions().len() == 0));
+        }
     }
 }
 
