@@ -185,7 +185,8 @@ impl Shard {
         self.worker.clients_mut().evicted += 1;
     }
 
-    /// Called after a large request has run. If it was the admitted one, admits the next.
+    /// Called after a connection's requests have run. If it was the admitted one, admits the next.
+    #[inline]
     pub(crate) fn end_large_request(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if self.client_memory.admitted.is_some_and(|it| it.conn == conn) {
             self.admit_next(wire);

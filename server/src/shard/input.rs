@@ -534,7 +534,7 @@ impl Shard {
         inbound.pending = pending;
         inbound.awaits_bytes = awaits_bytes;
         if input.executed_len.get() > 0 {
-            inbound.due_ns = self.env.budget.stamp_ns();
+            (inbound.due_ns, inbound.awaits_memory) = (self.env.budget.stamp_ns(), false);
             if let used_ns @ 1.. = std::mem::take(&mut inbound.used_ns) {
                 let delay_ns = self.worker.clients().backlog.delay_ns(used_ns);
                 self.worker
@@ -542,10 +542,10 @@ impl Shard {
                     .into_iter()
                     .for_each(|it| it.inbound_mut().due_ns += delay_ns);
             }
+            self.end_large_request(conn, wire);
         }
         if let Some(large_request) = large_request {
             self.store.engine_mut().release_large(large_request);
-            self.end_large_request(conn, wire);
         }
         if partial.is_none_or(|partial| self.collect(conn, partial, wire)) {
             self.worker.wake(conn);

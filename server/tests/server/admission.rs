@@ -119,6 +119,21 @@ fn reads_whose_requests_fill_client_memory_are_answered() {
 }
 
 #[test]
+fn requests_of_many_short_arguments_take_turns_when_client_memory_is_full() {
+    let node =
+        Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &["--client-memory-max=4mb"]);
+    let (key, mut args) = ([b'k'; 1000], vec![&b"EXISTS"[..]]);
+    args.extend([&key[..]; 200]);
+    let mut clients: Vec<_> = (0..40).map(|_| RawClient::connect(node.address())).collect();
+    for part in request(&args).chunks(50_000) {
+        clients.iter_mut().for_each(|client| client.send(part));
+        // So that the parts arrive in different turns.
+        assert_eq!(send_command(&mut node.connect(), "PING"), "+PONG");
+    }
+    clients.iter_mut().for_each(|client| client.expect(b":0\r\n"));
+}
+
+#[test]
 fn a_write_too_large_for_the_replicas_is_refused_and_others_go_on() {
     let nodes = cluster([128, 24, 24], &["--eviction=noeviction"]);
     let (value, keys) = (vec![b'x'; 100_000], (0..500).map(|at| format!("{{report}}{at}")));
