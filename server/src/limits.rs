@@ -382,6 +382,8 @@ pub(crate) const SENT_READS_KEPT_BYTES: usize = 4 << 10;
 pub(crate) const DOUBT_MS_MAX: u64 = 8_000;
 /// The requests of a client that has closed its connection wait this long for the end of `CLIENT PAUSE`.
 pub(crate) const CLOSED_CLIENT_PAUSE_MS_MAX: u64 = 1_000;
+/// A longer `WAIT` asks the primaries again, so that they forget those whose clients have left.
+pub(crate) const WAIT_ROUND_MS_MAX: u64 = 60_000;
 /// How long after its timeout `WAIT` still expects the counts of the primaries.
 pub(crate) const WAIT_GRACE_MS: u64 = 200;
 /// How long `WAIT` takes at most within `EXEC` or a script, which keep their locks meanwhile.

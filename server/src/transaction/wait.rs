@@ -11,7 +11,7 @@ use velodrome_protocol::resp::{Encoded, Proto};
 use velodrome_transactions::Reply;
 
 use crate::durability::aof::Durability;
-use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
+use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX, WAIT_ROUND_MS_MAX};
 use crate::mail::batch::{BatchOp, Caller, Message, NO_SLOT, OpKind, Request, TransactionBatch};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::NO_ADDRESS;
@@ -148,8 +148,14 @@ impl Wait {
         shards: &[(u16, GroupSet)],
         until_ms: u64,
     ) -> Option<Vec<Option<Vec<u8>>>> {
-        let left_ms = until_ms.saturating_sub(exchange.get().now_ms).max(1);
-        let words = self.words(if self.timeout_ms == 0 { 0 } else { left_ms });
+        let now_ms = exchange.get().now_ms;
+        // An answer without the primary's fsync is final.
+        let until_ms = match self.local_fsync {
+            Some(true) => until_ms,
+            Some(false) | None => until_ms.min(now_ms + WAIT_ROUND_MS_MAX),
+        };
+        let left_ms = until_ms.saturating_sub(now_ms).max(1);
+        let words = self.words(if until_ms == u64::MAX { 0 } else { left_ms });
         exchange.get().begin_attempt();
         let (attempt, caller) = (exchange.get().attempt, Caller { proto: Proto::Resp2, ..caller });
         for &(shard, _) in shards {
