@@ -49,10 +49,14 @@ impl ShardHarness {
     }
 
     pub(super) fn open(&mut self, conn_index: u32) -> ConnId {
+        self.open_as(conn_index, Profile::default())
+    }
+
+    pub(super) fn open_as(&mut self, conn_index: u32, profile: Profile) -> ConnId {
         let conn = ConnId::new(1, conn_index);
         self.0.wire.open(conn);
         let shard = &mut self.0.shard;
-        shard.worker.open(&shard.env, conn, Profile::default(), Scope::Cluster);
+        shard.worker.open(&shard.env, conn, profile, Scope::Cluster);
         conn
     }
 

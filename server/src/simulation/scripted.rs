@@ -8,9 +8,10 @@ use velodrome_protocol::command::find;
 use velodrome_ring::cluster::UserList;
 
 use super::actor::{Actor, Argv, Reply, argv};
+use super::harness::ShardHarness;
 use super::node::{Node, SimConfig, key_on};
 use super::seeds::each_seed;
-use crate::shard::worker::clients::ClientPause;
+use crate::shard::worker::clients::{ClientPause, profile_of_http};
 
 /// Sends its requests one by one or all at once, and compares the replies.
 struct ScriptedClient {
@@ -652,5 +653,23 @@ fn clients_are_disconnected_if_the_cluster_acl_rejects_their_password() {
         let sessions: usize =
             node.turns.iter().map(|turn| turn.shard.worker.sessions().count()).sum();
         assert_eq!(sessions, usize::from(stays), "{rules}");
+    }
+}
+
+#[test]
+fn http_commands_of_a_deleted_user_stay_refused_when_users_change() {
+    let mut harness = ShardHarness::new(SimConfig::default());
+    let conn = harness.open_as(0, profile_of_http());
+    for (request, expected) in [
+        ("ACL ACT deleted\r\n", "+OK\r\n"),
+        ("GET k\r\n", "-NOAUTH Authentication required.\r\n"),
+        ("RESET\r\n", "+RESET\r\n"),
+        ("GET k\r\n", "$-1\r\n"),
+    ] {
+        harness.send(conn, request.as_bytes());
+        (0..4).for_each(|_| harness.turn());
+        assert_eq!(std::mem::take(harness.replies(conn)), expected.as_bytes(), "{request}");
+        harness.shard().env.node_state.users.set_password(Some(request));
+        harness.turn();
     }
 }

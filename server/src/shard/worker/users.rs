@@ -150,7 +150,7 @@ impl Worker {
         wire: &mut impl Wire,
     ) {
         let Some(before) = session.user() else {
-            return session.log_in(self.first_user(session.profile()));
+            return session.log_in(self.fallback_user(session.profile()));
         };
         if Arc::ptr_eq(before, &HTTP_USER) {
             return;
@@ -165,7 +165,7 @@ impl Worker {
         // No AUTH has succeeded yet, so the connection stays open for the one that is waiting.
         if env.routes.awaits_cluster() {
             let user = self.access.users.revalidate(before).cloned();
-            return session.log_in(user.or_else(|| self.first_user(session.profile())));
+            return session.log_in(user.or_else(|| self.fallback_user(session.profile())));
         }
         let user = self.access.users.get(&before.name);
         let user = user.filter(|user| !have_joined || user.has_passwords_of(before)).cloned();
@@ -176,6 +176,12 @@ impl Worker {
         if !may_stay {
             self.expel(env, session, wire);
         }
+    }
+
+    /// The user of a connection that has lost its own. One of the HTTP thread gets none: it may
+    /// still have commands of the client that it acts for.
+    fn fallback_user(&self, profile: &Profile) -> Option<Arc<User>> {
+        self.first_user(profile).filter(|_| !profile.is_http)
     }
 
     /// Closes a connection after the replies to the commands that it has already run. It receives
