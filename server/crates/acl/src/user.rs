@@ -505,7 +505,15 @@ mod tests {
             assert_eq!(denied(&ann, request), expected, "{request}");
         }
         let db2_only = user("~* &* +@all db=2");
-        for request in ["GET k", "KEYS *", "DBSIZE", "EVAL x 1 k", "WATCH k"] {
+        for request in [
+            "GET k",
+            "KEYS *",
+            "DBSIZE",
+            "EVAL x 1 k",
+            "WATCH k",
+            "CLUSTER COUNTKEYSINSLOT 1",
+            "CLUSTER GETKEYSINSLOT 1 10",
+        ] {
             assert_eq!(denied(&db2_only, request), "database 0", "{request}");
         }
     }
