@@ -8,8 +8,9 @@ use std::sync::LazyLock;
 
 use velodrome_config::{DATABASES_MAX, nearest};
 use velodrome_protocol::command::{
-    CATEGORIES, COMMANDS, ClusterCommand, Command, SPEC_COUNT, Spec, channels_of, find, find_full,
-    flags, is_pattern, is_unsupported_category, is_unsupported_command, unsupported_commands,
+    CATEGORIES, COMMANDS, ClusterCommand, Command, MemoryCommand, SPEC_COUNT, Spec, channels_of,
+    find, find_full, flags, is_pattern, is_unsupported_category, is_unsupported_command,
+    unsupported_commands,
 };
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
@@ -390,7 +391,9 @@ fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
         Ok(Command::Select { db }) => vec![db],
         Ok(Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) => vec![current, db],
         Ok(Command::SwapDb { dbs }) => dbs.to_vec(),
-        Ok(Command::FlushAll) => (0..DATABASES_MAX.into()).collect(),
+        Ok(Command::FlushAll | Command::Memory(MemoryCommand::Forecast)) => {
+            (0..DATABASES_MAX.into()).collect()
+        }
         Ok(Command::Cluster(
             ClusterCommand::CountKeysInSlot { .. } | ClusterCommand::GetKeysInSlot { .. },
         )) => vec![current],

@@ -500,6 +500,7 @@ mod tests {
             ("SWAPDB 0 1", "database 1"),
             ("FLUSHDB", ""),
             ("FLUSHALL", "database 1"),
+            ("MEMORY FORECAST", "database 1"),
             ("PING", ""),
         ] {
             assert_eq!(denied(&ann, request), expected, "{request}");

@@ -427,9 +427,11 @@ async fn memory_map(app: AppState) -> Result<Json<MemoryMap>, Problem> {
 /// primary of all keys, the figures are its.
 #[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
 async fn memory_sizes(app: AppState) -> Result<Json<SizingReport>, Problem> {
+    // Only the call on this node checks the caller's databases.
+    let own = sizes(&app).await?;
     let cluster = app.cluster();
     let Some(primary) = cluster.sole_primary().filter(|it| it.name != app.name()) else {
-        return sizes(&app).await.map(Json);
+        return Ok(Json(own));
     };
     let read = |_: &str, reply: &Value<'_>| ShardCurves::from_reply(reply);
     let shards = app.gateway.call_on(&primary.name, &[b"MEMORY", b"FORECAST"], read).await?;
