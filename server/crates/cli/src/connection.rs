@@ -149,6 +149,12 @@ pub(crate) fn local_address(node_config: &Config, port: u16) -> String {
 /// without.
 pub(crate) fn parse_address(text: &str, port_default: u16) -> Result<String, Failure> {
     let invalid = |reason: String| usage_error(format!("--connect: '{text}' {reason}"));
+    // The error must not repeat a URL's password.
+    if text.contains(['@', '?']) {
+        return Err(usage_error(
+            "--connect: expected HOST:PORT; give a password in --password-file",
+        ));
+    }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(invalid(format!(
             "is only a port: expected HOST:PORT, such as 127.0.0.1:{text}"
@@ -412,6 +418,9 @@ mod tests {
         for text in ["33000", "", "a:b", "http://a"] {
             let rejection = parse_address(text, PORT_DEFAULT).unwrap_err();
             assert!(rejection.code == 2 && rejection.text.contains(text), "{rejection:?}");
+        }
+        for text in ["redis://:secret@a:1", "redis://a:1?password=secret"] {
+            assert!(!parse_address(text, PORT_DEFAULT).unwrap_err().text.contains("secret"));
         }
     }
 
