@@ -440,7 +440,17 @@ fn changes_that_the_previous_release_would_drop_wait_for_the_upgrade() {
     let user = |name: &str, rule: &str| {
         Operation::Users(Edit::Set { name: name.to_owned(), rules: vec![rule.to_owned()] })
     };
-    let changes = || [user("ann", "+RM"), user("bob", "(+@all -client|maint_notifications)")];
+    let setting = |name: &str, value: &str| {
+        Operation::Configure(Values::from([(name.to_owned(), value.to_owned())]))
+    };
+    let changes = || {
+        [
+            user("ann", "+RM"),
+            user("bob", "(+@all -client|maint_notifications)"),
+            setting("min-replicas-to-write", "1"),
+            setting("reserve-databases", "2=10%"),
+        ]
+    };
     meet(Features::REQUIRED);
     for change in changes() {
         let error = node.operate(change).expect_err("a member is not upgraded");
@@ -452,6 +462,7 @@ fn changes_that_the_previous_release_would_drop_wait_for_the_upgrade() {
     }
     meet(Features::REQUIRED);
     assert_eq!(node.operate(user("eve", "+get")), Ok(SimpleReply::Ok));
+    assert_eq!(node.operate(setting("min-replicas-to-write", "0")), Ok(SimpleReply::Ok));
 }
 
 /// A node without a cluster secret.
