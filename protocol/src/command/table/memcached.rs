@@ -77,6 +77,7 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax("request..."),
     Spec::new("mcself", -2, ANYTIME.and(FAST), decode_control)
         .doc("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
+        .categories(&["connection", "memcached"])
         .syntax("request..."),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
         .doc("7.2.4", "Internal: memcached authentication")
