@@ -707,6 +707,9 @@ mod tests {
             "Redis stores its data in the working directory"
         );
         assert!(loaded.notices[0].contains("ignored: daemonize"), "{:?}", loaded.notices);
+        assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
+        let unbound = load(&[], &[], Some("requirepass a\n")).unwrap();
+        assert!(unbound.warnings[0].contains("only on loopback"), "{:?}", unbound.warnings);
         let file =
             "port 7000\nreplicaof 10.0.0.1 6379\nrequirepass \"a\nmaxmemroy 1gb\ninclude gone\n";
         let expected = [

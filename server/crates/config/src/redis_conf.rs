@@ -166,6 +166,14 @@ pub(crate) fn apply_defaults(loaded: &mut Loaded, read_file: ReadFile<'_>) {
         }
     }
     let config = &loaded.config;
+    // Redis's protected mode admits other hosts under the same conditions.
+    let admits_others =
+        config.requirepass.is_some() || config.acl_file.is_some() || config.insecure;
+    if admits_others && loaded.origins["bind"] == Origin::Default {
+        let warning = "bind is not set, so unlike Redis the node listens only on loopback: add \
+                       `bind *` to serve other hosts";
+        loaded.warnings.push(warning.into());
+    }
     // Redis loads its snapshot even with `save ""`. Without one, a cache needs no writable directory.
     let exists = |path: &PathBuf| {
         read_file(path).err().is_none_or(|error| error.kind() == ErrorKind::IsADirectory)
