@@ -14,7 +14,7 @@ on_every_topology! {
     stats_are_summed_over_shards,
     flush_all_is_immediate_or_delayed,
     password_is_required,
-    no_op_is_a_connection_command,
+    every_user_may_send_a_no_op,
     redis_clients_cannot_call_memcached_commands,
     websites_cannot_write,
 }
@@ -252,10 +252,10 @@ fn password_is_required(topology: Topology) {
     assert_eq!(read_response(&mut conn), (0, 1, 5, b"Not found".to_vec()));
 }
 
-/// A client ends a batch of quiet commands with a no-op, so a rate limit must not reject that.
-fn no_op_is_a_connection_command(topology: Topology) {
+/// A client ends a batch of quiet commands with a no-op, so neither rules nor a rate limit may reject that.
+fn every_user_may_send_a_no_op(topology: Topology) {
     let (node, address) = start(topology, &[]);
-    let user = "ACL SETUSER shop on >secret +@connection rate=1";
+    let user = "ACL SETUSER shop on >secret +@read rate=1";
     assert_eq!(send_command(&mut node.connect(), user), "+OK");
     let mut conn = RawClient::connect(address);
     conn.send(&frame(0x21, 1, b"", "PLAIN", b"\0shop\0secret"));

@@ -253,7 +253,8 @@ impl Selector {
         args: Args<'a>,
         db: u8,
     ) -> Result<(), Denied<'a>> {
-        if spec.flags.contains(flags::NO_AUTH) {
+        // memcached clients end each batch of quiet commands with a no-op, which is an `mcself`.
+        if spec.flags.contains(flags::NO_AUTH) || spec.name == "mcself" {
             return Ok(());
         }
         if let Some(known) = &self.databases {
