@@ -130,6 +130,13 @@ impl Shard {
                 {
                     return false;
                 }
+                // Hundreds of large results in one turn would keep the links silent until they time out.
+                BatchEntry::Message(message)
+                    if self.env.budget.output_exhausted()
+                        && matches!(**message, Message::RemoteStep(_) | Message::Run { .. }) =>
+                {
+                    return false;
+                }
                 BatchEntry::SingleReply { .. } | BatchEntry::Message(_) => {
                     match batch.entries.pop_front() {
                         Some(BatchEntry::Message(message)) => {

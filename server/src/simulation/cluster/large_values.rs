@@ -2,6 +2,7 @@
 
 use super::shared_log::cluster;
 use super::{HistoryClient, SimCluster};
+use crate::limits::OUTPUT_BYTES_PER_TURN_MAX;
 use crate::simulation::seeds::each_seed;
 
 /// Requests that move a value from FROM to TO, and their replies.
@@ -98,5 +99,24 @@ fn a_small_write_overtakes_large_ones_through_any_node() {
         writers.into_iter().for_each(|writer| assert!(!sim.replies(writer).contains('-')));
         assert!((400..2_500).contains(&(sim.now_ms - began_ms)), "{} ms", sim.now_ms - began_ms);
         sim.recover_and_check_replicas();
+    }
+}
+
+#[test]
+fn steps_from_another_node_keep_to_the_output_budget_of_a_turn() {
+    let (mut sim, primary) = cluster(0, 1);
+    let (writer, value) = (sim.connect_to(primary), "v".repeat(40_000));
+    for id in 1..=5 {
+        sim.request(writer, &format!("XADD stream {id} field {value}"));
+    }
+    let readers = [(); 40].map(|()| sim.connect_to((primary + 1) % 3));
+    readers.into_iter().for_each(|reader| sim.send(reader, "XREAD BLOCK 0 STREAMS stream 0"));
+    for _ in 0..50 {
+        sim.step();
+        let bytes: usize = sim.shards_of(primary).map(|it| it.env.budget.produced_bytes()).sum();
+        assert!(bytes < OUTPUT_BYTES_PER_TURN_MAX + 6 * value.len(), "{bytes} bytes in one turn");
+    }
+    for reader in readers {
+        assert_eq!(sim.replies(reader).split(' ').filter(|word| *word == value).count(), 5);
     }
 }
