@@ -8,7 +8,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Codec, Compression, Config, Engine, KeyHasher, Write};
 

@@ -1,6 +1,6 @@
 # A non-root image with only the binary, its libraries and their licences. See docs/getting-started/containers.md.
 # The full Rust image has git, which reads the commit, and Python, which collects the licences.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /velodrome
 COPY . .
 # No cache mounts: the default builder of Docker 20.10 rejects them.

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
     use crate::change::Version;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const RUN_ID: u64 = 77;
 

@@ -6,7 +6,7 @@
 mod support;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::{START_MS, check_bounds, engine, key, seed};
 use velodrome_engine::{EngineError, Write};
 

@@ -305,7 +305,7 @@ fn truncated(bytes_max: usize, bytes: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn take(output: &mut Output, count_max: usize) -> Vec<u8> {
         let staged_max = count_max.saturating_mul(2);

@@ -123,7 +123,7 @@ const fn tables() -> [[u16; 256]; SLICE_LEN] {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, RngCore, SeedableRng};
+    use rand::{Rng, RngExt, SeedableRng};
 
     use super::*;
 

@@ -173,7 +173,7 @@ impl ClusterVitals {
         }
         let limit_of = |it: &Member| self.of(*it).map_or(u64::MAX, |it| it.memory_bytes_max);
         let of_quorum = |group: &Configuration| {
-            let mut limits: SmallVec<[u64; 8]> = group.copies.iter().map(limit_of).collect();
+            let mut limits: SmallVec<u64, 8> = group.copies.iter().map(limit_of).collect();
             limits.sort_unstable();
             limits.into_iter().nth_back(group.copies.len() / 2)
         };

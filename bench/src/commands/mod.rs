@@ -112,7 +112,7 @@ impl Commands {
             let costs = Rounds::measure(self.rounds, 2, |round, at| {
                 let mut rng = SmallRng::seed_from_u64((count * self.rounds + round) as u64);
                 let drawn: Vec<u64> =
-                    keys.choose_multiple(&mut rng, requests_each * count).copied().collect();
+                    keys.sample(&mut rng, requests_each * count).copied().collect();
                 let measure = |it: &Request| it.measure(&servers[at], &it.encode(&drawn));
                 requests.iter().map(measure).collect::<Result<Vec<Cost>>>()
             })?;

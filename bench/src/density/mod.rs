@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Key, KeyHasher, Write};
 
 use crate::report::{Output, Record, Table};

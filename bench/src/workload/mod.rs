@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use clap::{Args, value_parser};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 use velodrome_engine::SLOT_COUNT;
 

@@ -245,7 +245,7 @@ impl<'a> Effect<'a> {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn change<'a>(rng: &mut SmallRng, bytes: &'a [u8]) -> Change<'a> {
         let (key, value) = bytes.split_at(rng.random_range(0..=bytes.len()));

@@ -97,7 +97,7 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::limits::{DICTIONARY_CONTEXT_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX};

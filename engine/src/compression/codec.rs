@@ -267,7 +267,7 @@ impl Decompressor {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::limits::{COMPRESSOR_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX};

@@ -7,7 +7,7 @@
 use core::cell::RefCell;
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 use velodrome_collections::Kind;
 
 use crate::change::{Effects, Version};

@@ -5,7 +5,7 @@
 //! when a replica has seen changes and reads of half as many items as there are, so an item that is
 //! in use never becomes one of the oldest there.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::change::Effects;
 use crate::engine::Engine;

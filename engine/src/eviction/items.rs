@@ -5,7 +5,7 @@
 
 use core::cmp::Ordering;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::change::{Cause, Effects};

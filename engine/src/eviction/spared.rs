@@ -12,7 +12,7 @@
 //!
 //! The item limit spares nothing. Databases with a reserve are spared too (`reserves.rs`).
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::change::Effects;
 use crate::databases::DatabaseSet;

@@ -9,7 +9,7 @@
 //! much colder ones exist (`PolicyState::evictable_score_max`). Its first records, which are all that is
 //! sampled, may well be the hottest of the dataset.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::change::Effects;
 use crate::engine::Engine;

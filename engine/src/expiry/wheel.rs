@@ -342,7 +342,7 @@ impl Drop for Bucket {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::HashMap;
 
     const DAY_MS: u64 = 86_400_000;

@@ -6,7 +6,7 @@
 //!
 //! Counts, samples and scans exclude replica slots.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::index::bucket::Entry;

@@ -27,7 +27,7 @@ use compaction::Trimming;
 pub(crate) use directory::Directory;
 use directory::SlotSet;
 use job_items::JobItems;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use table::Table;
 pub(crate) use tree::{Footprint, Tree};

@@ -151,7 +151,7 @@ impl Relocator for Pass {
             used.fetch_add(to.len, Relaxed);
         }
         if let Some((_, used)) = self.map.page_of(from) {
-            _ = used.fetch_update(Relaxed, Relaxed, |bytes| Some(bytes.saturating_sub(from.len)));
+            _ = used.try_update(Relaxed, Relaxed, |bytes| Some(bytes.saturating_sub(from.len)));
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_collections::Collection;
 
@@ -160,7 +160,7 @@ impl LargeValue {
     /// Gives up one ownership, unless it is the last. Returns whether it did.
     fn disown(&self) -> bool {
         let others = |owners: usize| (owners > 1).then(|| owners - 1);
-        self.owners.fetch_update(Ordering::Relaxed, Ordering::Relaxed, others).is_ok()
+        self.owners.try_update(Ordering::Relaxed, Ordering::Relaxed, others).is_ok()
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {

@@ -4,7 +4,7 @@
 //! throughout a scan is visited exactly once, even if other keys are added or removed and tables
 //! grow. Keys that share slot and fragment are always visited together.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::change::Effects;
 use crate::engine::Engine;

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
     use crate::key::KeyHasher;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const START_MS: u64 = 1_800_000_000_000;
 

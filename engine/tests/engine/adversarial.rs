@@ -6,7 +6,7 @@
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, Engine, KeyHasher, Policy, Write};
 
 use crate::support::{self, START_MS, check_bounds, engine, key, seed};

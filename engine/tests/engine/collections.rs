@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row, Rows};
 use velodrome_engine::aof;
 use velodrome_engine::{

@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::limits::COMPACT_WAIT_MS_MAX;
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Limits, Policy, Write};
 use velodrome_sample::sample;

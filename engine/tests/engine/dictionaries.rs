@@ -1,7 +1,7 @@
 //! Dictionaries: short values are compressed instead of being evicted or rejected.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{
     Compressor, Config, DictionaryMode, Engine, Policy, SLOT_COUNT, SavedValues, ValueRef, Write,
 };

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Engine, ExpiryUpdate, Write};
 
 use crate::support::exact::exact;

@@ -1,7 +1,7 @@
 //! Kept databases: never evicted, limited by themselves, and no burden for the cache beside them.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, DatabaseSet, Engine, EngineError, Limits, Policy, Write};
 
 use crate::support::{

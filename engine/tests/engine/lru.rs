@@ -1,7 +1,7 @@
 //! LRU is exact in a small cache, and within one percentage point of exact in a larger one.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::exact::{Exact, Order, Ranked};
 use velodrome_engine::{Effects, Engine, Write};
 use velodrome_sample::sample;

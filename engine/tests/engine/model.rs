@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{
     Cause, Change, Codec, Compression, CompressionJob, Compressor, Condition, Config, Cursor,
     DatabaseSet, DictionaryMode, Engine, EngineError, ExpiryUpdate, Limits, Policy, Stored,

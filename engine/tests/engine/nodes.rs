@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Cause, Change, Config, Effect, Engine, ExpiryUpdate, Policy, Write};
 
 use crate::support::{

@@ -2,7 +2,7 @@
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{
     Codec, Compression, Config, Effect, Engine, Limits, Policy, ValueRef, Write,
 };

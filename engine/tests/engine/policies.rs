@@ -2,7 +2,7 @@
 //! eight.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Policy, Write};
 use velodrome_sample::sample;
 

@@ -5,7 +5,7 @@
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, Engine, EngineError, ExpiryUpdate, Limits, Policy, Write};
 
 use crate::support::{START_MS, check_bounds, config, key, seed};

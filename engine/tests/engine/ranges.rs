@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Effect, Effects, Engine, ExpiryUpdate, Write};
 
 use crate::support::{START_MS, content, engine, key, seed, slot_of};

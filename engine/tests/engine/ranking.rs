@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::limits::{BIG_KEY_CHECK_MS, BIG_KEYS_MAX};
 use velodrome_engine::{Engine, ExpiryUpdate, Write};
 

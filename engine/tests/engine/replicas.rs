@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Instant;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{
     Change, Config, Effect, Effects, Engine, EngineError, ExpiryUpdate, Policy, ValueRef, Version,
     Write,

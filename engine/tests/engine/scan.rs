@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Cursor, Engine, SLOT_COUNT, Search, Write};
 
 use crate::support::{self, START_MS, engine, key, seed};

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
     Config, DatabaseSet, DictionaryMode, Effect, Effects, Engine, ExpiryUpdate, JobUsage, Limits,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::rig::{driver, for_each_backend, local_addr};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use socket2::{Domain, SockRef, Socket, Type};
 use velodrome_net::{
     CloseReason, ConnId, Driver, DriverChoice, Event, Limits, Wait, bind_tcp, mono_ns,

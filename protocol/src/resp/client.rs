@@ -83,8 +83,8 @@ impl<'a> Value<'a> {
     /// Looks up a field in a RESP2 map: an array of alternating names and values.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&Value<'a>> {
-        let mut pairs = self.items().chunks_exact(2);
-        pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+        let mut pairs = self.items().as_chunks().0.iter();
+        pairs.find(|[key, _]| key.as_bytes() == Some(name.as_bytes())).map(|[_, value]| value)
     }
 }
 
@@ -134,7 +134,7 @@ pub struct ReplyParser {
     /// The end of the last string whose bytes were missing.
     len_min: usize,
     /// The number of elements remaining in each open aggregate, outermost first.
-    open: SmallVec<[u64; 4]>,
+    open: SmallVec<u64, 4>,
     /// The type of the top-level reply, once its header is parsed.
     kind: Option<ReplyKind>,
     /// Whether attributes precede the top-level reply. If so, `open[0]` represents that reply.

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_protocol::command::flags::{BLOCKING, NO_AUTH, READONLY, WRITE};
 use velodrome_protocol::command::{
     BitAction, BitField, BitOp, BitRange, BitUnit, COMMANDS, ClientCommand, ClientKind,

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_protocol::resp::{
     Encoder, Proto, ProtocolError, REPLY_DEPTH_MAX, Reply, ReplyKind, ReplyParser, Value,
 };

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_protocol::resp::{
     ArgBuf, INLINE_LEN_MAX_BYTES, Parsed, RequestLimits, RequestParser, encode_command,
 };

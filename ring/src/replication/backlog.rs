@@ -173,7 +173,7 @@ impl Reservation {
         let bytes = bytes.next_multiple_of(APPEND_BYTES_MAX);
         let exchange = |free_bytes: usize| (free_bytes + self.bytes).checked_sub(bytes);
         let fits = bytes == self.bytes
-            || self.pool.free_bytes.fetch_update(Relaxed, Relaxed, exchange).is_ok();
+            || self.pool.free_bytes.try_update(Relaxed, Relaxed, exchange).is_ok();
         if fits {
             self.bytes = bytes;
         }

@@ -190,7 +190,7 @@ pub enum Action<E> {
 }
 
 /// The effects in one message. Writes are spread over many groups, so there is usually one.
-pub type Effects<E> = SmallVec<[(Version, E); 1]>;
+pub type Effects<E> = SmallVec<(Version, E), 1>;
 
 /// A message between the replicas of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -658,7 +658,7 @@ impl<E: Clone + Weight> Primary<E> {
     /// The commit index: the highest sequence number that a majority of `replicas` has
     /// acknowledged, if a majority is fully synchronised.
     fn confirmed(&self, replicas: &[Member]) -> Option<u64> {
-        let mut acked: SmallVec<[Option<u64>; 8]> =
+        let mut acked: SmallVec<Option<u64>, 8> =
             replicas.iter().map(|&replica| self.acked(replica)).collect();
         acked.sort_unstable();
         acked[replicas.len() - majority(replicas.len())]

@@ -2,7 +2,7 @@
 //! its errors.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_ring::limits::{NODES_MAX, VIRTUAL_NODES_MAX};
 use velodrome_ring::{Circle, NodeId, RingError, SLOT_COUNT, slot_point};
 

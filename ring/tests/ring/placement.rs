@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_ring::limits::VIRTUAL_NODES;
 use velodrome_ring::{
     Circle, NodeId, Placement, RingError, SLOT_COUNT, SLOTS_PER_GROUP, group_of, slot_point,

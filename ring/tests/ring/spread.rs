@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_ring::{GROUP_COUNT, NodeId, spread};

@@ -30,7 +30,7 @@ pub(crate) struct Moment {
 /// A primary's position in a log, and those of its replicas.
 pub(crate) struct LogProgress {
     latest: Version,
-    replicas: SmallVec<[ReplicaProgress; 2]>,
+    replicas: SmallVec<ReplicaProgress, 2>,
 }
 
 struct ReplicaProgress {

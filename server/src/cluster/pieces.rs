@@ -4,6 +4,7 @@
 //! time out, and then again for each retransmission.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use postcard::ser_flavors::Flavor;
@@ -80,12 +81,14 @@ struct Encoder {
 
 impl Flavor for Encoder {
     type Output = Pieces;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.try_extend(&[byte])
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         match self.large.pop_front_if(|it| std::ptr::eq(&**it, bytes)) {
             Some(change) => {
                 self.pieces.len += change.len();
@@ -96,7 +99,7 @@ impl Flavor for Encoder {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Pieces> {
+    fn finalize(self) -> Result<Pieces, Infallible> {
         Ok(self.pieces)
     }
 }

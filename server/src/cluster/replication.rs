@@ -9,7 +9,7 @@ use velodrome_ring::replication::Member;
 use crate::mail::routes::Routes;
 
 /// The groups that one request touches.
-pub(crate) type Groups = SmallVec<[u16; 8]>;
+pub(crate) type Groups = SmallVec<u16, 8>;
 
 /// Why a command cannot run on this shard now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

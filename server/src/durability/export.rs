@@ -34,7 +34,7 @@ impl Export {
     /// Starts the thread. The error is the reply to SYNC.
     pub(crate) fn start(mut self) -> Result<(), String> {
         let admit = |running| (running < EXPORTS_MAX).then_some(running + 1);
-        if RUNNING.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
+        if RUNNING.try_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
             return Err(format!("ERR {EXPORTS_MAX} exports are already running: try again later"));
         }
         let spawned = std::thread::Builder::new().name("export".into()).spawn(move || {

@@ -19,7 +19,7 @@ pub(super) struct Outbox {
     /// How many of those are delayed.
     delayed: usize,
     /// The replicas that are in sync, fastest first, with their lags.
-    replicas: SmallVec<[(Member, u64); 4]>,
+    replicas: SmallVec<(Member, u64), 4>,
     /// When all have last been sent their messages.
     flushed_ms: u64,
 }

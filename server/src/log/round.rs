@@ -53,7 +53,7 @@ pub(crate) struct Capacity {
 /// The groups of an entry, and each store's parts.
 pub(super) struct Layout {
     pub(super) groups: GroupSet,
-    parts: SmallVec<[Vec<(u16, PartAt)>; 4]>,
+    parts: SmallVec<Vec<(u16, PartAt)>, 4>,
 }
 
 /// The node's stores, with their tasks in the current round.
@@ -101,7 +101,7 @@ impl Stores {
     pub(super) fn admit(&mut self, entry: &Change) -> Option<Layout> {
         let mut layout = Layout {
             groups: GroupSet::default(),
-            parts: SmallVec::from_elem(Vec::new(), self.tasks.len()),
+            parts: self.tasks.iter().map(|_| Vec::new()).collect(),
         };
         for (at, part) in entry.located_parts() {
             let (group, bytes, key_len) = match part.effect() {

@@ -24,10 +24,10 @@ use crate::pubsub::Confirmation;
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     /// For the replicas of the shared log. Once joined, there is usually one.
-    pub(super) changes: SmallVec<[Change; 1]>,
+    pub(super) changes: SmallVec<Change, 1>,
     pub(super) groups: GroupSet,
     /// For the append-only log and for snapshots.
-    pub(super) buffers: SmallVec<[Buffer; 1]>,
+    pub(super) buffers: SmallVec<Buffer, 1>,
 }
 
 impl Entry {

@@ -30,7 +30,7 @@ pub(crate) struct DeferredReply {
     pub(crate) to: u16,
     pub(crate) ticket: Ticket,
     pub(crate) proto: Proto,
-    pub(crate) bytes: SmallVec<[u8; 16]>,
+    pub(crate) bytes: SmallVec<u8, 16>,
     pub(crate) tail: Option<ZeroCopyValue>,
     /// Large values within `bytes`, in a reply to a client of this node.
     pub(crate) values: Vec<(usize, ZeroCopyValue)>,

@@ -20,7 +20,7 @@ pub(crate) fn pack<'a>(
     commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
 ) -> ArgumentBuffer {
     let mut packed = ArgumentBuffer::default();
-    let mut slots = SmallVec::<[u8; 16]>::from_slice(&slot.to_le_bytes());
+    let mut slots = SmallVec::<u8, 16>::inline(slot.to_le_bytes());
     watched
         .for_each(|(core, slot)| slots.extend([core, slot].into_iter().flat_map(u16::to_le_bytes)));
     packed.push([&name[..], &slots].into_iter());

@@ -4,6 +4,8 @@
 //! as a whole on arrival and then handled like one from a local shard. A command that this release
 //! lacks does not invalidate the batch: it gets an error reply when it is executed.
 
+use std::convert::Infallible;
+
 use postcard::ser_flavors::Flavor;
 use velodrome_commands::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
@@ -399,9 +401,11 @@ struct AppendTo<'a>(&'a mut Vec<u8>);
 
 impl Flavor for AppendTo<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         // Most are short numbers, for which a call of `memcpy` costs more than the copy.
         match *data {
             [a] => self.0.push(a),
@@ -412,12 +416,12 @@ impl Flavor for AppendTo<'_> {
     }
 
     #[inline]
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.push(data);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

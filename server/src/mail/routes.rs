@@ -265,7 +265,7 @@ impl Routes {
     }
 
     /// The shards that serve these slots, in ascending order.
-    pub(crate) fn shards_of(&self, slots: &[(u16, Mode)]) -> SmallVec<[u16; 8]> {
+    pub(crate) fn shards_of(&self, slots: &[(u16, Mode)]) -> SmallVec<u16, 8> {
         let mut shards = SmallVec::new();
         for shard in slots.iter().map(|(slot, _)| self.shard_of(*slot)) {
             if let Err(at) = shards.binary_search(&shard) {

@@ -35,7 +35,7 @@ pub(crate) struct Owed {
     pub(crate) to: u16,
     pub(crate) conn: ConnId,
     /// For each node, the number below which it must acknowledge this shard's messages.
-    pub(crate) ends: SmallVec<[(Member, u64); 4]>,
+    pub(crate) ends: SmallVec<(Member, u64), 4>,
 }
 
 #[derive(Debug, Default)]

@@ -178,7 +178,7 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         // Filled in place, because `collect` would copy all of it.
-        let mut all = SmallVec::<[u16; KEYS_PER_OP_MAX]>::new();
+        let mut all = SmallVec::<u16, KEYS_PER_OP_MAX>::new();
         for (key, _) in keys.iter() {
             all.push(slots.of(key));
         }

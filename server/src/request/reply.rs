@@ -53,8 +53,8 @@ impl Shard {
     ) {
         let mut deferred = DeferredReply::new(to, request);
         deferred.values = std::mem::take(&mut reply.values);
-        if reply.bytes.len() <= deferred.bytes.inline_size() {
-            deferred.bytes.extend_from_slice(&reply.bytes);
+        if reply.bytes.len() <= deferred.bytes.capacity() {
+            deferred.bytes.extend_from_slice_copy(&reply.bytes);
             self.keep_reply(reply);
         } else {
             deferred.bytes = reply.bytes.into();

@@ -133,7 +133,7 @@ impl Pool {
 
     pub(super) fn end_request(&self, shard: u16) {
         let ended = |word| (Self::requester_of(word) == Some(shard)).then_some(0);
-        let _ = self.request.fetch_update(Relaxed, Relaxed, ended);
+        let _ = self.request.try_update(Relaxed, Relaxed, ended);
     }
 
     /// The eviction score and idle time of what the shard requesting memory would evict next.
@@ -155,7 +155,7 @@ fn take_tagged(word: &AtomicU64, tag: u16, bytes_max: u64) -> u64 {
         let bytes = UnassignedBytes::bytes_of(word, tag).filter(|bytes| *bytes > 0)?;
         Some(word - bytes.min(bytes_max))
     };
-    word.fetch_update(Relaxed, Relaxed, rest).map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
+    word.try_update(Relaxed, Relaxed, rest).map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
 }
 
 /// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
@@ -181,7 +181,7 @@ impl UnassignedBytes {
     /// Adds unassigned memory. Returns false if the node's limit has changed since `generation`.
     pub(super) fn add(&self, generation: u16, bytes: u64) -> bool {
         let more = |word| Self::bytes_of(word, generation).map(|_| word + bytes);
-        self.0.fetch_update(Relaxed, Relaxed, more).is_ok()
+        self.0.try_update(Relaxed, Relaxed, more).is_ok()
     }
 
     /// Rescales the unassigned memory for a new `maxmemory`. Only the first shard to see the limit
@@ -189,7 +189,7 @@ impl UnassignedBytes {
     pub(super) fn scale(&self, generation: u16, scale: &Scale) {
         let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
         let scaled = |word| Some(next | scale.apply(Self::bytes_of(word, generation)?));
-        let _ = self.0.fetch_update(Relaxed, Relaxed, scaled);
+        let _ = self.0.try_update(Relaxed, Relaxed, scaled);
     }
 }
 

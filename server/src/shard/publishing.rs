@@ -155,7 +155,7 @@ impl Env {
     fn interested_nodes(
         &mut self,
         count: impl Fn(&SubscriberCounts) -> u32,
-    ) -> (SmallVec<[u16; 8]>, u32) {
+    ) -> (SmallVec<u16, 8>, u32) {
         let (now_ms, mut addresses, mut sum) = (self.ctx.now_ms, SmallVec::new(), 0_u32);
         if self.routes.members().is_empty() {
             return (addresses, sum);

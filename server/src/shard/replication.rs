@@ -580,10 +580,10 @@ impl Logs {
 
 /// Prefetches the replicas of these groups. The state of all groups does not fit into the CPU cache.
 pub(super) fn prefetch_replicas<'a>(groups: impl Iterator<Item = (&'a Replication, u16)>) {
-    let entries: SmallVec<[_; COMMANDS_PER_BATCH_MAX]> =
+    let entries: SmallVec<_, COMMANDS_PER_BATCH_MAX> =
         groups.filter_map(|(all, group)| all.logs.replicas().get(usize::from(group))).collect();
     entries.iter().for_each(|entry| prefetch_whole(*entry));
-    let replicas: SmallVec<[_; COMMANDS_PER_BATCH_MAX]> =
+    let replicas: SmallVec<_, COMMANDS_PER_BATCH_MAX> =
         entries.iter().filter_map(|entry| entry.as_ref()).collect();
     Replica::prefetch::<CpuCache>(&replicas);
 }

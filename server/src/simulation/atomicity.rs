@@ -1,7 +1,7 @@
 //! Tests that transactions are atomic: sums stay the same, keys written together never differ, and
 //! no update is lost.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::actor::{Actor, Argv, Reply, argv};

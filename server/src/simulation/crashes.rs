@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_config::FsyncPolicy;
 use velodrome_engine::{Cause, Change, Effect, ValueRef, Version, aof};
 use velodrome_storage::recovery::{clean, recover};

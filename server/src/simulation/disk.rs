@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rustix::io::Errno;
 use velodrome_storage::disk::Disk;

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::actor::{Actor, Argv, Reply, argv};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_config::{Config, FsyncPolicy};
 use velodrome_engine::{Compression, Compressor, Engine, KeyHasher};
 use velodrome_net::{Chunk, ConnId, Event};

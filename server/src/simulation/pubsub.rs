@@ -1,6 +1,6 @@
 //! Tests that messages reach all subscribers once and in order, over shards and nodes.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::actor::{Actor, Argv, Reply, argv};

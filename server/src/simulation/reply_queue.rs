@@ -4,7 +4,7 @@
 //! acknowledgements. All three use the same reply queue. The test injects these events.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_transactions::Reply;
 
 use super::seeds::each_seed;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_ring::indexes::IndexEdit;
 

@@ -1,7 +1,7 @@
 //! Tests that multi-key writes within a slot stay atomic under node faults: a reader sees all of
 //! them or none.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 

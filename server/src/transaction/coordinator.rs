@@ -61,7 +61,7 @@ pub(crate) struct Continuation {
     side_effects: SideEffects,
     position: Position,
     now_ms: u64,
-    participants: SmallVec<[ParticipantStatus; 2]>,
+    participants: SmallVec<ParticipantStatus, 2>,
     locks: LockSet,
     has_written: bool,
     ready_keys: Vec<DbKey>,

@@ -42,7 +42,7 @@ use crate::transaction::side_effects::SideEffects;
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Sends an attempt's first steps. They get its position.
-    Begin(SmallVec<[(u16, TransactionStep); 1]>),
+    Begin(SmallVec<(u16, TransactionStep), 1>),
     /// Runs a further step on a shard of this node.
     Step(u16, TransactionStep),
     /// Ends an attempt on a shard of this node.
@@ -238,7 +238,7 @@ pub(crate) struct Exchange {
     optional_parts: Vec<u32>,
     /// The atomic commit has lacked a vote, so only a quorum is known to have it.
     pub(super) has_inquired: bool,
-    pub(super) participants: SmallVec<[ParticipantStatus; 2]>,
+    pub(super) participants: SmallVec<ParticipantStatus, 2>,
     /// The attempt's position on this node, once its first steps here have ended.
     pub(super) position: Option<Position>,
     /// The time that the attempt sees, once it has its locks.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use velodrome_collections::steps;
 use velodrome_commands as commands;
 use velodrome_config::cluster_wide;
@@ -323,11 +323,11 @@ pub(crate) fn slots_of<'a>(
 }
 
 /// The slots of a command's keys. With one key, that is `known`.
-pub(crate) fn slots_in(command: &Command<'_>, known: u16, slots: Slots) -> SmallVec<[u16; 8]> {
+pub(crate) fn slots_in(command: &Command<'_>, known: u16, slots: Slots) -> SmallVec<u16, 8> {
     match command.route() {
-        Route::Key(_) => smallvec![known],
+        Route::Key(_) => SmallVec::inline([known]),
         Route::Keys(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
-        Route::Slot(slot) => smallvec![slot],
+        Route::Slot(slot) => SmallVec::inline([slot]),
         _ => SmallVec::new(),
     }
 }

@@ -26,7 +26,7 @@ const INTERRUPTED: &str = "UNCERTAIN The transaction was interrupted after a com
                            undone: it may have run in part";
 
 /// The steps of a round, by shard.
-type Steps = SmallVec<[(u16, TransactionStep); 1]>;
+type Steps = SmallVec<(u16, TransactionStep), 1>;
 
 /// On whose behalf an operation runs.
 #[derive(Clone, Copy, Debug)]
@@ -398,9 +398,9 @@ impl Rounds {
     }
 
     /// The declared locks, by shard in ascending order.
-    fn declared(&self) -> SmallVec<[(u16, LockSet); 1]> {
+    fn declared(&self) -> SmallVec<(u16, LockSet), 1> {
         let (routes, slots) = (&self.view.routes, self.locks.slots());
-        let shards: SmallVec<[u16; 8]> = match self.locks.whole_mode() {
+        let shards: SmallVec<u16, 8> = match self.locks.whole_mode() {
             Some(_) => {
                 // A slot's node may have been declared down before its groups have moved.
                 let mut shards = routes.shards_of(slots);
@@ -409,11 +409,11 @@ impl Rounds {
                 shards.dedup();
                 shards
             }
-            None if slots.is_empty() => SmallVec::from_slice(&[self.view.shard]),
+            None if slots.is_empty() => SmallVec::inline([self.view.shard]),
             None => routes.shards_of(slots),
         };
         if let [shard] = shards[..] {
-            return SmallVec::from_buf([(shard, self.locks.clone())]);
+            return SmallVec::inline([(shard, self.locks.clone())]);
         }
         let mut shares = vec![Vec::new(); shards.len()];
         for (slot, mode) in slots {

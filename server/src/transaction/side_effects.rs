@@ -23,9 +23,9 @@ use crate::pubsub::events::Event;
 #[derive(Debug, Default)]
 pub(crate) struct SideEffects {
     /// How often each command was called by `EXEC` or by a script.
-    pub(crate) calls: SmallVec<[(&'static Spec, u64); 4]>,
+    pub(crate) calls: SmallVec<(&'static Spec, u64), 4>,
     /// The calls that were timed, with their sampling weights.
-    pub(crate) timings: SmallVec<[(&'static Spec, u64, u32); 2]>,
+    pub(crate) timings: SmallVec<(&'static Spec, u64, u32), 2>,
     /// `None` while there are none, as in most transactions.
     pub(crate) rare: Option<Box<RareEffects>>,
     /// A coordinator has written, and used keys of several groups.
@@ -184,7 +184,7 @@ impl SideEffects {
             CallError::Rejected(spec) => self.count_error(Counted::Rejected(Name(spec)), reply),
             CallError::Denied(spec, denial) => {
                 // Redis counts only the error for a queued command.
-                let rejected = Some(spec).filter(|_| denial.context == Context::Script);
+                let rejected = (denial.context == Context::Script).then_some(spec);
                 self.count_error(Counted::Rejected(Name(rejected)), reply);
                 self.record_denial(*denial);
             }

@@ -145,9 +145,9 @@ pub(crate) struct Blocking {
     pub(crate) until_ms: Option<u64>,
     pub(crate) claim: Claim,
     /// The command with which it is registered, and the shards where it is.
-    pub(crate) registered: Option<(Parked, SmallVec<[u16; 2]>)>,
+    pub(crate) registered: Option<(Parked, SmallVec<u16, 2>)>,
     /// The slots whose writers it has told to become transactions.
-    pub(crate) announced: SmallVec<[u16; 2]>,
+    pub(crate) announced: SmallVec<u16, 2>,
     /// The shards, each with its turn, that may send such writes without knowing that.
     pub(crate) unaware_turns: Vec<(u16, u64)>,
     /// No shard would tell it of a ready key, so it tries again at every tick.

@@ -51,7 +51,7 @@ pub(super) struct ValidatedRead<'a> {
 struct Piece {
     /// A shard of that node.
     to: u16,
-    indexes: SmallVec<[u16; 16]>,
+    indexes: SmallVec<u16, 16>,
     /// Their version, their age and the reply, once they are read.
     answer: Vec<u8>,
 }
@@ -187,7 +187,7 @@ impl<'a> ValidatedRead<'a> {
             return out.integer(replies.map(Encoded::integer).sum());
         }
         out.bytes().reserve(self.pieces.iter().map(|it| it.answer.len()).sum());
-        let mut values: SmallVec<[_; 8]> = replies.map(Encoded::elements).collect();
+        let mut values: SmallVec<_, 8> = replies.map(Encoded::elements).collect();
         out.array(self.keys.len());
         for at in &self.piece_of {
             match values[*at].next() {

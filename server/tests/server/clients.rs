@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use redis::{Connection, ConnectionLike, ProtocolVersion, Value};
 use velodrome_launcher::raw::RawClient;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::Commands;
 use rustix::process::Signal;
 use tempfile::TempDir;

@@ -300,8 +300,8 @@ fn cluster_recovers_after_a_clean_shutdown() {
         let mut cluster = DurableCluster::start(args);
         let mut connection = cluster.node(1).connect();
         (0..300).for_each(|key| set(&mut connection, &format!("key:{key}"), key));
-        for at in 0..NODES {
-            let mut node = cluster.nodes[at].take().expect("the process runs");
+        for node in &mut cluster.nodes {
+            let mut node = node.take().expect("the process runs");
             node.signal(Signal::TERM);
             assert_eq!(node.wait_with_output().code, Some(0));
         }

@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_launcher::raw::request;
 use velodrome_launcher::{Node, TIMEOUT, Topology, binary_with_prelude};
 use velodrome_protocol::command::{Arg, COMMANDS, Spec, flags};

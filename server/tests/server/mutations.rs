@@ -19,7 +19,7 @@ use std::path::Path;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Boundary values of lengths, counts and integers, in RDB and listpack encoding.
 const BINARY_TOKENS: &[&[u8]] = &[

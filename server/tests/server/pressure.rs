@@ -7,7 +7,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use socket2::{Domain, SockAddr, Socket, Type};
 use velodrome_launcher::raw::{RawClient, bulk, request};
 use velodrome_launcher::{

@@ -1,7 +1,7 @@
 //! Model-based tests: applies random edits to collections and compares them with simple models.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 use velodrome_collections::{

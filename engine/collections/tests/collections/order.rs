@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Builder, Collection, Edits, Kind, Lookup, Row, Slices, View, flat};
 
 const SEED: u64 = 7;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use memchr::memchr;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{

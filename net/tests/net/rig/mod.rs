@@ -179,7 +179,7 @@ pub fn local_addr(socket: &std::os::fd::OwnedFd) -> SocketAddr {
 
 /// Bytes that reveal whether any part was swapped, lost or repeated.
 pub fn pattern(len: usize, seed: u64) -> Vec<u8> {
-    use rand::{RngCore, SeedableRng, rngs::SmallRng};
+    use rand::{Rng, SeedableRng, rngs::SmallRng};
     let mut bytes = vec![0; len];
     SmallRng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes

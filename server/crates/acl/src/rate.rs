@@ -31,7 +31,7 @@ impl RateLimit {
             Some(until_ns.max(now_ns) + interval_ns)
                 .filter(|until_ns| *until_ns <= now_ns + SECOND_NS)
         };
-        self.theoretical_arrival_ns.fetch_update(Relaxed, Relaxed, advance).is_ok()
+        self.theoretical_arrival_ns.try_update(Relaxed, Relaxed, advance).is_ok()
     }
 
     /// Whether a user's rate limit applies to this command. Rejecting SELECT or MULTI would make

@@ -167,7 +167,7 @@ impl NodeInfo {
         let mut denied = Vec::new();
         let settings = connection.call_with(&["CONFIG", "GET", "*"], |reply| {
             let Value::Array(args) = reply else { return None };
-            args.chunks_exact(2).map(|pair| text_of(&pair[0]).zip(text_of(&pair[1]))).collect()
+            args.as_chunks().0.iter().map(|[name, it]| text_of(name).zip(text_of(it))).collect()
         });
         if settings.as_ref().is_err_and(RequestError::is_waiting_for_cluster) {
             let settings = assumed_settings(&info);
@@ -324,8 +324,7 @@ fn smallest_node(node_info: &NodeInfo) -> Option<Finding> {
     let cluster = node_info.cluster.as_ref().filter(|it| it.groups_misplaced == 0)?;
     let nodes = node_info.stats.as_ref()?.nodes.iter().filter_map(|stats| {
         let groups = cluster.nodes.iter().find(|it| it.name == stats.name)?.replicas as u64;
-        Some((stats.counters.as_ref()?.memory_max_bytes, groups, &stats.name))
-            .filter(|_| groups > 0)
+        (groups > 0).then_some((stats.counters.as_ref()?.memory_max_bytes, groups, &stats.name))
     });
     let (limit, groups, name) = nodes.clone().min_by_key(|(limit, groups, _)| limit / groups)?;
     let usable = limit / groups * nodes.clone().map(|(_, groups, _)| groups).sum::<u64>();

@@ -177,8 +177,9 @@ impl Gossip {
     }
 
     fn send_probe(&self, socket: &UdpSocket, to: NodeId, datagram: Datagram) {
-        let message = postcard::to_extend(&datagram, probes::MARK.to_vec());
-        self.send(socket, to, &message.expect("it is plain data"));
+        let mut message = probes::MARK.to_vec();
+        postcard::to_extend(&datagram, &mut message).expect("it is plain data");
+        self.send(socket, to, &message);
     }
 
     /// Processes the pending notifications, timers and outgoing datagrams of the SWIM

@@ -28,7 +28,7 @@ use velodrome_tls::peers::{PeerStream, session_binding};
 use crate::calls::Call;
 use crate::features::Features;
 use crate::local::{LocalNode, lock};
-use crate::message::{read_optional, write};
+use crate::message::{Undecodable, read_optional, write};
 use crate::passwords::PROOFS_MAX;
 use crate::secrets::Keys;
 use crate::status::Build;
@@ -299,7 +299,7 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 }
 
 fn encode(hello: &Hello) -> Vec<u8> {
-    let body = postcard::to_stdvec(&(hello, hello.features, &hello.build, &hello.call));
+    let body = postcard::to_vec(&(hello, hello.features, &hello.build, &hello.call));
     let body = body.expect("it is plain data");
     [&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat()
 }
@@ -332,7 +332,7 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeE
     Ok((hello, hello_bytes))
 }
 
-fn decode(body: &[u8]) -> postcard::Result<Hello> {
+fn decode(body: &[u8]) -> Result<Hello, Undecodable> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
     let (features, rest) = read_optional::<Features>(rest)?;
     let (build, call) = match rest {

@@ -117,7 +117,7 @@ pub(crate) fn encoded_records(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// Encodes a Raft log record with its length and checksum, and appends it to `frames`.
 pub(crate) fn frame(frames: &mut Vec<u8>, record: &impl Serialize) {
-    let record = postcard::to_stdvec(record).expect("records are plain data");
+    let record = postcard::to_vec(record).expect("records are plain data");
     frames.extend_from_slice(&(record.len() as u32).to_le_bytes());
     frames.extend_from_slice(&digest(&record));
     frames.extend_from_slice(&record);

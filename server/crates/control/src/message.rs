@@ -1,6 +1,7 @@
 //! The RPC messages between control threads, and their framing. See `features.rs` for how to add
 //! one.
 
+use std::convert::Infallible;
 use std::io;
 
 use openraft::LogId;
@@ -19,6 +20,9 @@ use velodrome_ring::vitals::Vitals;
 
 use super::handshake::Process;
 use super::state_machine::Types;
+
+/// Why some bytes are no message.
+pub(crate) type Undecodable = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
 /// The prefix of the error for a decommissioned node that tries to rejoin. Other nodes match on it,
 /// so it must not change.
@@ -132,8 +136,8 @@ pub(crate) async fn send(
     id: u64,
     message: impl Serialize,
 ) -> io::Result<()> {
-    let frame = postcard::to_extend(&(id, message), vec![0; 4]);
-    let mut frame = frame.map_err(io::Error::other)?;
+    let mut frame = vec![0; 4];
+    postcard::to_extend(&(id, message), &mut frame).map_err(io::Error::other)?;
     let len = frame.len() - 4;
     if len > MESSAGE_BYTES_MAX {
         return Err(io::Error::other("the message is too long"));
@@ -168,6 +172,6 @@ pub(crate) async fn receive<T: DeserializeOwned>(
 /// and older releases ignore it.
 pub(crate) fn read_optional<T: Default + DeserializeOwned>(
     rest: &[u8],
-) -> postcard::Result<(T, &[u8])> {
+) -> Result<(T, &[u8]), Undecodable> {
     if rest.is_empty() { Ok((T::default(), rest)) } else { postcard::take_from_bytes(rest) }
 }

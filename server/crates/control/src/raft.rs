@@ -126,7 +126,7 @@ struct RaftClient {
 }
 
 impl RaftClient {
-    async fn send<E: std::error::Error>(&self, rpc: Rpc) -> Result<Response, Error<E>> {
+    async fn send(&self, rpc: Rpc) -> Result<Response, Unreachable> {
         let request = Request::Raft { cluster: self.cluster, to: self.target, rpc };
         let peer = self.local.peer(self.node.node, &self.node.address);
         let error = match peer.call(request).await {
@@ -134,7 +134,7 @@ impl RaftClient {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        Err(RPCError::Unreachable(Unreachable::new(&error)))
+        Err(Unreachable::new(&error))
     }
 }
 

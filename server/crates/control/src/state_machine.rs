@@ -16,7 +16,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout};
 
 use super::local::lock;
-use super::message::read_optional;
+use super::message::{Undecodable, read_optional};
 use super::raft_log::RaftLog;
 
 openraft::declare_raft_types!(
@@ -74,7 +74,7 @@ struct State {
 
 impl StateMachine {
     /// Restores the state from the Raft log's latest snapshot.
-    pub(crate) fn new(layout: Layout, raft_log: RaftLog) -> postcard::Result<StateMachine> {
+    pub(crate) fn new(layout: Layout, raft_log: RaftLog) -> Result<StateMachine, Undecodable> {
         let snapshot = raft_log.snapshot();
         let mut state = State {
             applied: None,
@@ -99,11 +99,11 @@ impl StateMachine {
 
     /// The applied state as in a snapshot, if it is of a later revision.
     pub(crate) fn encode_if_after(&self, revision: u64) -> Option<Vec<u8>> {
-        Some(lock(&self.state)).filter(|it| it.cluster.revision > revision)?.encode().ok()
+        Some(lock(&self.state)).filter(|it| it.cluster.revision > revision).map(|it| it.encode())
     }
 
     /// Makes another node's applied state the current one, until this node's has caught up.
-    pub(crate) fn run_ahead(&self, snapshot: &[u8]) -> postcard::Result<()> {
+    pub(crate) fn run_ahead(&self, snapshot: &[u8]) -> Result<(), Undecodable> {
         let current = self.cluster();
         let other = decode(snapshot)?;
         if other.id == current.id && other.revision > current.revision {
@@ -171,9 +171,9 @@ impl State {
     }
 
     /// The content of a Raft snapshot.
-    fn encode(&self) -> postcard::Result<Vec<u8>> {
+    fn encode(&self) -> Vec<u8> {
         let cluster = &*self.cluster;
-        postcard::to_stdvec(&(
+        postcard::to_vec(&(
             cluster,
             &self.raft_ids,
             &self.left,
@@ -186,6 +186,7 @@ impl State {
             &cluster.flags,
             (cluster.growth, cluster.colocation),
         ))
+        .expect("it is plain data")
     }
 
     /// Replaces the state by that in a Raft snapshot.
@@ -193,7 +194,7 @@ impl State {
         &mut self,
         meta: &SnapshotMeta<u64, RaftNode>,
         snapshot: &[u8],
-    ) -> postcard::Result<()> {
+    ) -> Result<(), Undecodable> {
         let ((mut cluster, raft_ids), rest) =
             postcard::take_from_bytes::<(Cluster, BTreeMap<_, _>)>(snapshot)?;
         let (left, mut rest) = read_optional(rest)?;
@@ -245,7 +246,7 @@ impl State {
 }
 
 /// The cluster state in another node's snapshot.
-pub(crate) fn decode(snapshot: &[u8]) -> postcard::Result<Arc<Cluster>> {
+pub(crate) fn decode(snapshot: &[u8]) -> Result<Arc<Cluster>, Undecodable> {
     let machine = StateMachine::new(Layout { copies: 1, virtual_nodes: 1 }, RaftLog::default())?;
     lock(&machine.state).restore(&SnapshotMeta::default(), snapshot)?;
     Ok(machine.cluster())
@@ -310,7 +311,7 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let state = lock(&self.state);
-        let bytes = state.encode().map_err(|error| StorageIOError::read_state_machine(&error))?;
+        let bytes = state.encode();
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.membership.clone(),

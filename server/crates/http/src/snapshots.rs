@@ -380,7 +380,7 @@ async fn field_expiry_times(
             && *flags == i64::from(EXPIRING_HASH_FLAGS)
         {
             let count = (elements.len() / 2).to_string();
-            let names = elements.chunks_exact(2).map(|field| bytes_of(&field[0]));
+            let names = elements.as_chunks().0.iter().map(|[name, _]| bytes_of(name));
             let args = [b"HPEXPIRETIME", &key[..], b"FIELDS", count.as_bytes()].into_iter();
             batch.add(&args.chain(names).collect::<Vec<_>>());
             queried.push(key.clone());

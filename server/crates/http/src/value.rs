@@ -243,7 +243,7 @@ pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson 
     let entry = |schemas: &Schemas<'_>, row: Row<'_>| {
         let (id, mut fields) = (entry_id(row.name)?.to_string(), Vec::new());
         schemas.for_each(row.value, |text| fields.push(text.to_vec()));
-        let fields: Json = fields.chunks_exact(2).map(|it| field(&it[0], &it[1])).collect();
+        let fields: Json = fields.as_chunks().0.iter().map(|[name, it]| field(name, it)).collect();
         Some(json!({ "id": id, "fields": fields }))
     };
     let all: Json = match kind_of_flags(flags) {

@@ -55,7 +55,7 @@ struct Series<T, const LEN_MAX: usize> {
 
 impl<T: Serialize + DeserializeOwned, const LEN_MAX: usize> Series<T, LEN_MAX> {
     fn push(&mut self, value: &T) {
-        let Ok(encoded) = postcard::to_extend(value, Vec::new()) else { return };
+        let Ok(encoded) = postcard::to_vec(value) else { return };
         self.bytes += encoded.len();
         self.encoded.push_back(encoded.as_slice().into());
         while self.encoded.len() > LEN_MAX || self.bytes > SERIES_BYTES_MAX {

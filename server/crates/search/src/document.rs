@@ -39,7 +39,7 @@ enum Value<'a> {
 pub(crate) struct Mismatch;
 
 /// The values of a field. Only a JSON document can have several.
-pub(crate) type Values<T> = Result<SmallVec<[T; 1]>, Mismatch>;
+pub(crate) type Values<T> = Result<SmallVec<T, 1>, Mismatch>;
 
 impl<'a> Document<'a> {
     /// The item must be a hash or a JSON document.

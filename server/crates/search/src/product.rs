@@ -78,7 +78,7 @@ mod tests {
     use std::hint::black_box;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

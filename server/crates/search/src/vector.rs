@@ -192,7 +192,7 @@ mod tests {
     use std::hint::black_box;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::limits::DIMENSIONS_MAX;

@@ -54,7 +54,7 @@ impl Mode {
 #[derive(Clone, Debug, Default)]
 pub struct LockSet {
     /// Sorted, with one entry per slot.
-    slots: SmallVec<[(u16, Mode); INLINE_SLOTS_MAX]>,
+    slots: SmallVec<(u16, Mode), INLINE_SLOTS_MAX>,
     whole: Option<Mode>,
     filter: Option<Arc<KeyFilter>>,
 }
@@ -103,7 +103,7 @@ impl LockSet {
         if other.slots.len() <= INLINE_SLOTS_MAX {
             other.slots.iter().for_each(|&(slot, mode)| self.add(slot, mode));
         } else {
-            self.slots.extend_from_slice(&other.slots);
+            self.slots.extend_from_slice_copy(&other.slots);
             self.sort_and_deduplicate();
         }
     }
@@ -198,7 +198,7 @@ impl<W> Locks<W> {
     /// holder or waiter has a filter that `spares` it.
     pub fn admits(&self, wanted: &LockSet, spares: impl Fn(&KeyFilter) -> bool) -> bool {
         // Two large commands meet in thousands of slots, and `spares` visits every key.
-        let mut spared = SmallVec::<[Position; 4]>::new();
+        let mut spared = SmallVec::<Position, 4>::new();
         self.queues.conflicting(wanted).flat_map(Positions::iter).all(|at| {
             if spared.contains(&at) {
                 return true;
@@ -364,7 +364,7 @@ struct Owner<W> {
     /// The request that waits.
     request: Option<(LockSet, W)>,
     /// Requests to examine again when this owner is released.
-    parked: SmallVec<[Position; 2]>,
+    parked: SmallVec<Position, 2>,
 }
 
 impl<W> Owner<W> {
@@ -599,7 +599,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::Mode::{Exclusive, Shared};
     use super::*;

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use velodrome_commands::{CommandEffects, Earlier, Reversal, hash_key};
 use velodrome_engine::{
     DATABASES_MAX, Engine, EngineError, Item, Key, LargeValue, SavedItem, SavedValues, Splices,
@@ -28,7 +28,7 @@ const KEPT_KEYS_MAX: usize = 64;
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// The byte ranges of a string that a command overwrites.
-type Ranges = SmallVec<[Range<usize>; 2]>;
+type Ranges = SmallVec<Range<usize>, 2>;
 
 /// The items that a transaction has changed, as they were before.
 #[derive(Debug, Default)]
@@ -358,8 +358,10 @@ fn overwritten_ranges(command: &Command<'_>) -> Option<Ranges> {
             Some(Ranges::new())
         }
         Command::Expire { expiry, .. } if is_in_future(expiry) => Some(Ranges::new()),
-        Command::SetRange { offset, value, .. } => Some(smallvec![range(offset, value.len())]),
-        Command::SetBit { offset, .. } => Some(smallvec![range(offset / 8, 1)]),
+        Command::SetRange { offset, value, .. } => {
+            Some(SmallVec::inline([range(offset, value.len())]))
+        }
+        Command::SetBit { offset, .. } => Some(SmallVec::inline([range(offset / 8, 1)])),
         Command::BitField { fields, .. } => {
             Some(fields.iter().filter(|it| it.action != BitAction::Get).map(field_range).collect())
         }
@@ -384,7 +386,7 @@ mod tests {
 
     use rand::rngs::SmallRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use velodrome_commands::{ExecContext, MemcachedStats};
     use velodrome_engine::{Codec, Compression, Config, Effect, Effects, KeyHasher, SLOT_COUNT};
     use velodrome_protocol::resp::{Encoder, Proto};

@@ -24,7 +24,7 @@ impl Store {
         from: Member,
         messages: Vec<GroupMessage>,
     ) {
-        let mut primaries = SmallVec::<[u16; 8]>::new();
+        let mut primaries = SmallVec::<u16, 8>::new();
         let mut messages = messages.into_iter();
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
@@ -61,7 +61,7 @@ impl Store {
 
     /// Prefetches the replicas and keys of the first messages, and returns how many those are.
     fn prefetch_changes(&self, messages: &[GroupMessage]) -> usize {
-        let (mut keys, mut count) = (SmallVec::<[Key<'_>; COMMANDS_PER_BATCH_MAX]>::new(), 0);
+        let (mut keys, mut count) = (SmallVec::<Key<'_>, COMMANDS_PER_BATCH_MAX>::new(), 0);
         while keys.len().max(count) < COMMANDS_PER_BATCH_MAX / 2
             && let Some((_, message)) = messages.get(count)
         {

@@ -132,7 +132,7 @@ impl Store {
             return env.mail.outbox[to].push_reply(request.ticket, tail);
         }
         let replies = &mut env.mail.outbox[to].reply_bytes;
-        let bytes = SmallVec::from_slice(&replies[start..]);
+        let bytes = SmallVec::from(&replies[start..]);
         replies.truncate(start);
         let reply = DeferredReply { bytes, tail, ..DeferredReply::new(to, request) };
         self.defer(env, receipt, &request.caller, reply);

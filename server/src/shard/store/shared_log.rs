@@ -71,7 +71,7 @@ impl Store {
     ) {
         let now_ms = env.ctx.now_ms;
         for batch in parts.chunks(COMMANDS_PER_BATCH_MAX / 2) {
-            let mut effects = SmallVec::<[_; COMMANDS_PER_BATCH_MAX / 2]>::new();
+            let mut effects = SmallVec::<_, { COMMANDS_PER_BATCH_MAX / 2 }>::new();
             for (group, part) in batch.iter().map(|(group, at)| (*group, entry.part(*at))) {
                 match part.effect() {
                     Some(effect) => effects.push(effect),
@@ -79,7 +79,7 @@ impl Store {
                 }
             }
             let hasher = self.engine.hasher();
-            let keys: SmallVec<[_; COMMANDS_PER_BATCH_MAX / 2]> = effects
+            let keys: SmallVec<_, { COMMANDS_PER_BATCH_MAX / 2 }> = effects
                 .iter()
                 .filter_map(|it| Some(hasher.key(it.db, it.slot, it.key()?)))
                 .collect();

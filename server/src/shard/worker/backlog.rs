@@ -103,7 +103,7 @@ impl Backlog {
             false => self.connections_max.saturating_mul(2),
         };
         self.expected_commands =
-            Some(commands).filter(|_| is_exhausted && commands < COMMANDS_PER_BATCH_MAX);
+            (is_exhausted && commands < COMMANDS_PER_BATCH_MAX).then_some(commands);
     }
 }
 

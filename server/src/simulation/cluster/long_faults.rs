@@ -1,6 +1,6 @@
 //! Faults that outlast the timeouts, on four to seven nodes, with the planner's real delays.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use velodrome_ring::cluster::Change;
 use velodrome_ring::flags::{NodeFlags, UNCLEAN_CONFIRMED};

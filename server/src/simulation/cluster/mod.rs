@@ -37,7 +37,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_config::{Consistency, ReadPreference};
 use velodrome_control::{ControlEvent, ControlRequest};
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::panic::catch_unwind;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_net::{Chunk, Event};
 use velodrome_ring::cluster::Change;

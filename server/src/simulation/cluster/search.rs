@@ -1,6 +1,6 @@
 //! The clients of `simulation/search.rs` on a cluster, under crashes, pauses and partitions.
 
-use rand::Rng;
+use rand::RngExt;
 use velodrome_ring::cluster::Change;
 
 use super::{SimCluster, Wakeups};

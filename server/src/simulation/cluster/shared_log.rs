@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Primaries, group_of};
@@ -217,7 +217,7 @@ fn a_node_survives_messages_with_impossible_numbers() {
         let [seq, after, barrier, other] = [(); 4].map(|()| *numbers.choose(&mut sim.rng).unwrap());
         let bytes: Vec<u8> = (0..other % 40).map(|_| sim.rng.random_range(0..3)).collect();
         let items = vec![(Version(seq), Entry::Bytes(bytes.into())); barrier as usize % 600];
-        let (until, origin) = (Some(other).filter(|_| sim.rng.random()), Some(Version(other)));
+        let (until, origin) = (sim.rng.random::<bool>().then_some(other), Some(Version(other)));
         let message = match sim.rng.random_range(0..3) {
             0 => Message::Append { epoch, origin, oldest: after, effects: items.into(), barrier },
             1 => Message::Range { epoch, seq, after, until, items },

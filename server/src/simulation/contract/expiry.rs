@@ -1,6 +1,6 @@
 //! Keys and hash fields with one expiry time, which passes while transactions read them.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::client::Operation;

@@ -1,7 +1,7 @@
 //! Short random histories on a few keys, checked against the serial model.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::checker::assert_serializable;
 use super::each_node;

@@ -1,6 +1,6 @@
 //! The keys of a test, and their placement on shards.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, index};
 

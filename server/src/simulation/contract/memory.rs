@@ -3,7 +3,7 @@
 //! A request is either refused without any effect or runs to its end, so the history without the
 //! refused requests must be serializable. That also shows that no job is lost.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::checker::assert_serializable;

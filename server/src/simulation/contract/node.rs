@@ -4,7 +4,7 @@
 //! input or a due timer. A lost wake-up therefore leaves a client without its reply.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_net::{Chunk, ConnId, Event};
 
 use super::checker::describe;

@@ -7,7 +7,7 @@ mod instructions;
 mod machine;
 mod settings;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_config::FsyncPolicy;
 use velodrome_sample::sample;

@@ -97,7 +97,7 @@ impl Shard {
     pub(super) fn park_blocked(&mut self, id: TransactionId, parked: Parked) {
         let (Caller { client, db, .. }, (_, command)) = (parked.0.caller, parked.0.decode());
         let conditions = wait_conditions(&command);
-        let mut shards: SmallVec<[u16; 2]> =
+        let mut shards: SmallVec<u16, 2> =
             conditions.iter().map(|(key, _)| self.env.routes.shard_of_key(db, key)).collect();
         shards.sort_unstable();
         shards.dedup();

@@ -354,7 +354,7 @@ impl Shard {
             }
             Action::AwaitLog(durability, request) => {
                 let mut reply = DeferredReply::new(self.env.id, &request);
-                reply.bytes.extend_from_slice(b"+OK\r\n");
+                reply.bytes.extend_from_slice_copy(b"+OK\r\n");
                 self.env.log.defer(Condition::logged(durability), reply);
             }
             Action::RestartAt(position) => {
@@ -428,7 +428,7 @@ impl Shard {
     /// Gives an attempt its position, and runs or sends its first steps.
     fn send_first_steps(
         &mut self,
-        steps: SmallVec<[(u16, TransactionStep); 1]>,
+        steps: SmallVec<(u16, TransactionStep), 1>,
         start: Start,
         wire: &mut impl Wire,
     ) {

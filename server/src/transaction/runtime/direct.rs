@@ -109,7 +109,7 @@ impl BegunScript {
 }
 
 /// A transaction's locks, undo log and journal in each store that it has used.
-pub(crate) type Parts = SmallVec<[(StorePermit, Box<Participant>); 4]>;
+pub(crate) type Parts = SmallVec<(StorePermit, Box<Participant>), 4>;
 
 /// Why operations stop being function calls.
 struct Waits;
@@ -146,7 +146,7 @@ struct RunningCall {
     unclaimed: Option<LockSet>,
     /// The hits and misses of each part, and the number of messages, before it. A coordinator would
     /// repeat its reads.
-    lookups: SmallVec<[Lookups; 4]>,
+    lookups: SmallVec<Lookups, 4>,
     messages_len: usize,
 }
 
@@ -214,7 +214,7 @@ impl Shard {
             _ => None,
         };
         let slots = self.env.routes.slots(db);
-        let slots: SmallVec<[u16; 16]> = match declared {
+        let slots: SmallVec<u16, 16> = match declared {
             Some(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
             None => slots_of(command, slots).collect(),
         };
@@ -535,7 +535,7 @@ impl<'s, W: Wire> Direct<'s, W> {
                 if call.source == Source::Client && self.caller.scope == Scope::Cluster =>
             {
                 let (stores, ctx) = (self.enter_node(Mode::Shared)?.stores(), self.context());
-                let (mut bytes, mut ends) = (Vec::new(), SmallVec::<[usize; 16]>::from_elem(0, 1));
+                let (mut bytes, mut ends) = (Vec::new(), SmallVec::<usize, 16>::inline([0]));
                 for at in stores {
                     let part = &mut Encoder::new(&mut bytes, Proto::Resp2);
                     let engine = self.shard.store_of(at).engine_mut();
@@ -543,7 +543,7 @@ impl<'s, W: Wire> Direct<'s, W> {
                     ends.push(bytes.len());
                 }
                 let parts = ends.windows(2).map(|it| Encoded(&bytes[it[0]..it[1]]));
-                combine(&call.command, &parts.collect::<SmallVec<[_; 16]>>(), out);
+                combine(&call.command, &parts.collect::<SmallVec<_, 16>>(), out);
             }
             // The others concern all nodes.
             _ if self.shard.env.routes.is_clustered() => return Err(Waits),

@@ -70,7 +70,7 @@ impl Shard {
         };
         let cluster = self.env.routes.cluster.as_ref().filter(|_| self.store.is_replicated());
         let revision = cluster.ok_or(Obstacle::Other)?.revision;
-        let keys: SmallVec<[_; 8]> =
+        let keys: SmallVec<_, 8> =
             keys.iter().map(|(key, _)| hash_key(self.store.engine(), caller.db, key)).collect();
         // A transaction writes in place before it commits, and a failover may drop a change. Either leaves
         // a value without a version.

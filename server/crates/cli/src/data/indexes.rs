@@ -83,7 +83,7 @@ fn rejection_apart<T>(reply: Result<T, RequestError>) -> Result<Result<T, String
 /// Rebuilds a definition from the RESP2 reply to `FT.INFO`.
 fn definition(info: &Value<'_>) -> Option<Words> {
     let (rule, mut words) = (info.field("index_definition")?, Words::new());
-    for pair in rule.items().chunks_exact(2) {
+    for pair in rule.items().as_chunks::<2>().0 {
         let (option, value) = match (pair[0].as_bytes()?, word(&pair[1]).as_deref()) {
             (b"prefixes", _) => ("PREFIX", counted(strings_of(&pair[1])?)),
             // The defaults that some releases report.

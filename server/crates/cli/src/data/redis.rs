@@ -209,7 +209,7 @@ impl Redis {
         let mut request = vec![b"HPEXPIRETIME", name, b"FIELDS", count.as_bytes()];
         request.extend(words.iter().step_by(2).map(Vec::as_slice));
         self.connection.call_with(&request, |times| {
-            let fields = words.chunks_exact(2).zip(times.items());
+            let fields = words.as_chunks::<2>().0.iter().zip(times.items());
             let fields = fields.filter(|(_, time)| **time != Value::Integer(-2));
             let fields: Vec<_> =
                 fields.map(|(it, time)| (&it[0][..], &it[1][..], time.as_count())).collect();

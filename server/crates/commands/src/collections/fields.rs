@@ -256,7 +256,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use crate::test_client::{START_MS, TestClient, check};
 

@@ -220,7 +220,7 @@ async fn store_result<'a>(
 }
 
 /// Fields or members of one command.
-type Names<'a> = SmallVec<[&'a [u8]; 8]>;
+type Names<'a> = SmallVec<&'a [u8], 8>;
 
 /// The number of distinct names.
 fn count_distinct(names: &Names<'_>) -> i64 {

@@ -51,7 +51,7 @@ pub(crate) fn run(
         return write_reply(&found.view(), command, out);
     }
     // Scores are checked before the key.
-    let mut scores = SmallVec::<[f64; 8]>::new();
+    let mut scores = SmallVec::<f64, 8>::new();
     if let SortedSetCommand::Add { pairs, .. } = command {
         scores.reserve(pairs.len() / 2);
         for at in (0..pairs.len()).step_by(2) {

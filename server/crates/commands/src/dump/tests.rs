@@ -1,5 +1,5 @@
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_protocol::resp::{Args, Span};
 
 use velodrome_collections::{Collection, Edits};

@@ -103,7 +103,7 @@ mod avx2 {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::super::REGISTERS;
     use super::*;

@@ -88,7 +88,7 @@ fn raise_block(own: &mut [[u8; 2]], other: &[[u8; 2]], masks: &[[u16; BLOCK_WORD
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

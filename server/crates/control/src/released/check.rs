@@ -66,7 +66,7 @@ pub(crate) fn check<T: Serialize + for<'a> Deserialize<'a>>(
             .unwrap_or_else(|error| panic!("{} cannot read {line}: {error}", type_name::<T>()));
         let found = with_released_names(&describe(&value));
         assert!(found.starts_with(expected), "{digits} was {expected} and is {found}");
-        assert_eq!((postcard::to_stdvec(&value), rest), (Ok(bytes.clone()), &[][..]), "{line}");
+        assert_eq!((postcard::to_vec(&value), rest), (Ok(bytes.clone()), &[][..]), "{line}");
     };
     lines.map(check).count()
 }

@@ -14,7 +14,7 @@ use openraft::raft::VoteRequest;
 use openraft::{RaftSnapshotBuilder, Vote};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc::Sender;
 use velodrome_acl::users::{Edit, LatestUsers};
 use velodrome_config::ClusterSecrets;

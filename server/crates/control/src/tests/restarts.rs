@@ -191,7 +191,7 @@ impl<'a> Deployment<'a> {
             Origin::Join | Origin::Rejoin if at == 0 => (vec![address(0)], Vec::new()),
             Origin::Join | Origin::Rejoin => (Vec::new(), vec![address(0)]),
         };
-        let data_dir = Some(self.directories[at].path()).filter(|_| storage != Storage::Memory);
+        let data_dir = (storage != Storage::Memory).then(|| self.directories[at].path());
         let name = match is_named {
             true => format!("n{at}"),
             false => default_name(data_dir, &[ip], port, &peers).expect("it has an address"),

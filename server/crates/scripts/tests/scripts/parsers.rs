@@ -3,7 +3,7 @@
 
 use crate::harness;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const MUTANTS: usize = 5_000;
 

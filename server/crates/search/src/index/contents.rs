@@ -9,7 +9,7 @@ use crate::vector::Quantised;
 use crate::work::Work;
 
 /// A document's values of one field. One needs no allocation of its own.
-pub(super) type Cell<T> = SmallVec<[T; 1]>;
+pub(super) type Cell<T> = SmallVec<T, 1>;
 
 /// The values of all fields of a document.
 #[derive(Debug)]

@@ -471,7 +471,7 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         let name = self.take_while(is_in_word);
-        let pair = self.parameters.chunks_exact(2).find(|pair| pair[0] == name);
+        let pair = self.parameters.as_chunks::<2>().0.iter().find(|pair| pair[0] == name);
         let missing = || format!("ERR No such parameter `{}`: add it to PARAMS", quoted(&name));
         Ok(Some(pair.ok_or_else(missing)?[1]))
     }

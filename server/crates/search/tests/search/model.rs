@@ -1,7 +1,7 @@
 //! After random writes, expiry, eviction and rollbacks, every query equals a scan of the keys.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Limits, SavedValues};
 use velodrome_ring::slot;
 use velodrome_sample::sample;

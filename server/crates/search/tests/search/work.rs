@@ -1,7 +1,7 @@
 //! Work on one large document takes many steps, and sees one version of it.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use velodrome_search::Progress;
 
 use crate::shard::{Shard, plain, words};

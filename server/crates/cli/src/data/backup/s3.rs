@@ -212,7 +212,8 @@ impl Upload {
         let etags = self.etags.iter().map(String::as_str);
         let action =
             bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, etags);
-        let completed = self.bucket.send(&action, condition, action.clone().body().as_bytes());
+        let body = action.clone().body().map_err(io::Error::other)?;
+        let completed = self.bucket.send(&action, condition, body.as_bytes());
         self.is_committed = completed.is_ok();
         match completed {
             // If only the response was lost, the retry has failed, but the object exists. Reading it shows whose it is.

@@ -60,7 +60,12 @@ fn parse(text: &[u8]) -> Option<Vec<String>> {
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")) {
         let words = inline_words(line)?;
         let value = |key: &[u8]| {
-            words.chunks_exact(2).find(|pair| pair[0] == key).map(|pair| lossy_string(&pair[1]))
+            words
+                .as_chunks()
+                .0
+                .iter()
+                .find(|[name, _]| *name == key)
+                .map(|[_, it]| lossy_string(it))
         };
         match &*value(b"type")? {
             "b" => base.push(value(b"file")?),

@@ -98,7 +98,7 @@ fn parse_copies(keys: &[Key], replies: &[Value<'_>]) -> Option<Copies> {
     let now_ms = time_part(0)? * 1000 + time_part(1)? / 1000;
     let info = text_of(info)?;
     let offset = info_field(&info, "master_repl_offset")?.parse().ok()?;
-    let copy = |(key, replies): (&Key, &[Value<'_>])| {
+    let copy = |(key, replies): (&Key, &[Value<'_>; 3])| {
         let payload = match &replies[1] {
             Value::Null => None,
             payload => Some(payload.as_bytes()?.to_vec()),
@@ -106,6 +106,6 @@ fn parse_copies(keys: &[Key], replies: &[Value<'_>]) -> Option<Copies> {
         let expires_at_ms = replies[2].as_count().map(|ttl_ms| now_ms + ttl_ms);
         Some(KeyCopy { key: key.clone(), payload, expires_at_ms })
     };
-    let keys = keys.iter().zip(replies.chunks_exact(3)).map(copy).collect::<Option<_>>()?;
+    let keys = keys.iter().zip(replies.as_chunks::<3>().0).map(copy).collect::<Option<_>>()?;
     Some(Copies { offset, keys })
 }

@@ -33,7 +33,7 @@ const LONG_STRING: u8 = 255;
 
 /// The schemas of a stream, each as encoded strings.
 #[derive(Debug, Default)]
-pub struct Schemas<'a>(SmallVec<[Cow<'a, [u8]>; 2]>);
+pub struct Schemas<'a>(SmallVec<Cow<'a, [u8]>, 2>);
 
 /// A field name or a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

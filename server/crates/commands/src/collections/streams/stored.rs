@@ -74,7 +74,7 @@ impl<'a> RdbStream<'a> {
         let mut first_entry = None;
         for (first, node) in self.nodes {
             let (first, node) = (to.string(first)?, to.string(node)?);
-            let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Corrupt)?;
+            let first = (first.len() == 16).then(|| id_of(&first)).ok_or(Corrupt)?;
             let node = Node(node.get(LISTPACK_HEADER_LEN..).ok_or(Corrupt)?);
             first_entry = first_entry.or(put_entries(first, node, to)?);
         }

@@ -33,9 +33,9 @@ impl ChangedBits {
     pub(super) fn add(&mut self, bits: &[Bit]) {
         if self.table.capacity() == 0 {
             debug_assert!(self.first.is_empty());
-            self.first.extend_from_slice(bits);
+            self.first.extend_from_slice_copy(bits);
         } else if self.table.len() + bits.len() <= self.table.capacity() {
-            self.first.extend_from_slice(bits);
+            self.first.extend_from_slice_copy(bits);
             for bit in bits {
                 self.table.insert_unique(bit.hash(), *bit, |it| it.hash());
             }

@@ -41,7 +41,7 @@ pub(super) struct Filter {
     pub(super) options: u32,
     pub(super) expansion: u32,
     pub(super) elements: u64,
-    pub(super) layers: SmallVec<[Layer; 2]>,
+    pub(super) layers: SmallVec<Layer, 2>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ pub(super) struct Hashes(u64, u64);
 pub(super) struct Bit(u64);
 
 /// The bits of one element in one layer.
-pub(super) type Bits = SmallVec<[Bit; 12]>;
+pub(super) type Bits = SmallVec<Bit, 12>;
 
 impl Filter {
     pub(super) fn read(value: &[u8]) -> Self {
@@ -138,7 +138,8 @@ impl Layer {
     #[inline(always)]
     pub(super) fn bits_of(&self, Hashes(first, step): Hashes, value: &[u8]) -> Bits {
         let (start, reciprocal) = (8 * self.bytes().start as u64, u64::MAX / self.bits);
-        let (mut bits, mut hash) = (Bits::from_elem(Bit(0), self.hashes as usize), first);
+        let (mut bits, mut hash) = (Bits::new(), first);
+        bits.resize(self.hashes as usize, Bit(0));
         for bit in &mut bits {
             // `hash % self.bits` by Barrett reduction, whose quotient is at most one too low.
             let quotient = ((u128::from(hash) * u128::from(reciprocal)) >> 64) as u64;

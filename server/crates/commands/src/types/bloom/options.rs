@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use velodrome_protocol::command::CommandError;
 use velodrome_protocol::resp::{Args, parse_f64, parse_i64};
 
@@ -110,7 +110,7 @@ impl Options {
             return Err("ERR could not create filter".into());
         }
         let options = EXACT_SIZES | WIDE_HASHES | if is_scaling { 0 } else { NONSCALING };
-        let layers = smallvec![Layer::new(HEADER_LEN, capacity, error)];
+        let layers = SmallVec::inline([Layer::new(HEADER_LEN, capacity, error)]);
         Ok(Filter { options, expansion, elements: 0, layers })
     }
 }

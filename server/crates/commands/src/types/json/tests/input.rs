@@ -1,6 +1,6 @@
 //! Documents and paths from outside, valid and not.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
@@ -172,7 +172,7 @@ impl Tree {
             3 => Self::String(name(rng).repeat(len)),
             4..7 => Self::Array((0..len).map(|_| Self::random(rng, depth - 1)).collect()),
             _ => {
-                let names: Vec<_> = NAMES.choose_multiple(rng, len).collect();
+                let names: Vec<_> = NAMES.sample(rng, len).collect();
                 Self::Object(names.iter().map(|it| (**it, Self::random(rng, depth - 1))).collect())
             }
         }

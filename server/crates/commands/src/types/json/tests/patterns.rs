@@ -1,6 +1,6 @@
 //! Regular expressions, beside another implementation.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 

@@ -1,6 +1,6 @@
 //! The work of generated paths on the densest, deepest and widest documents.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
