@@ -6,13 +6,11 @@ use std::process::Command;
 /// Returns the path of the binary. Cargo builds it for the server's tests, and therefore for `cargo
 /// test --workspace`.
 pub fn binary_path() -> PathBuf {
-    let path =
-        std::env::var_os("CARGO_BIN_EXE_velodrome").map(PathBuf::from).unwrap_or_else(|| {
-            let test = std::env::current_exe().expect("the path of this test");
-            test.ancestors().nth(2).expect("target/debug").join("velodrome")
-        });
-    assert!(path.exists(), "{} is missing: run `cargo build` first", path.display());
-    path
+    std::env::var_os("CARGO_BIN_EXE_velodrome").map(PathBuf::from).unwrap_or_else(|| {
+        let test = std::env::current_exe().expect("the path of this test");
+        let mut paths = test.ancestors().map(|directory| directory.join("velodrome"));
+        paths.find(|path| path.is_file()).expect("the binary is missing: run `cargo build` first")
+    })
 }
 
 /// A command that runs the binary.
