@@ -81,7 +81,10 @@ fn count_this_test() -> Option<Vec<u64>> {
     let profile = tempfile::NamedTempFile::new().unwrap();
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--combine-dumps=yes"])
-        .args([format!("--toggle-collect={MODULE}::uncounted"), "--collect-atstart=yes".to_owned()])
+        .args([
+            format!("--toggle-collect={MODULE}::uncounted::<*"),
+            "--collect-atstart=yes".to_owned(),
+        ])
         .arg(format!("--dump-before={MODULE}::end_count"))
         .arg(format!("--callgrind-out-file={}", profile.path().display()))
         .arg(std::env::current_exe().unwrap())
