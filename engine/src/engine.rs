@@ -15,9 +15,9 @@ use crate::config::{Config, Limits};
 use crate::databases::DatabaseSet;
 use crate::error::StartError;
 use crate::eviction::{
-    Accesses, AgeWalk, Allowance, CompactionDelay, Policy, PolicyState, Pool, Victim,
+    Accesses, AgeWalk, Allowance, CompactionDelay, FruitlessWork, Policy, PolicyState, Pool, Victim,
 };
-use crate::expiry::{DeferredKeys, FieldHints, Wheel};
+use crate::expiry::{DeferredKeys, FieldHints, OverdueItems, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
@@ -60,8 +60,8 @@ pub struct Engine<E: Effects> {
     pub(crate) deferred_keys: DeferredKeys,
     /// Reads hide expired keys and fields, but do not remove them.
     pub(crate) is_expiry_paused: bool,
-    /// During a replay: the lowest share of a limit in use since the last search for expired items.
-    pub(crate) replay_usage: f64,
+    pub(crate) overdue: OverdueItems,
+    pub(crate) fruitless: FruitlessWork,
     /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
     /// ahead.
     pub(crate) wall_offset_ms: i64,
@@ -131,7 +131,8 @@ impl<E: Effects> Engine<E> {
             field_hints: FieldHints::default(),
             deferred_keys: DeferredKeys::default(),
             is_expiry_paused: false,
-            replay_usage: 0.0,
+            overdue: OverdueItems::default(),
+            fruitless: FruitlessWork::default(),
             wall_offset_ms: 0,
             versions: SlotVersions::new(config.start),
             loaded: LoadedExpiries::default(),
@@ -243,6 +244,9 @@ impl<E: Effects> Engine<E> {
         {}
         let has_replica_slots = self.index.set_replica(slots, is_replica);
         self.pool = Pool::default();
+        if !is_replica && self.policy.has_replica_slots {
+            self.expire_after_promotion(now_ms);
+        }
         if has_replica_slots != self.policy.has_replica_slots {
             self.policy.set_has_replica_slots(has_replica_slots);
             self.segments.set_per_queue_free_lists(self.policy.walks_queues());

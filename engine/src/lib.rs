@@ -54,7 +54,7 @@ pub use databases::{DatabaseMap, DatabaseSet};
 pub use engine::Engine;
 pub use error::{EngineError, StartError};
 pub use eviction::{Access, EvictionEstimate, JOB_DATA_SHARE, JobUsage, Policy};
-pub use expiry::{FIELDS_EXPIRED, TtlEstimates};
+pub use expiry::{ExpiredRun, FIELDS_EXPIRED, TtlEstimates};
 pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};

@@ -38,6 +38,7 @@ impl<E: Effects> Engine<E> {
             self.wheel.next_due_ms(),
             self.deferred_keys.next_due_ms(),
             self.fields_due_ms(),
+            self.overdue.next_due_ms(),
             self.compaction_due_ms(now_ms),
         ];
         Progress { more, next_due_ms: due_ms.into_iter().flatten().min() }
@@ -66,6 +67,7 @@ impl<E: Effects> Engine<E> {
             || self.expire_step(now_ms)
             || self.expire_deferred_step(now_ms)
             || self.expire_fields_step(now_ms)
+            || self.expire_overdue_step(now_ms)
         {
             return true;
         }
@@ -88,7 +90,7 @@ impl<E: Effects> Engine<E> {
             || self.item_limit_step(now_ms)
             || self.compact_step(now_ms)
             || self.sweep_step()
-            || self.sweep_fields_step()
+            || self.sweep_fields_step(now_ms)
             || self.ghost_step()
             || self.age_step()
     }

@@ -66,6 +66,8 @@ pub struct Stats {
     pub wheel_entries: u64,
     /// Writes that stalled until more memory was reclaimed.
     pub stalls: u64,
+    /// Bounded steps of making room.
+    pub reclaim_steps: u64,
     /// Items with a compressed value.
     pub compressed_items: u64,
     /// Total length of compressed values before compression.

@@ -129,7 +129,7 @@ pub(crate) const TIGHT_BYTES: u64 = 4 << 20;
 
 /// How far a shard that is full of kept items may exceed its quota while other shards evict for it.
 pub(crate) const KEPT_OVERDRAFT_BYTES_MAX: u64 = 4 << 20;
-/// While the files are loaded, a shard and the node may exceed their limits by 1/N.
+/// A standalone node starts with data that it cannot evict, if that exceeds its limits by at most 1/N.
 pub(crate) const REPLAY_SLACK_SHARE: u64 = 4;
 
 /// Changes of one transaction that a shard buffers for the append-only log and for replicas.

@@ -5,21 +5,17 @@
 //! machine that boots in 1970, items expire too late or too early. So a loaded item is flagged
 //! until it gets a new TTL, and its expiry time is corrected when the clock is stepped.
 
-use crate::change::replay::{FRAGMENTS, position, split_range};
 use crate::change::{Change, Effect, Effects, shifted};
 use crate::databases::DatabaseMap;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::KeyHash;
-use crate::limits::{SLOT_COUNT, STEP_ITEMS_MAX};
+use crate::limits::STEP_ITEMS_MAX;
 use crate::memory::Address;
-use crate::ops::collect;
 use crate::stats::Work;
 
 /// Items corrected per step. Their wheel entries fit in the reserve that writes leave free.
 const CORRECTED_ITEMS_MAX: usize = STEP_ITEMS_MAX / 16;
-/// Trees that one step may look up. Most slots of a small dataset have none.
-const TREE_LOOKUPS_MAX: usize = 4096;
 /// Bytes to reserve before a step if the wheel has no margin to grow.
 const WHEEL_RESERVE_BYTES: usize = 64;
 
@@ -45,12 +41,11 @@ impl LoadedExpiries {
 
 impl<E: Effects> Engine<E> {
     /// Replays an effect loaded from disk. Its expiry time must already be converted to the
-    /// engine's clock, using the current offset. Close to a limit, expired items are removed first.
+    /// engine's clock, using the current offset.
     ///
     /// # Errors
     /// Those of `set`.
     pub fn load(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
-        self.expire_before_load(effect.added_len(), now_ms);
         self.apply(effect, now_ms)?;
         if let Change::Written { key, expires_at_ms: Some(_), .. }
         | Change::ExpirySet { key, expires_at_ms: Some(_) } = effect.change
@@ -97,22 +92,9 @@ impl<E: Effects> Engine<E> {
             // If this fails too, the wheel exceeds the limit.
             let _ = self.reserve_with_overdraft(WHEEL_RESERVE_BYTES, now_ms);
         }
-        let (mut next, mut entries) = (None, Vec::new());
-        // Iterate over stores rather than databases, because those can be swapped during the walk.
-        for (slot, store, fragments) in
-            split_range(0..SLOT_COUNT as u16, from, None).take(TREE_LOOKUPS_MAX)
-        {
-            next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
-            let Some(tree) = self.index.tree(store, slot) else { continue };
-            let next_fragment = collect(tree, fragments.start, CORRECTED_ITEMS_MAX, &mut entries);
-            next = next_fragment.map(|fragment| position(slot, store, fragment)).or(next);
-            for entry in &entries {
-                let hash = KeyHash { slot, store, fragment: entry.fragment() };
-                self.correct(hash, entry.address(), now_ms);
-            }
-            break;
-        }
-        let work = Work { items: entries.len(), ..Work::default() };
+        let (items, next) = self.next_items(from, CORRECTED_ITEMS_MAX);
+        items.iter().for_each(|(hash, at)| self.correct(*hash, *at, now_ms));
+        let work = Work { items: items.len(), ..Work::default() };
         self.counters.longest_step.record_max(work);
         match next {
             Some(_) => self.loaded.from = next,

@@ -7,6 +7,7 @@
 
 mod codec;
 mod effect;
+mod load_memory;
 mod loaded;
 mod long_value;
 mod patch;

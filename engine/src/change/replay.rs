@@ -61,6 +61,33 @@ pub(super) fn split_range(
 }
 
 impl<E: Effects> Engine<E> {
+    /// One step of a walk over all items: about `items_max` of them from the position `from` on, and the
+    /// position after them. It goes by stores, because databases can be swapped between two steps.
+    pub(crate) fn next_items(
+        &self,
+        from: u64,
+        items_max: usize,
+    ) -> (Vec<(KeyHash, Address)>, Option<u64>) {
+        /// Trees that one step may look up. Most slots of a small dataset have none.
+        const TREE_LOOKUPS_MAX: usize = 4096;
+        let (mut next, mut entries) = (None, Vec::new());
+        for (slot, store, fragments) in
+            split_range(0..SLOT_COUNT as u16, from, None).take(TREE_LOOKUPS_MAX)
+        {
+            next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
+            let Some(tree) = self.index.tree(store, slot) else { continue };
+            let next_fragment = collect(tree, fragments.start, items_max, &mut entries);
+            if entries.is_empty() && next_fragment.is_none() {
+                continue;
+            }
+            let items = entries.iter().map(|entry| {
+                (KeyHash { slot, store, fragment: entry.fragment() }, entry.address())
+            });
+            return (items.collect(), next_fragment.map(|it| position(slot, store, it)).or(next));
+        }
+        (Vec::new(), next)
+    }
+
     /// Visits the items of `slots`, in all databases, starting at position `from`; 0 is the start.
     /// Stops after about `bytes_max` bytes of keys and values, or after `SCAN_ITEMS_MAX` items.
     /// Returns the position at which to continue.

@@ -71,6 +71,21 @@ impl<E: Effects> Engine<E> {
         !waits && self.compact_most_dead(segment_len / COMPACT_SHARE)
     }
 
+    /// Compacts one segment with at least `dead_min` dead bytes to its end, or the one that is being
+    /// evacuated, and evicts nothing. Returns whether there was one. The survivors must fit.
+    pub(crate) fn compact_whole(&mut self, dead_min: usize, now_ms: u64) -> bool {
+        self.victim.is_stuck = false;
+        if let Some((_, rule)) = &mut self.victim.evacuating {
+            *rule = SurvivalRule::KeepAll;
+        } else if !self.compact_most_dead(dead_min) && !self.compact_unsealed(dead_min) {
+            return false;
+        }
+        while self.victim.is_active() && self.walk(STEP_BYTES_MAX, now_ms) {
+            self.free_removed();
+        }
+        true
+    }
+
     /// Starts a compaction for whose survivors replicated writes have left no room. Without it, what
     /// the primaries have evicted would keep this engine above its limit. Returns whether it did.
     #[cold]

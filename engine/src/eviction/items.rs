@@ -138,6 +138,15 @@ impl<E: Effects> Engine<E> {
         true
     }
 
+    /// `evict_one` for when samples have found nothing. It reads all items that are neither kept nor
+    /// reserved, unless their counts show that all are spared.
+    pub(super) fn evict_lowest_of_all(&mut self, now_ms: u64) -> bool {
+        let victim = if self.can_evict_unspared() { self.lowest_scored() } else { None };
+        let Some(at) = victim else { return false };
+        self.evict(self.hash_at(at), at, now_ms);
+        true
+    }
+
     /// Removes the record at `at` as evicted, or as expired if it has expired and may expire.
     fn evict(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
         let expired = self.segments.record(at).is_expired(now_ms)
@@ -146,7 +155,7 @@ impl<E: Effects> Engine<E> {
         self.remove(hash, at, cause, None);
     }
 
-    /// The lowest-scored item of a small dataset. Ties are broken at random.
+    /// The lowest-scored item, found by reading all. Ties are broken at random.
     fn lowest_scored(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
         let (mut lowest_scored, mut ties) = (None, 0);

@@ -9,7 +9,7 @@
 //!    segment (`victim.rs`).
 //! 4. A segment is evacuated record by record (`walk.rs`). Items that the policy keeps are copied
 //!    out; the others are evicted, each with its own effect. Then the segment is freed.
-//! 5. If nothing evictable is left, the write is rejected.
+//! 5. If nothing evictable is left, the write is rejected. The work until then is bounded (`progress.rs`).
 //!
 //! An item is *protected* if it must not be evicted: it has no TTL under a `volatile-*` policy, the
 //! policy is `noeviction`, it is in a kept database (`kept.rs`), or it is in a replica slot. While
@@ -33,6 +33,7 @@ mod estimate;
 mod items;
 mod kept;
 mod policy;
+mod progress;
 mod queues;
 mod reserves;
 mod spared;
@@ -47,6 +48,7 @@ pub use estimate::EvictionEstimate;
 pub(crate) use items::Pool;
 pub use policy::Policy;
 pub(crate) use policy::PolicyState;
+pub(crate) use progress::FruitlessWork;
 pub(crate) use reserves::Reserves;
 pub(crate) use spared::Allowance;
 pub use spared::{JOB_DATA_SHARE, JobUsage};
@@ -229,11 +231,13 @@ impl<E: Effects> Engine<E> {
         self.overdraft = (self.accounted_bytes() + 2 * margin).saturating_sub(self.ceiling);
         self.victim.is_stuck = false;
         let dead_min = self.segments.segment_len() / PROTECTED_DEAD_SHARE as usize;
-        while self.accounted_bytes() + margin > before
-            && (self.large.is_retiring() && self.free_large_step() > 0
-                || self.walk(STEP_BYTES_MAX, now_ms)
-                || !self.victim.is_active() && self.compact_most_dead(dead_min))
-        {}
+        let compact = |engine: &mut Self| {
+            engine.large.is_retiring() && engine.free_large_step() > 0
+                || engine.walk(STEP_BYTES_MAX, now_ms)
+                || !engine.victim.is_active() && engine.compact_most_dead(dead_min)
+        };
+        while self.accounted_bytes() + margin > before && self.step_with_progress(now_ms, compact) {
+        }
         let allowed_bytes = before.max(self.accounted_bytes() + margin);
         self.overdraft = allowed_bytes.saturating_sub(self.ceiling);
     }
@@ -591,6 +595,10 @@ impl<E: Effects> Engine<E> {
 
     /// Takes one bounded step to reduce memory usage. Returns whether there was work to do.
     pub(crate) fn reclaim_step(&mut self, now_ms: u64) -> bool {
+        self.step_with_progress(now_ms, |engine| engine.reclaim_cheapest(now_ms))
+    }
+
+    fn reclaim_cheapest(&mut self, now_ms: u64) -> bool {
         if self.large.is_retiring() {
             return self.free_large_step() > 0;
         }
@@ -655,10 +663,12 @@ impl<E: Effects> Engine<E> {
 
     /// `reclaim_step`, then the last resorts. Returns whether any found something to do.
     fn reclaim_any(&mut self, now_ms: u64) -> bool {
-        self.reclaim_step(now_ms)
-            || self.train_now(now_ms)
-            || self.start_compressing()
-            || self.reclaim_last_resort()
+        self.step_with_progress(now_ms, |engine| {
+            engine.reclaim_cheapest(now_ms)
+                || engine.train_now(now_ms)
+                || engine.start_compressing()
+                || engine.reclaim_last_resort()
+        })
     }
 
     /// The last resort before a write is rejected because all remaining items are protected.

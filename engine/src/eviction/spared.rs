@@ -266,8 +266,9 @@ impl<E: Effects> Engine<E> {
     /// `reclaim_step` while items are spared.
     pub(super) fn reclaim_beside_spared(&mut self, now_ms: u64) -> bool {
         let has_others = self.has_other_items();
-        self.choose_excess()
-            || (has_others || self.allowance.excess_bytes > 0)
+        let has_excess = self.allowance.excess_bytes > 0 && !self.only_growing_collection_left();
+        has_excess && self.choose_excess()
+            || (has_others || has_excess)
                 && (self.reclaim_by_policy(now_ms) || self.reclaim_by_item(now_ms))
             // Samples may miss the few items that are not spared, but not for ever.
             || has_others
@@ -277,12 +278,13 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Starts to evict from the head of `Queue::Spared`, if there is an excess. If most of its items have
-    /// been used again, it declines every other time, so that no write waits until all are copied.
+    /// been used again or are reserved, it declines every other time, so that no write waits until all are copied.
     fn choose_excess(&mut self) -> bool {
         let Sparing::Above(score_max) = self.policy.sparing else { return false };
         let head = self.segments.oldest_of(Queue::Spared).filter(|_| self.survivors_fit());
         let Some(number) = head else { return false };
-        if !self.frees_enough(number, score_max) && self.has_other_items() && self.rng.random() {
+        let has_alternative = self.has_other_items() || self.has_reserves();
+        if !self.frees_enough(number, score_max) && has_alternative && self.rng.random() {
             return false;
         }
         while self.segments.segment(number).state == State::Open {

@@ -87,6 +87,9 @@ impl<E: Effects> Engine<E> {
 
     /// Evicts one item in FIFO or S3-FIFO order. Returns false if a bounded scan found none.
     pub(super) fn evict_in_queue_order(&mut self, now_ms: u64) -> bool {
+        if self.only_growing_collection_queued() {
+            return false;
+        }
         for _ in 0..STEPS_PER_EVICTION_MAX {
             let (mut work, mut outcome) = (Work::default(), None);
             while is_within_step_budget(&work) && outcome != Some(WalkOutcome::Removed) {
@@ -109,7 +112,8 @@ impl<E: Effects> Engine<E> {
     #[inline(always)]
     fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, SurvivalRule)> {
         let Some((number, rule)) = self.victim.evacuating else {
-            let is_queue_order = self.policy.walks_queues() && !self.only_growing_collection_left();
+            let is_queue_order =
+                self.policy.walks_queues() && !self.only_growing_collection_queued();
             return is_queue_order
                 .then(|| self.next_in_queue_order(work))?
                 .map(|at| (at, SurvivalRule::ByUses));
@@ -121,6 +125,19 @@ impl<E: Effects> Engine<E> {
         self.victim.evacuating = None;
         self.segments.stop_evacuation(number);
         None
+    }
+
+    /// Whether a walk through the queues would only move the collection that the current write is adding
+    /// to. Samples may still find items in `Queue::Spared`, which the walk passes over.
+    #[inline]
+    fn only_growing_collection_queued(&self) -> bool {
+        let walked_items = || {
+            let walked =
+                Queue::ALL.into_iter().filter(|it| ![Queue::Spared, Queue::Kept].contains(it));
+            walked.map(|queue| self.segments.totals().live_in(queue).1).sum::<u64>()
+        };
+        self.policy.growing_collection.is_some()
+            && (self.only_growing_collection_left() || self.is_sparing() && walked_items() <= 1)
     }
 
     /// Evicts, copies or discards the live record at the front of its segment.

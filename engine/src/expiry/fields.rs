@@ -53,6 +53,11 @@ impl FieldHints {
         self.hints.iter().map(|(_, hash)| *hash)
     }
 
+    /// Lets a sweep give each hint the time of its hash's earliest field.
+    pub(super) fn start_sweep(&mut self) {
+        self.sweep_cursor = (!self.hints.is_empty()).then(Hint::default);
+    }
+
     /// When the next hint is due.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.hints.first().map(|(due_ms, _)| *due_ms)
@@ -147,6 +152,13 @@ impl<E: Effects> Engine<E> {
         Some(count)
     }
 
+    /// Removes all expired fields in one step, except in replica slots. It follows a replay.
+    pub fn remove_all_expired_fields(&mut self, now_ms: u64) {
+        self.field_hints.start_sweep();
+        while self.sweep_fields_step(now_ms) {}
+        while self.expire_fields_step(now_ms) {}
+    }
+
     /// Removes expired fields of a few hashes. Returns whether any hint was due.
     pub(crate) fn expire_fields_step(&mut self, now_ms: u64) -> bool {
         let (wall_ms, mut hints, mut fields) = (self.wall_ms(now_ms), 0, 0);
@@ -198,7 +210,7 @@ impl<E: Effects> Engine<E> {
 
     /// Garbage-collects a few stale entries of the field expiry schedule, once it has doubled in
     /// size since the last sweep. Returns whether it did anything.
-    pub(crate) fn sweep_fields_step(&mut self) -> bool {
+    pub(crate) fn sweep_fields_step(&mut self, now_ms: u64) -> bool {
         let FieldHints { hints, len_after_sweep, sweep_cursor } = &self.field_hints;
         if sweep_cursor.is_none() && hints.len() <= 2 * len_after_sweep + WHEEL_STALE_MAX as usize {
             return false;
@@ -208,7 +220,9 @@ impl<E: Effects> Engine<E> {
             hints.range((from, Unbounded)).take(STEP_ITEMS_MAX).copied().collect();
         for hint in &next {
             let next_ms = self.next_hint_ms(hint.1);
-            if next_ms != Some(hint.0) {
+            let awaits_primary = self.is_replica(hint.1.slot)
+                && next_ms.is_some_and(|next_ms| next_ms <= self.wall_ms(now_ms));
+            if next_ms != Some(hint.0) && !awaits_primary {
                 let hints = &mut self.field_hints.hints;
                 hints.remove(hint);
                 hints.extend(next_ms.map(|next_ms| (next_ms, hint.1)));

@@ -8,12 +8,15 @@
 
 mod estimates;
 mod fields;
+mod overdue;
 mod replay;
 mod wheel;
 
 pub use estimates::TtlEstimates;
 pub use fields::FIELDS_EXPIRED;
 pub(crate) use fields::FieldHints;
+pub(crate) use overdue::OverdueItems;
+pub use replay::ExpiredRun;
 pub(crate) use wheel::{Wheel, WheelEntry};
 
 use crate::change::{Cause, Effects};
@@ -110,6 +113,9 @@ impl<E: Effects> Engine<E> {
         if due_ms <= now_ms {
             if !is_replica && self.expire_or_defer(hash, at, now_ms) {
                 return;
+            }
+            if is_replica {
+                self.overdue.postpone(due_ms, now_ms);
             }
             due_ms = now_ms + if is_replica { REPLICA_RECHECK_MS } else { DEFERRED_RECHECK_MS };
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row, Rows};
-use velodrome_engine::{Effects, Engine, ExpiryUpdate, SLOT_COUNT};
+use velodrome_engine::{Effects, Engine, ExpiryUpdate, SLOT_COUNT, Write};
 
 use crate::support::{EffectRecorder, START_MS, check_bounds, engine, key, seed, take};
 
@@ -146,4 +146,27 @@ fn stale_hints_do_not_accumulate() {
     while engine.maintain(START_MS, 1).more {}
     let grown = engine.stats().index_bytes - before;
     assert!(grown < 500_000, "{grown}");
+}
+
+#[test]
+fn what_expired_on_a_replica_is_removed_soon_after_its_promotion() {
+    const COUNT: u64 = 1000;
+    let mut engine = engine(MEMORY, None, ());
+    let expires_at_ms = std::num::NonZeroU64::new(START_MS + 1).expect("not zero");
+    for number in 0..COUNT {
+        put(&mut engine, format!("hash:{number}").as_bytes(), b"f", START_MS + 1, START_MS);
+        let write = Write { expiry: ExpiryUpdate::At(expires_at_ms), ..Write::plain(b"v") };
+        let name = number.to_le_bytes();
+        engine.set(&key(engine.hasher(), 0, &name), write, START_MS).expect("fits");
+    }
+    let (half, now_ms) = (SLOT_COUNT as u16 / 2, START_MS + 60_000);
+    engine.set_replica(0..2 * half, true, now_ms);
+    assert!(!engine.maintain(now_ms, 10_000).more);
+    assert_eq!(engine.stats().items, 2 * COUNT);
+    for (slots, now_ms) in [(0..half, now_ms + 100), (half..2 * half, now_ms + 200)] {
+        engine.set_replica(slots, false, now_ms);
+        assert!(!engine.maintain(now_ms, 10_000).more);
+        assert_eq!(engine.stats().items, engine.stats().replica_items);
+    }
+    assert_eq!(engine.stats().items, 0);
 }

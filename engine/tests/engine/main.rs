@@ -23,6 +23,7 @@ mod ranges;
 mod ranking;
 mod replicas;
 mod reuse;
+mod room;
 mod scan;
 mod spared;
 mod splices;

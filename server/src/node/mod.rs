@@ -27,6 +27,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crossbeam_utils::sync::WaitGroup;
 use sd_notify::NotifyState;
 use velodrome_config::settings::CLIENTS_MAX;
 use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, cluster_wide};
@@ -63,7 +64,7 @@ use crate::node::context::{NodeContext, random_u64};
 use crate::node::listeners::Listener;
 use crate::node::monitor::Monitor;
 use crate::node::periodic::Periodic;
-use crate::node::replay::{Replay, ReplayEvent};
+use crate::node::replay::{NodeUsage, Reader, Replay, ReplayInput};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
 use crate::shard::node_state::NodeState;
@@ -92,7 +93,9 @@ struct ShardStart {
     id: u16,
     cpu: Option<usize>,
     listeners: Vec<Listener>,
-    replay_rx: Option<Receiver<ReplayEvent>>,
+    replay: Option<ReplayInput>,
+    /// All shards wait for each other at the end of the replay.
+    replayed: WaitGroup,
     control: Option<ControlHandle>,
     blocking_tasks: Option<Sender<BlockingTask>>,
 }
@@ -128,25 +131,27 @@ impl Node {
         let control = config.is_clustered().then(|| start_control(&context)).transpose()?;
         let (blocking_tasks, blocking_thread) =
             control.is_none().then(start_blocking_thread).transpose()?.unzip();
-        let (readers, replay_rx) = match node_state.snapshots {
-            Some(_) => replay::channels(plan.shard_cpus.len()),
-            None => Default::default(),
-        };
+        let usage = NodeUsage::new(node_state, config.max_items);
+        let new_reader = || Reader::new(plan.shard_cpus.len(), usage);
+        let (reader, replays) = node_state.snapshots.is_some().then(new_reader).unzip();
         let loading = &node_state.loading;
-        loading.in_progress.store(!readers.is_empty(), Ordering::Release);
-        let mut replay_rx = replay_rx.into_iter();
+        loading.in_progress.store(reader.is_some(), Ordering::Release);
+        let mut replays = replays.into_iter().flatten();
+        let replayed = WaitGroup::new();
         let mut starting = Vec::new();
         for ((id, cpu), listeners) in (0..).zip(&plan.shard_cpus).zip(listeners.shards) {
             let start = ShardStart {
                 id,
                 cpu: plan.pinned.then_some(*cpu),
                 listeners,
-                replay_rx: replay_rx.next(),
+                replay: replays.next(),
+                replayed: replayed.clone(),
                 control: control.as_ref().map(Control::handle),
                 blocking_tasks: blocking_tasks.clone(),
             };
             starting.push(start_shard(context.clone(), start)?);
         }
+        drop(replayed);
         let monitor = Monitor::start(
             node_state.clone(),
             control.as_ref().map(Control::handle),
@@ -157,10 +162,10 @@ impl Node {
             false => Some(start_http(&context, &plan, listeners.http)?),
         };
         let is_stopped = &mut || signals.is_pending();
-        let recovered = data_dir.as_ref().filter(|_| !readers.is_empty()).map(|data_dir| {
+        let recovered = data_dir.as_ref().zip(reader).map(|(data_dir, reader)| {
             // In a cluster, other nodes have replicas of whatever is truncated here.
             let truncates = config.truncates_corrupt_aof() || control.is_some();
-            replay::read(data_dir, truncates, &readers, loading, is_stopped)
+            reader.read(data_dir, truncates, loading, is_stopped)
         });
         let recovered = recovered.transpose().inspect_err(|_| remove_socket(config))?;
         let has_own_data =
@@ -637,14 +642,14 @@ fn build(context: &NodeContext, start: ShardStart) -> Result<Turn<Driver>, Failu
         let listening = turn.wire.listen(socket, kind.number());
         listening.map_err(|error| format!("{name}: {error}"))?;
     }
-    if let Some(replay_rx) = start.replay_rx {
-        load(&mut turn, replay_rx)?;
+    if let Some(input) = start.replay {
+        load(&mut turn, input, start.replayed)?;
     }
     Ok(turn)
 }
 
 /// Loads a shard's data from disk.
-fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(), Failure> {
+fn load(turn: &mut Turn<Driver>, input: ReplayInput, replayed: WaitGroup) -> Result<(), Failure> {
     let env = &turn.shard.env;
     let (id, routes, is_clustered) = (env.id, env.routes.clone(), env.config.is_clustered());
     let (has_aof, shards) = (turn.shard.store.aof().is_some(), env.node_state.shard_count() as u16);
@@ -659,8 +664,9 @@ fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(),
         // The values were written under the cluster's limit, which this node does not know yet.
         set_value_len_max(&mut turn.shard, usize::MAX)?;
     }
-    let replay = Replay::begin(turn.shard.store.engine_mut(), replay_rx, owns_slot, has_aof);
-    let positions = turn.load(replay)?;
+    let Shard { store, env, .. } = &mut turn.shard;
+    let replay = Replay::begin(store.engine_mut(), env, input, owns_slot, has_aof);
+    let positions = turn.load(replay, replayed)?;
     let value_len_max = turn.shard.env.config.value_len_max;
     set_value_len_max(&mut turn.shard, value_len_max)?;
     turn.shard.publish();

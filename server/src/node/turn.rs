@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use crossbeam_utils::sync::WaitGroup;
 use velodrome_control::status::WAITING;
 use velodrome_control::{ControlEvent, ControlHandle, ControlRequest, Operation};
 use velodrome_engine::trim_spare_mappings;
@@ -91,11 +92,18 @@ pub(crate) struct Turn<W> {
 impl Turn<Driver> {
     /// Loads the shard's data. If that outlasts the grace period, it also runs turns, so that
     /// clients get LOADING errors.
-    pub(crate) fn load(&mut self, mut replay: Replay) -> Result<LoggedPositions, Failure> {
+    pub(crate) fn load(
+        &mut self,
+        mut replay: Replay,
+        replayed: WaitGroup,
+    ) -> Result<LoggedPositions, Failure> {
         loop {
             if let Some(positions) =
                 replay.step(self.shard.store.engine_mut(), self.clock.now_ms())?
             {
+                replayed.wait();
+                let Shard { store, env, .. } = &mut self.shard;
+                replay.finish(store.engine_mut(), env, self.clock.now_ms())?;
                 return Ok(positions);
             }
             if self.loading_grace_left().is_none() {

@@ -15,7 +15,7 @@ use velodrome_transactions::Mode;
 use crate::cluster::ledger::Ledger;
 use crate::durability::before_images::Exports;
 use crate::durability::records::Records;
-use crate::limits::{KEPT_OVERDRAFT_BYTES_MAX, REPLAY_SLACK_SHARE};
+use crate::limits::KEPT_OVERDRAFT_BYTES_MAX;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
 use crate::pubsub::Events;
@@ -179,13 +179,7 @@ impl Effects for Consumers {
     }
 
     fn overdraft_bytes_max(&self, needed_bytes: u64) -> u64 {
-        // During a replay, shards exchange no memory, and are at different points of the history.
-        let slack_bytes =
-            if self.is_replaying { self.memory.node_bytes / REPLAY_SLACK_SHARE } else { 0 };
-        match needed_bytes + self.memory.needed_elsewhere_bytes()
-            <= self.memory.node_bytes + slack_bytes
-        {
-            true if self.is_replaying => u64::MAX,
+        match needed_bytes + self.memory.needed_elsewhere_bytes() <= self.memory.node_bytes {
             true => KEPT_OVERDRAFT_BYTES_MAX,
             false => 0,
         }

@@ -41,7 +41,7 @@ impl Shard {
         if self.store.take_needs_snapshot() {
             self.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.replace_files());
         }
-        // While the data is loading, the limit is temporarily higher.
+        // The shards get their quotas when the data is loaded.
         let has_memory_work = !self.env.node_state.is_replaying()
             && (self.store.share_memory(&mut self.env, wire)
                 || self.store.evict_below_minimum(&self.env));

@@ -25,6 +25,7 @@ mod node;
 mod order;
 mod pubsub;
 mod quotas;
+mod replays;
 mod reply_queue;
 mod route_swaps;
 mod scans;

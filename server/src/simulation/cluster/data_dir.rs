@@ -11,7 +11,7 @@ use velodrome_storage::recovery::{FrameChunk, recover};
 use velodrome_storage::writer::Writer;
 
 use crate::durability::aof::threads::AofThreads;
-use crate::node::replay::{Replay, ReplayEvent};
+use crate::node::replay::{NodeUsage, Replay, ReplayEvent, ReplayInput};
 use crate::node::turn::Turn;
 use crate::simulation::disk::SimulatedDisk;
 use crate::simulation::node::Shards;
@@ -31,6 +31,9 @@ impl DataDir {
     pub(super) fn open(&mut self, shards: &mut Shards) {
         self.close(0);
         let count = shards.turns.len() as u16;
+        let env = &shards.turns[0].shard.env;
+        let usage = Arc::new(NodeUsage::new(&env.node_state, env.config.max_items));
+        let mut replays = Vec::new();
         for Turn { shard, .. } in &mut shards.turns {
             let (sender, events) = sync_channel(self.chunks.len() + 1);
             let chunks = self.chunks.iter().cloned().map(ReplayEvent::Chunk);
@@ -44,10 +47,17 @@ impl DataDir {
             let engine = shard.store.engine_mut();
             engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
             let owns_slot = Box::new(move |slot| core_in_order(group_of(slot), count) == id);
-            let mut replay = Replay::begin(engine, events, owns_slot, true);
+            let input = ReplayInput { events, usage: Arc::clone(&usage) };
+            let mut replay = Replay::begin(engine, &shard.env, input, owns_slot, true);
             let step = |_| replay.step(engine, now_ms).expect("the data fitted before the restart");
             let positions = (0..=self.chunks.len()).find_map(step);
             shard.store.replication_mut().recovered = positions.expect("the log has ended");
+            replays.push(replay);
+        }
+        for (Turn { shard, .. }, replay) in shards.turns.iter_mut().zip(replays) {
+            let finished =
+                replay.finish(shard.store.engine_mut(), &shard.env, shard.env.ctx.now_ms);
+            finished.expect("the data fitted before the restart");
         }
         let aof = shards.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
         let disk = SimulatedDisk::default();
