@@ -21,16 +21,28 @@
 //! files assigns the stores to databases; without one, each has its own number. Replay therefore
 //! does not depend on where a swap stands among other changes, nor on how often it is recorded.
 //!
+//! Each file begins with a record that has the number of its [`FORMAT`], so that a release refuses what it
+//! would misread. The header cannot have it: release 0.3.0 takes another header for damage, and truncates.
+//!
 //! A snapshot has an effect that writes each item, and may have other effects between those, in the
 //! order in which they must be replayed. It ends with an empty frame, whose `synced` is the last frame
 //! of the append-only log that must be replayed after it.
 
 use core::ops::RangeInclusive;
 
-use crate::change::{Change, Effect};
+use crate::change::{Change, Effect, Version};
 use crate::databases::DatabaseMap;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::ops::ValueRef;
+
+/// The format of the records and of the values in them. Raise it with every change that an earlier
+/// release would misread, such as another layout of a data type. Files without a number have at most 6.
+pub const FORMAT: u64 = 6;
+/// The format's record renames this key to itself. Release 0.3.0 refuses any rename, and 0.4.0 ignores this one.
+const FORMAT_KEY: &[u8] = b"format";
+const _: () = assert!(FORMAT == 6, "0.4.0 reads no number: add a record that it cannot decode");
+/// The longest records of a frame. The first frame of a file has the format's record too.
+pub const RECORDS_LEN_MAX: usize = FRAME_BYTES_MAX - 64;
 
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
 const FRAME_MAGIC: [u8; 4] = *b"vfrm";
@@ -73,6 +85,27 @@ impl FileHeader {
         let bytes: &[u8; Self::LEN] = bytes.first_chunk()?;
         let header = Self { run_id: read_u64(&bytes[8..]), first_frame: read_u64(&bytes[16..]) };
         (header.encode() == *bytes).then_some(header)
+    }
+}
+
+/// The record with which a file begins.
+pub fn format_record() -> Vec<u8> {
+    record_of_format(FORMAT)
+}
+
+fn record_of_format(format: u64) -> Vec<u8> {
+    let change =
+        Change::Renamed { key: FORMAT_KEY, from_db: 0, from: FORMAT_KEY, before: Version(format) };
+    let mut record = Vec::new();
+    push_effect(&Effect { slot: 0, db: 0, version: Version::default(), change }, &mut record);
+    record
+}
+
+/// The number in a format's record. No other effect is without a version.
+fn format_of(effect: &Effect<'_>) -> Option<u64> {
+    match effect.change {
+        Change::Renamed { before, .. } if effect.version == Version::default() => Some(before.0),
+        _ => None,
     }
 }
 
@@ -120,7 +153,7 @@ fn push(records: &mut Vec<u8>, rest_len: usize, encode: impl FnOnce(&mut Vec<u8>
 }
 
 /// Iterates over the effects in a frame's records, and passes metadata records and database maps
-/// to `on_metadata`. Yields `None` and ends at a malformed record.
+/// to `on_metadata`. Yields `None` and ends at a malformed record, or at that of a later [`FORMAT`].
 pub fn effects<'a>(
     mut records: &'a [u8],
     mut on_metadata: impl FnMut(&'a [u8]),
@@ -135,7 +168,15 @@ pub fn effects<'a>(
                 (records, _) = (rest, on_metadata(bytes));
                 continue;
             }
-            let effect = Effect::decode(record);
+            let mut effect = Effect::decode(record);
+            match effect.as_ref().and_then(format_of) {
+                Some(..=FORMAT) => {
+                    records = rest;
+                    continue;
+                }
+                Some(_) => effect = None,
+                None => {}
+            }
             records = if effect.is_some() { rest } else { &[] };
             return Some(effect);
         }
@@ -148,7 +189,7 @@ pub fn fitting_len(records: &[u8]) -> usize {
     let mut end = 0;
     while let Some(len) = records[end..].first_chunk::<4>() {
         let next = end + 4 + u32::from_le_bytes(*len) as usize;
-        if next > FRAME_BYTES_MAX.min(records.len()) {
+        if next > RECORDS_LEN_MAX.min(records.len()) {
             break;
         }
         end = next;
@@ -278,7 +319,6 @@ fn read_u64(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::Version;
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
 
@@ -294,6 +334,17 @@ mod tests {
         assert_eq!(found, Some(databases));
         *records.last_mut().expect("a record") = 1;
         assert_eq!(effects(&records, |_| panic!("two databases share a store")).next(), Some(None));
+    }
+
+    #[test]
+    fn a_later_format_is_refused() {
+        let effect = Effect { slot: 1, db: 0, version: Version(1), change: Change::Flushed };
+        for (format, expected) in [(FORMAT, Some(effect)), (FORMAT + 1, None)] {
+            let mut records = record_of_format(format);
+            assert!(RECORDS_LEN_MAX + records.len() <= FRAME_BYTES_MAX);
+            push_effect(&effect, &mut records);
+            assert_eq!(effects(&records, |_| {}).collect::<Vec<_>>(), [expected]);
+        }
     }
 
     fn frame(number: u64, synced: u64, records: &[u8]) -> Vec<u8> {

@@ -3,7 +3,7 @@
 //!
 //! `00000000000000000007.log` begins with frame 7. `00000000000000000007.snapshot` contains the
 //! result of all frames before 7; while it is being written, its extension is `.new`. `end` records
-//! where the append-only log ended at the last clean shutdown.
+//! where the append-only log ended at the last clean shutdown, and `current` which file it was writing.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -23,6 +23,8 @@ pub const SNAPSHOT: &str = "snapshot";
 pub const NEW: &str = "new";
 /// The name of the end marker of the append-only log. Older releases ignore this file.
 pub const END: &str = "end";
+/// The name of the marker of the append-only log's current file (`current.rs`).
+pub const CURRENT: &str = "current";
 
 /// The name of the file with this first frame and extension.
 pub fn file_name(first: u64, kind: &str) -> String {

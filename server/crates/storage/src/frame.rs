@@ -41,6 +41,22 @@ impl<P: Payload> Payload for Vec<P> {
     }
 }
 
+/// Records that follow others in their frame.
+pub(crate) struct Prefixed<'a, P: ?Sized> {
+    pub(crate) prefix: &'a [u8],
+    pub(crate) records: &'a P,
+}
+
+impl<P: Payload + ?Sized> Payload for Prefixed<'_, P> {
+    fn len_bytes(&self) -> usize {
+        self.prefix.len() + self.records.len_bytes()
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        self.prefix.pieces().chain(self.records.pieces())
+    }
+}
+
 /// The buffer through which frames are written.
 #[derive(Debug, Default)]
 pub struct FrameBuffer(Vec<u8>);

@@ -2,6 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `current.rs` | the marker that shows when a file of the append-only log is missing |
 //! | `direct.rs` | direct I/O for snapshots |
 //! | `disk.rs` | file names and operations |
 //! | `frame.rs` | writes a frame in pieces |
@@ -12,6 +13,7 @@
 //!
 //! `engine/src/aof.rs` describes the format.
 
+mod current;
 pub mod direct;
 pub mod disk;
 pub mod frame;

@@ -12,7 +12,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use velodrome_engine::Effect;
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader, FrameRead};
 
-use crate::disk::{AOF, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of, split_aof_files};
+use crate::current::CurrentFile;
+use crate::disk::{
+    AOF, CURRENT, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of, split_aof_files,
+};
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
 
 /// Consecutive frames from one read.
@@ -67,6 +70,8 @@ pub struct Recovered {
     pub damage: Option<Damage>,
     /// Obsolete append-only log files that a crash left behind, oldest first.
     replaced: Vec<String>,
+    /// The marker of the current file has a frame that was not recovered.
+    has_outdated_marker: bool,
     /// What must be removed before appending can continue.
     truncation: Option<Truncation>,
 }
@@ -150,6 +155,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
     let is_inconsistent = next <= synced_frame && synced_frame >= from;
     lost |= is_inconsistent || next <= synced_frame && !files.is_empty();
     let last = files.last().copied();
+    let had_data = snapshot_frame.is_some() || !files.is_empty();
     if let Some(end) = read_end(disk, &names)?.filter(|end| {
         // A later run may have continued from a different frame.
         let is_latest = run_id
@@ -158,7 +164,6 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
             && end.first_frame > synced_frame
             && end.first_frame / FRAMES_PER_ERA == from / FRAMES_PER_ERA
     }) {
-        let had_data = snapshot_frame.is_some() || !files.is_empty();
         lost = end.first_frame > from && (lost || end.first_frame > next && had_data);
     }
     if next < from && !files.is_empty() {
@@ -169,6 +174,18 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
             names.next().map(|name| Truncation { name, len: None, later: names.collect() });
     }
     next = next.max(from);
+    let current = CurrentFile::read(disk, &names)?;
+    recovered.has_outdated_marker = current.is_some_and(|it| it.written_frame >= next);
+    let missing = current.filter(|it| {
+        had_data
+            && it.written_frame >= next
+            && it.written_frame / FRAMES_PER_ERA == from / FRAMES_PER_ERA
+            && !files.contains(&it.first_frame)
+    });
+    if let Some(missing) = missing.filter(|_| recovered.damage.is_none()) {
+        let name = file_name(missing.first_frame, AOF);
+        recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: is_inconsistent });
+    }
     if lost && recovered.damage.is_none() {
         let name = match &recovered.truncation {
             Some(rest) => rest.name.clone(),
@@ -226,6 +243,10 @@ pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
     if recovered.damage.is_some() && disk.names()?.iter().any(|name| name == END) {
         // The end marker points past the truncation.
         disk.remove(END)?;
+        disk.sync_dir()?;
+    }
+    if recovered.has_outdated_marker {
+        disk.remove(CURRENT)?;
         disk.sync_dir()?;
     }
     if !recovered.replaced.is_empty() {

@@ -7,10 +7,11 @@ use std::io;
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use velodrome_engine::aof::FileHeader;
+use velodrome_engine::aof::{FileHeader, format_record};
 
+use crate::current::CurrentFile;
 use crate::disk::{AOF, Disk, END, file_name};
-use crate::frame::{FrameBuffer, Payload};
+use crate::frame::{FrameBuffer, Payload, Prefixed};
 use crate::limits::{AOF_FILE_BYTES_MIN, FILL_BYTES, FRAMES_PER_ERA};
 
 /// Whether a [`Writer`] has failed because the disk is full, so that retrying is safe. After any
@@ -52,6 +53,8 @@ struct OpenFile<F> {
     end: u64,
     /// Zeros have been written up to here.
     preallocated_len: u64,
+    /// The marker of the current file has a frame that no snapshot covers.
+    is_marked: bool,
 }
 
 impl<D: Disk> Writer<D> {
@@ -98,8 +101,12 @@ impl<D: Disk> Writer<D> {
         self.synced = self.synced.max(frame);
     }
 
-    /// Whether a frame of this length fits into the current file.
-    pub fn fits(&self, frame_len: usize) -> bool {
+    /// Whether a frame of this length takes only a write to the current file.
+    pub fn takes_one_write(&self, frame_len: usize) -> bool {
+        self.fits(frame_len) && self.file.as_ref().is_some_and(|open| open.is_marked)
+    }
+
+    fn fits(&self, frame_len: usize) -> bool {
         self.file.as_ref().is_some_and(|open| open.end + frame_len as u64 <= self.file_bytes_max)
     }
 
@@ -109,10 +116,29 @@ impl<D: Disk> Writer<D> {
         records: &(impl Payload + ?Sized),
         write_through: bool,
     ) -> io::Result<()> {
-        let len = records.frame_len();
-        if !self.fits(len) {
+        if !self.fits(records.frame_len()) {
             self.begin_file()?;
         }
+        let Some(open) = &self.file else { return Ok(()) };
+        if open.is_marked {
+            return self.append_frame(records, write_through);
+        }
+        let current = CurrentFile { first_frame: open.first_frame, written_frame: self.next_frame };
+        let is_first = current.first_frame == current.written_frame;
+        let prefix = if is_first { format_record() } else { Vec::new() };
+        self.append_frame(&Prefixed { prefix: &prefix, records }, write_through)?;
+        // The frame must not be written again, so after an error the next one tries instead.
+        let is_marked = current.write(&self.disk).is_ok();
+        self.file.iter_mut().for_each(|open| open.is_marked = is_marked);
+        Ok(())
+    }
+
+    fn append_frame(
+        &mut self,
+        records: &(impl Payload + ?Sized),
+        write_through: bool,
+    ) -> io::Result<()> {
+        let len = records.frame_len();
         let (numbers, unsynced) = ((self.run_id, self.next_frame, self.synced), self.is_unsynced());
         let Self { disk, file: Some(open), frame, file_bytes_max, .. } = self else {
             return Ok(());
@@ -157,6 +183,7 @@ impl<D: Disk> Writer<D> {
         if self.file.as_ref().is_some_and(|open| open.end >= bytes_min) {
             self.end_file()?;
         }
+        self.file.iter_mut().for_each(|open| open.is_marked = false);
         let file = self.file.as_ref().map_or(self.next_frame, |open| open.first_frame);
         Ok(Cut { frame: self.next_frame, file })
     }
@@ -190,8 +217,9 @@ impl<D: Disk> Writer<D> {
         self.end_file()?;
         let file = Arc::new(self.create_with_header(&file_name(self.next_frame, AOF))?);
         let end = FileHeader::LEN as u64;
+        let first_frame = self.next_frame;
         self.file =
-            Some(OpenFile { file, first_frame: self.next_frame, end, preallocated_len: end });
+            Some(OpenFile { file, first_frame, end, preallocated_len: end, is_marked: false });
         Ok(())
     }
 

@@ -14,8 +14,7 @@ use std::sync::atomic::{Ordering, fence};
 use parking_lot::Mutex;
 use velodrome_atomics::ShardSet;
 use velodrome_config::FsyncPolicy;
-use velodrome_engine::aof;
-use velodrome_engine::limits::FRAME_BYTES_MAX;
+use velodrome_engine::aof::{self, RECORDS_LEN_MAX};
 use velodrome_storage::disk::Disk;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::writer::{Cut, Writer, is_disk_full};
@@ -239,7 +238,7 @@ impl<D: Disk> Frames<D> {
     /// Whether the batch takes one small write: a new file would take three fsyncs.
     fn is_batch_quick(&self) -> bool {
         let len = self.batch.frame_len();
-        len <= SHARD_FRAME_BYTES_MAX && self.writer.fits(len)
+        len <= SHARD_FRAME_BYTES_MAX && self.writer.takes_one_write(len)
     }
 
     /// Writes the batch as one frame. A shard collects the `served` shards, and wakes them itself. An
@@ -293,13 +292,13 @@ impl<D: Disk> Frames<D> {
 
     fn append_batch(&mut self, write_through: bool) -> io::Result<()> {
         let Self { batch, writer, .. } = self;
-        if batch.len_bytes() <= FRAME_BYTES_MAX {
+        if batch.len_bytes() <= RECORDS_LEN_MAX {
             return writer.append(batch, write_through);
         }
         // The batch exceeds the maximum frame size. Writing changes twice after an error is
         // harmless.
         for records in batch {
-            if records.len() <= FRAME_BYTES_MAX {
+            if records.len() <= RECORDS_LEN_MAX {
                 writer.append(records, write_through)?;
                 continue;
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::thread::park_timeout;
 use std::time::Instant;
 
-use velodrome_engine::aof::FileHeader;
+use velodrome_engine::aof::{FileHeader, format_record};
 use velodrome_process::clock::wall_ms;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_storage::disk::{AOF, Disk, NEW, SNAPSHOT, file_name, first_frame_of};
@@ -121,6 +121,7 @@ impl<D: Disk> SnapshotThread<D> {
             aof,
         });
         disk.write(&current.file, 0, &FileHeader { run_id, first_frame }.encode())?;
+        current.write_frame(disk, &shared.write_timer, &format_record()[..], 0)?;
         // The file of a SAVE may be kept under a name, without the append-only log.
         shared.feed.begin(!aof.is_on || !shared.waiting.lock().is_empty());
         shared.mailboxes.wake_all();
