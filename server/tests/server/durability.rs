@@ -799,7 +799,7 @@ fn two_nodes_never_share_a_data_directory() {
     second.wait_with_output().assert_failed(3, &["another node uses it", "--data-dir"]);
 }
 
-fn aof_files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn aof_files(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("a file").path());
     let mut aof_files: Vec<_> =
         files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();

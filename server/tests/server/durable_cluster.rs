@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,7 @@ const WRITERS: usize = 6;
 const KEYS_PER_WRITER: u64 = 40;
 
 /// Three nodes with data directories, which outlive them.
-struct DurableCluster {
+pub(crate) struct DurableCluster {
     dirs: [TempDir; NODES],
     peer_ports: [u16; NODES],
     http_ports: [u16; NODES],
@@ -32,7 +33,7 @@ struct DurableCluster {
 }
 
 impl DurableCluster {
-    fn start(args: &'static [&'static str]) -> DurableCluster {
+    pub(crate) fn start(args: &'static [&'static str]) -> DurableCluster {
         let mut cluster = DurableCluster {
             dirs: std::array::from_fn(|_| tempfile::tempdir().expect("a directory")),
             peer_ports: std::array::from_fn(|_| free_port()),
@@ -44,12 +45,12 @@ impl DurableCluster {
         cluster
     }
 
-    fn start_all(&mut self) {
+    pub(crate) fn start_all(&mut self) {
         (0..NODES).for_each(|at| self.start_node(at));
         (0..NODES).for_each(|at| self.wait_until_ready(at));
     }
 
-    fn start_node(&mut self, at: usize) {
+    pub(crate) fn start_node(&mut self, at: usize) {
         let peers = self.peer_ports.map(|port| format!("127.0.0.1:{port}")).join(",");
         let (peer_port, name) = (self.peer_ports[at].to_string(), format!("node-{at}"));
         let dir = self.dirs[at].path().to_str().expect("valid UTF-8");
@@ -64,12 +65,16 @@ impl DurableCluster {
         self.nodes[at] = Some(Node::start(topology, &args));
     }
 
-    fn node(&self, at: usize) -> &Node {
+    pub(crate) fn node(&self, at: usize) -> &Node {
         self.nodes[at].as_ref().expect("the process runs")
     }
 
+    pub(crate) fn directory(&self, at: usize) -> &Path {
+        self.dirs[at].path()
+    }
+
     /// Waits until a node has synchronised all its replicas.
-    fn wait_until_ready(&self, at: usize) {
+    pub(crate) fn wait_until_ready(&self, at: usize) {
         eventually("the node is ready", || {
             let is_ready = self.http_status(at, "/ready") == "200";
             if !is_ready {
@@ -110,14 +115,14 @@ impl DurableCluster {
         command.output().expect("the binary runs")
     }
 
-    fn kill(&mut self, at: usize) {
+    pub(crate) fn kill(&mut self, at: usize) {
         let mut node = self.nodes[at].take().expect("the process runs");
         node.signal(Signal::KILL);
         assert_eq!(node.killed_by(), Some(9));
     }
 
     /// Kills all nodes at about the same time.
-    fn kill_all(&mut self) {
+    pub(crate) fn kill_all(&mut self) {
         self.nodes.iter().flatten().for_each(|node| node.signal(Signal::KILL));
         self.nodes
             .iter_mut()

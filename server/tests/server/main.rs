@@ -21,6 +21,7 @@ mod metrics;
 mod mutations;
 mod pressure;
 mod protections;
+mod reloading;
 mod resident;
 mod seeds;
 mod snapshots;
