@@ -107,7 +107,7 @@ impl Users {
     /// if the file does not define it.
     fn replace(&mut self, text: &str) -> Result<(), String> {
         self.users.retain(|name, _| &**name == DEFAULT);
-        crate::acl_file::parse(text, &self.initial)?.into_iter().for_each(|it| self.put(it.user));
+        crate::acl_file::parse(text, &self.initial)?.into_iter().for_each(|user| self.put(user));
         Ok(())
     }
 
