@@ -41,6 +41,7 @@ pub mod settings;
 pub mod size;
 mod thresholds;
 mod tls;
+mod unknown;
 pub mod version;
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -10,11 +10,12 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::args::{self, Arguments, with_unit};
-use super::error::{ConfigError, Origin, nearest};
+use super::error::{ConfigError, Origin};
 use super::redis_conf::{self, INCLUDES_MAX};
 use super::rules::Requirement;
 use super::setting::{Alias, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
+use super::unknown::UnknownName;
 use super::{Config, file, memcached_flags, ports, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
@@ -27,9 +28,10 @@ pub const FORBID_ROUTES_VAR: &str = "VELODROME_FORBID_ROUTES";
 /// Lets tests make `--compression dictionary` compress every string when it is written.
 pub(crate) const COMPRESS_ALL_VAR: &str = "VELODROME_COMPRESS_ALL";
 /// `VELODROME_*` variables that are not settings. The last seven are used by tests.
-const NON_SETTING_VARS: [&str; 11] = [
+const NON_SETTING_VARS: [&str; 12] = [
     CONFIG_FILE_VAR,
     INVITATION_VAR,
+    "VELODROME_EXPORT_URL",
     "VELODROME_IMPORT_URL",
     "VELODROME_LOCAL_PARENT",
     FORBID_ROUTES_VAR,
@@ -183,7 +185,7 @@ impl Config {
         let action = if arguments.check_config { Action::CheckConfig } else { Action::Start };
         let mut loaded = Loaded::new(action);
         loaded.apply_file_and_environment(&env, arguments.file.clone(), read_file);
-        loaded.warn_unknown_variables(&env);
+        loaded.judge_unknown_variables(&env);
         loaded.apply_flags(&arguments);
         ports::restrict_unnamed(&mut loaded, &arguments);
         if arguments.is_only_verbose {
@@ -240,10 +242,14 @@ pub(crate) fn environment() -> Environment {
 /// Whether this is a service-link variable, which Kubernetes and Docker inject with the address of
 /// each service.
 fn is_service_link(name: &str, text: &str) -> bool {
-    let markers = ["_SERVICE_HOST", "_SERVICE_PORT", "_TCP_", "_UDP_"];
-    text.contains("://")
-        || markers.iter().any(|fragment| name.contains(fragment))
-        || name.ends_with("_TCP")
+    let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
+    // As in `VELODROME_PORT_6379_TCP_ADDR`.
+    let has_port_number =
+        name.split("_PORT_").skip(1).any(|rest| rest.starts_with(|it: char| it.is_ascii_digit()));
+    let markers = ["_SERVICE_HOST", "_SERVICE_PORT", "_ENV_"];
+    is_address && name.contains("_PORT")
+        || has_port_number
+        || markers.iter().any(|marker| name.contains(marker))
 }
 
 impl Loaded {
@@ -280,18 +286,26 @@ impl Loaded {
         self.apply_environment(&env);
     }
 
-    /// Warns about `VELODROME_*` variables that match no setting.
-    fn warn_unknown_variables(&mut self, env: &Environment) {
+    /// Rejects or warns of each `VELODROME_*` variable that matches no setting.
+    fn judge_unknown_variables(&mut self, env: &Environment) {
         let names = settings::all().flat_map(|(_, it)| it.names()).map(|it| env_name(it.name));
         let known: Vec<String> = names.chain(NON_SETTING_VARS.map(str::to_owned)).collect();
-        let is_unknown = |(name, text): &(&String, &String)| {
-            name.starts_with("VELODROME_") && !known.contains(name) && !is_service_link(name, text)
-        };
-        for (name, _) in env.iter().filter(is_unknown) {
-            let suggestion = nearest(name, known.iter().map(String::as_str));
-            let hint = suggestion
-                .map_or("see velodrome --help".into(), |it| format!("did you mean {it}?"));
-            self.warnings.push(format!("environment {name} is not a known setting: {hint}"));
+        for (name, text) in env {
+            let Some(unprefixed) = name.strip_prefix("VELODROME_") else { continue };
+            if known.contains(name) || text.trim().is_empty() || is_service_link(name, text) {
+                continue;
+            }
+            let origin = Origin::Environment(name.clone());
+            self.report_unknown(&UnknownName::of_variable(unprefixed), &origin);
+        }
+    }
+
+    /// Records an unknown name as a problem or as a warning.
+    pub(crate) fn report_unknown(&mut self, unknown: &UnknownName, origin: &Origin) {
+        let message = origin.error_message(&unknown.message(origin));
+        match unknown.stops_start(origin) {
+            true => self.problems.push(message),
+            false => self.warnings.push(message),
         }
     }
 
@@ -450,7 +464,7 @@ impl Loaded {
             let name = setting.env_name();
             let Some(text) = env(&name) else { continue };
             // Kubernetes sets such variables in every container if a service has a matching name.
-            if setting.name.ends_with("-port") && text.starts_with("tcp://") {
+            if setting.name.ends_with("-port") && is_service_link(&name, &text) {
                 self.notices.push(format!("{name}={text} is a service link, not a port: ignored"));
                 continue;
             }
@@ -711,12 +725,12 @@ mod tests {
         let unbound = load(&[], &[], Some("requirepass a\n")).unwrap();
         assert!(unbound.warnings[0].contains("only on loopback"), "{:?}", unbound.warnings);
         let file =
-            "port 7000\nreplicaof 10.0.0.1 6379\nrequirepass \"a\nmaxmemroy 1gb\ninclude gone\n";
+            "port 7000\nreplicaof 10.0.0.1 6379\nrequirepass \"a\napendonly yes\ninclude gone\n";
         let expected = [
             "node.conf line 3: unbalanced quotes",
             "node.conf line 5: include: 'gone' cannot be read",
             "node.conf line 2: replicaof: a node cannot replicate",
-            "node.conf line 4: maxmemroy: unknown setting: did you mean maxmemory?",
+            "node.conf line 4: apendonly: unknown setting, which may be meant to protect or persist",
         ];
         check_rejected(&[], &[], Some(file), &expected);
     }
@@ -974,17 +988,47 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_variables_are_reported() {
-        let env = [
-            ("VELODROME_MAX_MEMROY", "1gb"),
-            ("VELODROME_SERVICE_HOST", "10.0.0.1"),
-            ("VELODROME_PORT_6379_TCP", "tcp://10.0.0.1:6379"),
-            ("VELODROME_PORT", "8081"),
+    fn unknown_names_stop_the_start_only_if_they_may_protect_or_persist() {
+        let env = [("VELODROME_MAX_MEMROY", "1gb"), ("VELODROME_PASSWORD", "")];
+        let expected = [
+            "node.conf line 1: maxmemroy: unknown setting, ignored: did you mean maxmemory?",
+            "node.conf line 2: backupdirname: unknown setting, ignored: see velodrome --help",
+            "environment VELODROME_MAX_MEMROY: unknown setting, ignored: did you mean VELODROME_MAX_MEMORY?",
         ];
-        let loaded = load(&[], &env, None).unwrap();
-        let expected = "environment VELODROME_MAX_MEMROY is not a known setting: did you mean VELODROME_MAX_MEMORY?";
-        assert_eq!(loaded.warnings, [expected]);
-        assert_eq!(loaded.config.http_port, 8081);
+        let file = Some("maxmemroy 1gb\nbackupdirname backupdir\n");
+        assert_eq!(load(&[], &env, file).unwrap().warnings, expected);
+        for password in ["secret", "tcp://secret"] {
+            let env = [("VELODROME_REQUIRE_PASS", password)];
+            check_rejected(&[], &env, None, &["did you mean VELODROME_REQUIREPASS?"]);
+        }
+        check_rejected(&[], &[("VELODROME_PASSWORD", "a")], None, &["VELODROME_REQUIREPASS?"]);
+        check_rejected(&[], &[("VELODROME_CONF", "a.toml")], None, &["VELODROME_CONFIG?"]);
+        check_rejected(&[], &[], Some("require-pass a"), &["did you mean requirepass?"]);
+        check_rejected(&[], &[], Some("preload-file rdb:/a"), &["velodrome data import"]);
+    }
+
+    #[test]
+    fn service_links_of_any_service_are_ignored() {
+        for service in ["", "_TLS", "_AUTH", "_CLUSTER", "_HTTP_TLS", "_SECRETS"] {
+            let links = [
+                ("SERVICE_HOST", "10.0.0.1"),
+                ("SERVICE_PORT", "6379"),
+                ("SERVICE_PORT_TLS", "6380"),
+                ("PORT", "tcp://10.0.0.1:6379"),
+                ("PORT_6379_TCP", "tcp://10.0.0.1:6379"),
+                ("PORT_6379_TCP_PROTO", "tcp"),
+                ("PORT_7946_UDP_ADDR", "10.0.0.1"),
+                ("ENV_VELODROME_REQUIREPASS", "of the linked container"),
+            ];
+            for (suffix, text) in links {
+                let name = format!("VELODROME{service}_{suffix}");
+                let Loaded { config, warnings, .. } = load(&[], &[(&name, text)], None).unwrap();
+                assert_eq!((config, warnings), (Config::default(), Vec::new()), "{name}");
+            }
+        }
+        let udp = [("VELODROME_PEER_PORT", "udp://10.0.0.1:7946")];
+        assert_eq!(load(&[], &udp, None).unwrap().config, Config::default());
+        assert_eq!(load(&[], &[("VELODROME_PORT", "8081")], None).unwrap().config.http_port, 8081);
     }
 
     #[test]

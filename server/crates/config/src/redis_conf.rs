@@ -1,8 +1,8 @@
 //! Redis configuration directives, from a redis.conf or from the arguments that follow its path.
 //!
 //! `velodrome /etc/redis/redis.conf` applies every directive that has an equivalent. The others are
-//! judged by `redis_directives`: one without effect is listed in the server log, and any other is a
-//! start-up error.
+//! judged by `redis_directives`: one without effect is listed in the server log, and one that cannot be
+//! honoured is a start-up error. `unknown` has the rule for the rest.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use velodrome_protocol::resp::inline_words;
 
-use super::error::{Origin, nearest};
+use super::error::Origin;
 use super::load::{Loaded, ReadFile};
 use super::redis_directives::{self, Translation};
 use super::redis_names::{self, Parameter};
 use super::setting::{Kind, Setting};
+use super::unknown::UnknownName;
 use super::{RedisFiles, settings};
 
 /// One line of a redis.conf, or one option in its syntax on the command line.
@@ -132,6 +133,7 @@ pub(crate) fn apply(loaded: &mut Loaded, directives: &[Directive]) -> Vec<String
                 _ = loaded.config.inert.set(name, &words.join(" "));
             }
             Translation::Rejected(reason) => loaded.problems.push(origin.error_message(&reason)),
+            Translation::Unknown => loaded.report_unknown(&UnknownName::of_directive(name), origin),
         }
     }
     ignored
@@ -203,7 +205,7 @@ fn repeats_password(Directive { name, words, .. }: &Directive, password: &str) -
 pub(crate) fn is_known(name: &str) -> bool {
     redis_names::find(name).is_some()
         || redis_directives::names().any(|it| it == name)
-        || RedisFiles::default().by_directive(name).is_some()
+        || RedisFiles::DIRECTIVES.contains(&name)
 }
 
 /// Maps a redis.conf directive to a Velodrome setting, or ignores or rejects it.
@@ -235,22 +237,14 @@ pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
                 Translation::Sets(setting, text)
             }
             Some(Parameter::Fixed(_)) => Translation::Ignored(None),
-            None => translate_unknown(name, &text),
+            None => match settings::find(name) {
+                Some((setting, unit)) => {
+                    Translation::Sets(setting.name, super::args::with_unit(&text, unit))
+                }
+                None => Translation::Unknown,
+            },
         },
     }
-}
-
-/// Translates a name that is not Redis's: one of our own settings, or a mistake.
-fn translate_unknown(name: &str, text: &str) -> Translation {
-    if let Some((setting, unit)) = settings::find(name) {
-        return Translation::Sets(setting.name, super::args::with_unit(text, unit));
-    }
-    let own = settings::all().map(|(_, setting)| setting.name);
-    let known = redis_names::settings().chain(own).chain(redis_directives::names());
-    Translation::Rejected(match nearest(name, known) {
-        Some(suggestion) => format!("unknown setting: did you mean {suggestion}?"),
-        None => "unknown setting: expected one of Redis 8.8, Valkey 9.1 or velodrome --help".into(),
-    })
 }
 
 #[cfg(test)]
@@ -284,10 +278,7 @@ mod tests {
         check("daemonize yes", Translation::Ignored(None));
         check("replicaof no one", Translation::Ignored(None));
         check("cluster-enabled no", Translation::Ignored(None));
-        check(
-            "maxmemroy 1gb",
-            Translation::Rejected("unknown setting: did you mean maxmemory?".into()),
-        );
+        check("maxmemroy 1gb", Translation::Unknown);
         check("availability-zone a", sets("zone", "a"));
         check("acl-pubsub-default allchannels", sets("acl-pubsub-default", "allchannels"));
         check("min-slaves-to-write 1", sets("min-replicas-to-write", "1"));
@@ -303,7 +294,7 @@ mod tests {
             "protected-mode maybe",
             "requirepass",
             "sentinel",
-            "ip-allow-list 10.0.0.1",
+            "preload-file rdb:/a",
         ] {
             let name = line.split(' ').next().unwrap();
             let words: Vec<_> = line.split(' ').skip(1).map(str::to_owned).collect();

@@ -1,6 +1,7 @@
 //! The directives of Redis 8.8, Valkey 9.1 and their predecessors that have no equivalent setting.
 //!
-//! A directive that is neither here nor in `redis_names` stops the start.
+//! A directive that is neither here nor in `redis_names` is judged by `unknown`. So one of a later release
+//! needs a row only if that judgement would be wrong.
 
 use super::rules::Requirement;
 
@@ -34,7 +35,8 @@ const WITHOUT_EFFECT: [&str; 9] = [
      oom-score-adj-values pidfile proc-title-template set-proc-title shutdown-timeout
      slowlog-entry-max-argc slowlog-entry-max-string-len syslog-enabled syslog-facility syslog-ident",
     // How Redis writes and checks its own files.
-    "aof-disable-auto-gc aof-load-corrupt-tail-max-size aof-rewrite-incremental-fsync
+    "aof-disable-auto-gc aof-integrity-check aof-load-corrupt-tail-max-size
+     aof-offload-write-timeout aof-replication-offset aof-rewrite-incremental-fsync
      aof-timestamp-enabled aof-use-rdb-preamble auto-aof-rewrite-min-size auto-aof-rewrite-percentage
      loading-process-events-interval-bytes no-appendfsync-on-rewrite rdb-del-sync-files
      rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression sanitize-dump-payload",
@@ -99,6 +101,11 @@ const UNSUPPORTED: &[(&[&str], &[&str], &str)] = &[
         &["loadmodule"],
         &[],
         "modules cannot be loaded, but `MODULE LIST` shows those that are built in: remove this line",
+    ),
+    (
+        &["preload-file"],
+        &[""],
+        "only the files in dir are loaded: remove this line, and load it with `velodrome data import`",
     ),
     (&["include"], &[], "it works only in a file: move it there"),
     (
@@ -208,6 +215,8 @@ pub(crate) enum Translation {
     Ignored(Option<Requirement>),
     /// Cannot be honoured, for this reason.
     Rejected(String),
+    /// Neither a known directive nor one of our settings.
+    Unknown,
 }
 
 /// The verdict on a directive with these values; `None` if it is not listed here.

@@ -21,6 +21,9 @@ impl Default for RedisFiles {
 }
 
 impl RedisFiles {
+    /// The directives that set these names.
+    pub(crate) const DIRECTIVES: [&str; 3] = ["dbfilename", "appenddirname", "appendfilename"];
+
     /// The name that this directive sets, if any.
     pub(crate) fn by_directive(&mut self, directive: &str) -> Option<&mut String> {
         match directive {
