@@ -92,7 +92,7 @@ pub(crate) fn run_on_connection(
             out.ok();
         }
         Command::Config(ConfigCommand::Get { patterns }) => {
-            settings::get(shard, session.db(), *patterns, out);
+            settings::get(shard, *patterns, out);
         }
         Command::Acl(command) => acl::acl(shard, session, command, out),
         Command::Reset => {

@@ -21,17 +21,15 @@ use crate::mail::batch::Scope;
 use crate::shard::node_state::NodeState;
 use crate::shard::{Shard, kept};
 
-/// CONFIG GET, for a client that has selected `db`.
-pub(crate) fn get(shard: &Shard, db: u8, patterns: Args<'_>, out: &mut Encoder<'_>) {
+/// CONFIG GET.
+pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     let bytes = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
     // As in Redis, a limit set to 0 reads back as 0; INFO shows the effective limit.
     let max_memory = match shard.env.config.max_memory {
         MemoryLimit::Bytes(0) => MemoryLimit::Bytes(0),
         _ => MemoryLimit::Bytes(bytes),
     };
-    let shards = Some(shard.env.node_state.shard_count());
-    let eviction = shard.env.config.eviction_in(db);
-    let config = Config { max_memory, shards, eviction, ..shard.env.config.clone() };
+    let config = Config { max_memory, ..with_shard_count(shard) };
     let is_glob = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
     let (globs, names): (Vec<&[u8]>, Vec<&[u8]>) = patterns.iter().partition(is_glob);
     let mut found = redis_names::get(&config, &mut |name| {
@@ -45,6 +43,11 @@ pub(crate) fn get(shard: &Shard, db: u8, patterns: Args<'_>, out: &mut Encoder<'
     for (name, value) in found {
         out.field(name).bulk_str(&value);
     }
+}
+
+/// The shard's configuration with the number of shards as CONFIG GET reports it.
+fn with_shard_count(shard: &Shard) -> Config {
+    Config { shards: Some(shard.env.node_state.shard_count()), ..shard.env.config.clone() }
 }
 
 /// The operation for CONFIG REWRITE from a client that sees this part of the cluster, or its error reply.
@@ -84,9 +87,31 @@ pub(super) fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, S
     };
     let texts =
         pairs.iter().map(|(name, value)| Ok((text(name)?, text(value.unwrap_or_default())?)));
-    let (texts, mut config) = (texts.collect::<Result<Vec<_>, &str>>()?, shard.env.config.clone());
+    let texts = texts.collect::<Result<Vec<_>, &str>>()?;
+    let mut config = with_shard_count(shard);
     redis_names::set(&mut config, &texts)?;
+    let max_memory = as_configured(shard, config.max_memory);
+    let config = Config { max_memory, shards: shard.env.config.shards, ..config };
     check(shard, &config).map(|()| config)
+}
+
+/// CONFIG GET reports `auto` and percentages in bytes. Writing these back restores the current limit or
+/// that of the start, so that CONFIG REWRITE does not tie the file to this host.
+fn as_configured(shard: &Shard, limit: MemoryLimit) -> MemoryLimit {
+    let (current, node_state) = (&shard.env.config, &shard.env.node_state);
+    let bytes = match limit {
+        MemoryLimit::Bytes(bytes @ 1..) if limit != current.max_memory => bytes,
+        _ => return limit,
+    };
+    let may_match = |config: &&Config| match config.max_memory {
+        MemoryLimit::Bytes(_) => false,
+        MemoryLimit::Percent(_) => true,
+        // Resolving it reads the host's files, which other values need not wait for.
+        MemoryLimit::Auto => bytes == node_state.startup_memory_bytes_max,
+    };
+    let mut candidates = [current, &node_state.startup_config].into_iter().filter(may_match);
+    let found = candidates.find(|config| memory_bytes_max(node_state, config) == bytes);
+    found.map_or(limit, |config| config.max_memory)
 }
 
 /// Checks that this node can run with a configuration.

@@ -93,6 +93,7 @@ impl NodeContext {
         node_state.memory_bytes_max = memory_bytes_max.into();
         node_state.set_config(&config);
         node_state.startup_config.clone_from(&config);
+        node_state.startup_memory_bytes_max = memory_bytes_max;
         node_state.users = LatestUsers::of(&config)?.into();
         node_state.script_store = Registry::load(config.data_dir.as_deref())?.into();
         node_state.indexes = Registry::load(config.data_dir.as_deref())?.into();

@@ -127,6 +127,8 @@ pub(crate) struct NodeState {
     config: Mutex<Arc<Config>>,
     /// What the flags, the environment and the file gave.
     pub(crate) startup_config: Config,
+    /// The memory limit that it gave, in bytes.
+    pub(crate) startup_memory_bytes_max: u64,
     /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
     /// Changes about ten times a second while a shard turns.

@@ -1,4 +1,7 @@
 //! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
+//!
+//! Scripts read a value, change it for a while, and write it back. So CONFIG SET of what CONFIG GET has
+//! reported must restore the setting exactly, even where Redis has no such value.
 
 use super::settings::{self, max_memory_without_minimum};
 use super::{Config, LogLevel, address, kept, ports, rules, size};
@@ -156,26 +159,29 @@ pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
     (!setting.kind.is_secret()).then(|| (setting.name, (setting.show)(config)))
 }
 
-/// Formats a parameter's value as Redis's CONFIG GET would.
+/// Formats a parameter's value as Redis's CONFIG GET would, as far as that loses nothing.
 fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
     let setting = match parameter {
-        Mutable(setting) | Immutable(setting) => setting,
+        Mutable(setting) | Immutable(setting) => settings::named(setting),
         Fixed(value) => return (*value).into(),
     };
-    let text = || (settings::named(setting).show)(config);
+    let text = (setting.show)(config);
     match name {
-        "maxmemory-policy" => config.eviction.redis_name().into(),
-        "loglevel" => redis_level(config.log_level).into(),
+        "maxmemory-policy" if !config.spares_queues() => config.eviction.redis_name().into(),
+        "loglevel" => redis_level(config.log_level).map_or(text, str::to_owned),
         "bind" => address::show_bind(&config.bind, " "),
-        "protected-mode" => if config.insecure { "no" } else { "yes" }.into(),
-        "tls-auth-clients" => config.tls.client_certificates().name().into(),
-        "timeout" => config.timeout_ms.div_ceil(1000).to_string(),
-        "default-ttl" => config.default_ttl_ms.div_ceil(1000).to_string(),
-        "maxmemory" | "maxmemory-clients" | "client-memory-max" if text() == "auto" => "0".into(),
-        _ if matches!(parameter, Mutable(_)) => {
-            size::parse(&text()).map_or(text(), |n| n.to_string())
-        }
-        _ => text(),
+        "protected-mode" => settings::show_bool(!config.insecure),
+        _ if setting.value == "SIZE" && text == "auto" => "0".into(),
+        _ if setting.value == "SIZE" => size::parse(&text).map_or(text, |bytes| bytes.to_string()),
+        _ => text,
+    }
+}
+
+/// What CONFIG GET reports under a parameter's name or a flag's; `None` for a secret that it hides.
+fn reported(config: &Config, name: &str) -> Option<String> {
+    match find(name) {
+        Some(parameter) => Some(show(config, &name.to_ascii_lowercase(), parameter)),
+        None => get_flag(config, name).map(|(_, value)| value),
     }
 }
 
@@ -193,14 +199,13 @@ pub(crate) fn mutable_setting(parameter: &str) -> Option<&'static str> {
     }
 }
 
-/// A setting's name and value in a redis.conf. Unlike CONFIG GET, it rounds nothing.
+/// A setting's name and value in a redis.conf. Unlike CONFIG GET, it keeps the units of sizes.
 pub(crate) fn directive(config: &Config, setting: &'static str) -> (&'static str, String) {
-    let value = match setting {
-        "eviction" if !config.spares_queues() => config.eviction.redis_name().into(),
-        "log-level" if config.log_level != LogLevel::Error => redis_level(config.log_level).into(),
-        _ => (settings::named(setting).show)(config),
-    };
-    (mutable_name(setting).unwrap_or(setting), value)
+    let name = mutable_name(setting).unwrap_or(setting);
+    match setting {
+        "eviction" | "log-level" => (name, show(config, name, &Mutable(setting))),
+        _ => (name, (settings::named(setting).show)(config)),
+    }
 }
 
 /// Applies all pairs of one CONFIG SET atomically. The error is the text of the error reply.
@@ -227,6 +232,14 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             ("maxmemory", _) => {
                 max_memory_without_minimum(value).map(|limit| next.max_memory = limit)
             }
+            // `debug` is another level under each of the two names.
+            ("loglevel", _)
+                if name.eq_ignore_ascii_case("log-level")
+                    && let Ok(level) = LogLevel::parse(value) =>
+            {
+                next.log_level = level;
+                Ok(())
+            }
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
             ("bind", _) => {
                 address::parse_bind(&bind_list(value.split_whitespace())).map(|it| next.bind = it)
@@ -244,12 +257,8 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
                 let set = (settings::named(setting).set)(&mut next, value);
                 set.map_err(|reason| if is_type_error { NO_INTEGER.into() } else { reason })
             }
-            // Tools write back what CONFIG GET * has listed. Other names may be those of secrets.
-            (_, Immutable(_))
-                if find(name).is_some() && *value == show(config, known, &parameter) =>
-            {
-                Ok(())
-            }
+            // Tools write back what CONFIG GET has reported.
+            (_, Immutable(_)) if reported(config, name).is_some_and(|it| it == *value) => Ok(()),
             (_, Immutable(_)) => Err("can't set immutable config".into()),
             (_, Fixed(fixed)) if *value == fixed => Ok(()),
             (_, Fixed(fixed)) => Err(format!("immutable: the only supported value is '{fixed}'")),
@@ -309,13 +318,28 @@ pub fn parse_level(text: &str) -> Result<LogLevel, String> {
     })
 }
 
-fn redis_level(level: LogLevel) -> &'static str {
-    LEVELS.iter().find(|(_, known)| *known == level).map_or("warning", |(name, _)| name)
+/// Redis's name for a level; it has none for `error`.
+fn redis_level(level: LogLevel) -> Option<&'static str> {
+    LEVELS.iter().find(|(_, known)| *known == level).map(|(name, _)| *name)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Values of every kind. Each setting is tested with those that it accepts.
+    const SAMPLES: &str = "|0|7|007|1kb|64mb|25%|0.5|1500ms|auto|yes|no|error|debug|trace|lru|lfu|zstd|\
+                           always|optional|CN|TLSv1.3|allchannels|KEA|60 1|3=10%|pubsub 1mb 0 0|\
+                           ::1 127.0.0.1";
+
+    /// The samples that CONFIG SET accepts for a setting, each with the resulting configuration.
+    pub(crate) fn samples(base: &Config, setting: &str) -> Vec<(&'static str, Config)> {
+        let apply = |sample| {
+            let mut config = base.clone();
+            set(&mut config, &[(setting, sample)]).ok().map(|()| (sample, config))
+        };
+        SAMPLES.split('|').filter_map(apply).collect()
+    }
 
     fn value(config: &Config, name: &str) -> String {
         let found = get(config, &mut |known| known == name);
@@ -334,7 +358,7 @@ mod tests {
             ("replica-read-only", "yes"),
             ("slave-read-only", "yes"),
             ("maxclients", "10000"),
-            ("maxmemory-policy", "allkeys-lru"),
+            ("maxmemory-policy", "auto"),
             ("bind", "127.0.0.1"),
             ("port", "6379"),
             ("proto-max-bulk-len", "67108864"),
@@ -416,6 +440,34 @@ mod tests {
         let error = set(&mut config, &[("requirepass", "")]).unwrap_err();
         assert!(error.contains("no password"), "{error}");
         assert_eq!(set(&mut config, &[("requirepass", "other")]), Ok(()));
+    }
+
+    #[test]
+    fn every_setting_survives_get_and_set_under_each_of_its_names() {
+        let mut base = Config { tls_port: 6380, ..Config::default() };
+        let files = ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"].map(|name| (name, "a"));
+        set(&mut base, &files).unwrap();
+        // The node resolves an automatic limit before it reports it.
+        base.max_memory = crate::MemoryLimit::Bytes(1 << 30);
+        for (_, setting) in settings::all() {
+            let mut states = vec![base.clone()];
+            if mutable_name(setting.name).is_some() {
+                states.extend(samples(&base, setting.name).into_iter().map(|(_, config)| config));
+                states.retain(|it| it.max_memory != crate::MemoryLimit::Auto);
+                assert!(states.iter().any(|it| *it != base), "{} needs a sample", setting.name);
+            }
+            let is_its = |it: &Parameter| matches!(it, Mutable(name) | Immutable(name) if *name == setting.name);
+            let names = PARAMETERS.iter().filter(|(_, it)| is_its(it)).map(|(name, _)| *name);
+            for name in names.chain([setting.name]).filter(|name| *name != "cluster-secret") {
+                for before in &states {
+                    let value = reported(before, name).unwrap();
+                    for mut config in states.clone() {
+                        assert_eq!(set(&mut config, &[(name, &value)]), Ok(()), "{name} {value}");
+                        assert_eq!(config, *before, "{name} {value}");
+                    }
+                }
+            }
+        }
     }
 
     #[test]

@@ -276,6 +276,26 @@ mod tests {
         );
     }
 
+    /// `plan` fails unless the new text yields the value.
+    #[test]
+    fn every_setting_survives_a_rewrite() {
+        let base = Config { data_dir: Some("/d".into()), ..Config::default() };
+        for (_, Setting { name, .. }) in settings::all() {
+            for (value, config) in redis_names::tests::samples(&base, name) {
+                // CONFIG SET accepts a few values with which a node would not start.
+                let starts = (settings::named(name).set)(&mut base.clone(), value).is_ok()
+                    && crate::rules::violations(&config).is_empty();
+                if !starts || config == base {
+                    continue;
+                }
+                for text in ["dir = '/d'", "dir /d"] {
+                    let planned = rewritten(text, "", &[(name, value)]);
+                    assert!(planned.is_ok(), "{name} {value} in {text}: {planned:?}");
+                }
+            }
+        }
+    }
+
     #[test]
     fn what_a_restart_would_not_honour_is_reported() {
         let overridden = rewritten("", "--timeout 1", &[("timeout", "2")]).unwrap().unwrap();

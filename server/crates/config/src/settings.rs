@@ -283,7 +283,7 @@ const CLIENTS: [Setting; 25] = [
         "Memory limit for all client buffers together; beyond it, the heaviest clients \
          are disconnected if they stall. A size, a percentage of --max-memory such as 10%, or auto for the larger \
          of 64mb and 10%",
-        field!(client_memory, MemoryLimit::parse, MemoryLimit::show),
+        field!(client_memory, client_memory, MemoryLimit::show),
     ),
     Setting::new(
         "client-output-buffer-limit",
@@ -892,6 +892,14 @@ pub fn max_memory_without_minimum(text: &str) -> Result<MemoryLimit, String> {
         MemoryLimit::Bytes(bytes) if bytes > MEMORY_BYTES_MAX => {
             Err(format!("'{text}' is too large: expected at most 64tb"))
         }
+        limit => Ok(limit),
+    }
+}
+
+/// Parses the limit for client buffers. 0 is what CONFIG GET reports for `auto`.
+fn client_memory(text: &str) -> Result<MemoryLimit, String> {
+    match MemoryLimit::parse(text)? {
+        MemoryLimit::Bytes(0) => Ok(MemoryLimit::Auto),
         limit => Ok(limit),
     }
 }
