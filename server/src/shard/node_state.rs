@@ -259,7 +259,8 @@ impl NodeState {
         *current = Arc::new(config.clone());
     }
 
-    /// Saves the wanted settings to the configuration file, if there is one. It blocks.
+    /// Saves the wanted settings to the configuration file, if there is one. It blocks. Where
+    /// `requirepass` is wanted, it also fails if a restart would change the users.
     pub(crate) fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String> {
         if !self.config_file.is_empty() {
             let config = self.config();
@@ -270,6 +271,12 @@ impl NodeState {
             let warnings = velodrome_config::rewrite_file(&config, &is_wanted);
             let warnings = warnings.map_err(|reason| format!("Rewriting config file: {reason}"))?;
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            if is_wanted("requirepass") {
+                let next = Config::load_from_process().map_err(|error| error.to_string());
+                next.and_then(|next| self.users.get().check_saved(&config, &next)).map_err(
+                    |reason| format!("Rewriting config file: the settings are saved, but {reason}"),
+                )?;
+            }
         }
         Ok(())
     }

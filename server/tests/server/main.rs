@@ -23,6 +23,7 @@ mod pressure;
 mod protections;
 mod reloading;
 mod resident;
+mod rewrite;
 mod seeds;
 mod snapshots;
 mod sources;

@@ -7,6 +7,7 @@
 //! | `permission` | the check of a command, and its errors |
 //! | `users` | all users of the node |
 //! | `acl_file` | the format of the ACL file |
+//! | `restart` | whether a restart would keep the users |
 //! | `audit` | denials and audit events |
 //! | `certificate` | the user that a client certificate names |
 //! | `keys` | roles and API keys |
@@ -19,6 +20,7 @@ mod certificate;
 mod keys;
 pub mod permission;
 mod rate;
+mod restart;
 mod selector;
 mod sessions;
 pub mod user;
