@@ -672,6 +672,7 @@ fn a_changed_setting_is_listed_as_it_was_set() {
         ("keep-databases", "0"),
         ("eviction", "fifo"),
         ("default-ttl", "1500ms"),
+        ("log-level", "debug"),
         ("log-level", "error"),
         ("max-memory", "100mb"),
     ] {

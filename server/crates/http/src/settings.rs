@@ -44,7 +44,7 @@ struct Setting {
 /// Lists all settings.
 #[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
 async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
-    // This only checks the permission: CONFIG GET rounds and renames values, as Redis clients expect.
+    // This only checks the permission: CONFIG GET converts and renames values, as Redis clients expect.
     app.gateway.call(&[b"CONFIG", b"GET", b"port"]).await?;
     let (unset, current) = (Config::default(), app.backend.config());
     let settings = settings::all().map(|(group, setting)| {
@@ -70,6 +70,8 @@ fn pairs_of(changes: &Changes) -> Result<Vec<(&'static str, String)>, Problem> {
     let pair = |(name, value): (&String, &serde_json::Value)| {
         let immutable = || Problem::bad_request(format!("{name} cannot be changed at runtime"));
         let parameter = redis_names::mutable_name(name).ok_or_else(immutable)?;
+        // Under Redis's name, `debug` would be another level than the one that is listed.
+        let parameter = if name == "log-level" { "log-level" } else { parameter };
         Ok((parameter, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
     };
     changes.iter().map(pair).collect()
