@@ -31,6 +31,7 @@ from cluster import (
     replicas,
     restarts,
     roles,
+    round_trips,
     scripts,
     semantic_caches,
     sentinel,
@@ -425,6 +426,7 @@ ISOLATED_CHECKS = {
     "backup: rehearsal": backups.dry_run_predicts_the_restore,
     "backup: lost node and wrong clock": backups.schedule_outlives_its_node,
     **{f"settings: {name}": check for name, check in settings.CHECKS.items()},
+    "settings: written back": round_trips.every_setting_can_be_written_back,
 }
 
 

@@ -121,7 +121,7 @@ def check_rejections_change_nothing(cluster: Cluster) -> None:
     ):
         reply = call(cluster[1], "CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", *pair)
         assert reply.startswith(b"-ERR CONFIG SET failed"), reply
-        equal(values(cluster.nodes, "maxmemory-policy"), ["allkeys-lru"] * 3, pair)
+        equal(values(cluster.nodes, "maxmemory-policy"), ["auto"] * 3, pair)
 
 
 def check_concurrent_changes_converge(cluster: Cluster) -> None:
@@ -152,7 +152,7 @@ def check_differences_are_shown(cluster: Cluster) -> None:
     equal(call(cluster[2], "CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "timeout", 0), OK)
     assert "The nodes agree." in cli(cluster[0], "settings").stdout
     equal(cli(cluster[1], "unset", "maxmemory-policy").returncode, 0)
-    equal(values(cluster.nodes, "maxmemory-policy"), ["allkeys-lru"] * 3)
+    equal(values(cluster.nodes, "maxmemory-policy"), ["auto"] * 3)
     assert "not a cluster-wide setting" in cli(cluster[1], "unset", "maxmemory").stderr
 
 

@@ -96,7 +96,7 @@ def the_rule_stays_with_the_number(node):
     with started(node, 2, "--appendonly=yes") as (own, cache, kept):
         for conn, policy in (cache, "allkeys-lru"), (kept, "noeviction"):
             equal(info(conn, "memory")["maxmemory_policy"], policy)
-            equal(parsed(conn.call("CONFIG", "GET", "maxmemory-policy"))[1], policy.encode())
+            equal(parsed(conn.call("CONFIG", "GET", "maxmemory-policy"))[1], b"auto", "CONFIG SET takes it back")
         equal((cache.call("SET", "promoted", JOB), kept.call("SET", "demoted", JOB)), (OK, OK))
         equal(cache.call("SWAPDB", 0, 1), OK)
         equal(kept.call("SET", "session", JOB, "EX", 1000), OK)
