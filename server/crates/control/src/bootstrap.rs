@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use velodrome_ring::cluster::{Change, Cluster, Primaries};
-use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::replication::Member;
 use velodrome_ring::settings::SettingsEdit;
 
@@ -24,6 +23,7 @@ use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
 use super::peer::{Peer, connect};
 use super::raft_log::{Owner, RaftLog};
+use super::registry::Contents;
 use super::state_machine::{self, Proposal, RaftNode, StateMachine};
 use super::{election, raft, recovery, users};
 
@@ -317,9 +317,7 @@ async fn create_cluster(local: &Arc<LocalNode>, others: usize) -> Result<RaftCon
         Change::Users(local.config.users.get().to_cluster()),
     ];
     changes.extend(local.config.scripts.get().edits().map(Change::EditPrograms));
-    for (name, definition) in local.config.indexes.get().iter() {
-        changes.push(Change::Indexes(IndexEdit::Create(name.to_vec(), definition.clone())));
-    }
+    changes.extend(local.config.indexes.get().edits().map(Change::Indexes));
     context.write_all(local, changes).await.map_err(failed)?;
     local.set_last_cluster(&context.machine.cluster());
     tracing::info!("created a new cluster");

@@ -21,6 +21,8 @@ use sha2::{Digest, Sha256};
 use velodrome_process::write_timer::WriteTimer;
 
 pub(crate) const FILE: &str = "cluster.log";
+/// What is wrong with a file that has an intact record which this release does not know.
+pub(crate) const IS_NEWER: &str = "was written by a later release: start that one again";
 const HEADER_BYTES: usize = 12;
 /// Disk space preallocated beyond the content of a new file.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -79,7 +81,8 @@ impl Journal {
 }
 
 /// Reads the records of the file. Returns `None` if it is missing or corrupt; the node must then
-/// rejoin under a new Raft id, because it may have voted.
+/// rejoin under a new Raft id, because it may have voted. An intact record that cannot be decoded is
+/// from a later release, and an error.
 pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<Option<Vec<T>>> {
     let path = directory.join(FILE);
     let content = match fs::read(&path) {
@@ -87,16 +90,15 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<O
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let decode = |record| postcard::from_bytes(record).ok();
-    let records: Option<_> =
-        encoded_records(&content).and_then(|all| all.into_iter().map(decode).collect());
-    if records.is_none() {
+    let Some(records) = encoded_records(&content) else {
         tracing::error!(
             "{} is damaged: this node discards its Raft state and rejoins its cluster",
             path.display()
         );
-    }
-    Ok(records)
+        return Ok(None);
+    };
+    let unknown = |_| io::Error::other(format!("{FILE} {IS_NEWER}"));
+    records.into_iter().map(|it| postcard::from_bytes(it).map(Some).map_err(unknown)).collect()
 }
 
 /// Splits a file's content into records. Returns `None` if it is corrupt.
@@ -217,6 +219,16 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    fn a_record_of_a_later_release_is_not_taken_for_damage() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut content = Vec::new();
+        frame(&mut content, &100_u8);
+        fs::write(directory.path().join(FILE), content).expect("the disk has space");
+        let error = read::<crate::raft_log::Record>(directory.path()).expect_err("no such record");
+        assert!(error.to_string().contains("later release"), "{error}");
+    }
 
     #[test]
     fn writes_resume_after_the_disk_was_full() {

@@ -4,8 +4,8 @@
 //! the snapshots include it. In a cluster they are replicated through Raft and persisted in
 //! `cluster.log`.
 //!
-//! The file has the contents as one record of a journal, and then a record for each later edit. It is
-//! rewritten by the first edit after a start, and once the edits are larger than the contents.
+//! The file is a journal: a record with initial contents, and then one for each edit. It is rewritten
+//! by the first edit after a start, and once it has doubled in size.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -34,6 +34,12 @@ pub trait Contents: Clone + Default + PartialEq + Serialize + DeserializeOwned {
     const FILE: &str;
     /// What to do after a damaged file was removed.
     const CURE: &str;
+    /// An edit that leaves empty contents as they are, and whose bytes are no valid contents. Release
+    /// 0.3.0 takes each record for contents, and would lose them all. This one makes it refuse the file.
+    const GUARD: Self::Edit;
+
+    /// The edits that make these contents of empty ones.
+    fn edits(&self) -> impl Iterator<Item = Self::Edit>;
 
     /// Applies a change.
     ///
@@ -46,6 +52,11 @@ impl Contents for Programs {
     type Edit = ProgramEdit;
     const FILE: &str = "functions.snapshot";
     const CURE: &str = "load the functions again";
+    const GUARD: ProgramEdit = ProgramEdit::DeleteAll;
+
+    fn edits(&self) -> impl Iterator<Item = ProgramEdit> {
+        self.edits()
+    }
 
     fn apply(&mut self, edit: ProgramEdit) -> Result<(), String> {
         self.apply(edit)
@@ -56,6 +67,11 @@ impl Contents for IndexDefinitions {
     type Edit = IndexEdit;
     const FILE: &str = "indexes.snapshot";
     const CURE: &str = "create the search indexes again";
+    const GUARD: IndexEdit = IndexEdit::DropAll;
+
+    fn edits(&self) -> impl Iterator<Item = IndexEdit> {
+        self.iter().map(|(name, definition)| IndexEdit::Create(name.to_vec(), definition.clone()))
+    }
 
     fn apply(&mut self, edit: IndexEdit) -> Result<(), String> {
         self.edit(edit)
@@ -91,9 +107,8 @@ impl<T: Contents> Registry<T> {
             return Ok(Self::default());
         };
         let shown = file.display();
-        let damaged = || format!("{shown} is damaged: remove it, and {}", T::CURE);
         let contents = match std::fs::read(&file) {
-            Ok(content) => replay(&content).ok_or_else(damaged)?,
+            Ok(content) => replay(&content).map_err(|problem| format!("{shown} {problem}"))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => T::default(),
             Err(error) => return Err(format!("{shown}: {error}")),
         };
@@ -145,15 +160,17 @@ impl<T: Contents> Registry<T> {
     }
 }
 
-/// The contents that a file describes; `None` if it is damaged.
-fn replay<T: Contents>(file: &[u8]) -> Option<T> {
-    let records = journal::encoded_records(file)?;
-    let (first, edits) = records.split_first()?;
-    let mut contents: T = postcard::from_bytes(first).ok()?;
+/// The contents that a file describes, or what is wrong with it.
+fn replay<T: Contents>(file: &[u8]) -> Result<T, String> {
+    let damaged = || format!("is damaged: remove it, and {}", T::CURE);
+    let records = journal::encoded_records(file).ok_or_else(damaged)?;
+    let (first, edits) = records.split_first().ok_or_else(damaged)?;
+    let mut contents: T = postcard::from_bytes(first).map_err(|_| journal::IS_NEWER)?;
     for edit in edits {
-        contents.apply(postcard::from_bytes(edit).ok()?).ok()?;
+        let edit = postcard::from_bytes(edit).map_err(|_| journal::IS_NEWER)?;
+        contents.apply(edit).map_err(|_| damaged())?;
     }
-    Some(contents)
+    Ok(contents)
 }
 
 fn append(OpenFile { mut file, free_bytes }: OpenFile, record: &[u8]) -> io::Result<OpenFile> {
@@ -163,9 +180,11 @@ fn append(OpenFile { mut file, free_bytes }: OpenFile, record: &[u8]) -> io::Res
 }
 
 /// Replaces the file atomically.
-fn save(path: &Path, contents: &impl Serialize) -> io::Result<OpenFile> {
+fn save<T: Contents>(path: &Path, contents: &T) -> io::Result<OpenFile> {
     let mut content = Vec::new();
-    journal::frame(&mut content, contents);
+    journal::frame(&mut content, &T::default());
+    journal::frame(&mut content, &T::GUARD);
+    contents.edits().for_each(|edit| journal::frame(&mut content, &edit));
     let next = path.with_extension("new");
     let mut file = File::create(&next)?;
     file.write_all(&content)?;
@@ -196,7 +215,11 @@ mod tests {
         assert!(!again.get().libraries.is_empty() && again.get() == store.get());
         let path = directory.path().join(Programs::FILE);
         let mut bytes = std::fs::read(&path).unwrap();
-        assert_eq!(journal::encoded_records(&bytes).unwrap().len(), 2, "the script was appended");
+        assert_eq!(
+            journal::encoded_records(&bytes).unwrap().len(),
+            4,
+            "two edits follow the guard"
+        );
         std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
         let torn = ScriptStore::load(Some(directory.path())).unwrap().get();
         assert!(torn.libraries == store.get().libraries && torn.scripts.is_empty());
@@ -204,5 +227,28 @@ mod tests {
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert!(ScriptStore::load(Some(directory.path())).unwrap_err().contains("is damaged"));
+    }
+
+    #[test]
+    fn a_release_that_would_misread_the_file_refuses_it() {
+        fn check<T: Contents + std::fmt::Debug>(edit: T::Edit) {
+            let directory = tempfile::tempdir().unwrap();
+            let load = || Registry::<T>::load(Some(directory.path()));
+            let (registry, path) = (load().unwrap(), directory.path().join(T::FILE));
+            registry.apply(edit).unwrap();
+            assert_eq!(load().unwrap().get(), registry.get());
+            let mut bytes = std::fs::read(&path).unwrap();
+            let records = journal::encoded_records(&bytes).unwrap();
+            let suits_release_0_3 = records.iter().all(|it| postcard::from_bytes::<T>(it).is_ok());
+            assert!(!suits_release_0_3);
+
+            let unknown_edit = 100_u8;
+            journal::frame(&mut bytes, &unknown_edit);
+            std::fs::write(&path, bytes).unwrap();
+            assert!(load().unwrap_err().contains("later release"));
+        }
+        let libraries = [("lib".to_owned(), vec![b'-'])].into_iter().collect();
+        check::<Programs>(ProgramEdit::Load { libraries, before: Before::Stay });
+        check::<IndexDefinitions>(IndexEdit::Create(b"index".to_vec(), vec![b"SCHEMA".to_vec()]));
     }
 }
