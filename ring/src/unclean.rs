@@ -16,19 +16,13 @@ impl Cluster {
         let has_confirmed = |node: &NodeId| {
             self.reported(*node, UNCLEAN_CONFIRMED).is_some_and(|it| it.parse() == Ok(since))
         };
-        self.is_expendable(node, 1) && self.nodes.keys().all(has_confirmed)
+        self.is_expendable(node) && self.nodes.keys().all(has_confirmed)
     }
 
     /// Whether this node must stop serving when it is cut off from the Raft voters.
     #[must_use]
     pub fn requires_contact(&self, node: NodeId) -> bool {
-        // Releases up to 0.3.0 report no facts. Their leader gives up one of two replicas too.
-        let has_facts = |node: &NodeId| {
-            let flags = self.flags.as_ref().map(|flags| flags.last_of(*node));
-            flags.is_some_and(|it| it.is_none_or(|it| it.own.keys().any(|it| it.starts_with('@'))))
-        };
-        self.is_expendable(node, 1)
-            || self.is_expendable(node, 2) && !self.nodes.keys().all(has_facts)
+        self.is_expendable(node)
     }
 
     /// The cluster revision since which the settings ask for unclean failovers, if they do.
@@ -46,12 +40,12 @@ impl Cluster {
     }
 
     /// Whether the settings give this node up. `auto` does so for a pure cache: one without
-    /// persistence, and with at most this many replicas.
-    fn is_expendable(&self, node: NodeId, replicas_max: usize) -> bool {
+    /// persistence, and with one replica.
+    fn is_expendable(&self, node: NodeId) -> bool {
         match self.settings.as_ref().and_then(|it| it.get(UNCLEAN_FAILOVER)) {
             Some("yes") => true,
             Some("auto") | None => {
-                self.layout.copies <= replicas_max
+                self.layout.copies == 1
                     && self.nodes.get(&node).is_some_and(|it| !it.info.is_durable)
             }
             Some(_) => false,

@@ -15,8 +15,8 @@ import subprocess
 import tempfile
 
 # The release that may share a cluster with this one, and the one before it, which is refused.
-PREVIOUS = "c433c76"
-OUTDATED = "7bf77a9"
+PREVIOUS = "7cf02e9"
+OUTDATED = "c433c76"
 
 CLONE = pathlib.Path(__file__).parents[2]
 CACHE = pathlib.Path(os.environ.get("VELODROME_RELEASES") or pathlib.Path.home() / ".cache/velodrome/releases")

@@ -178,7 +178,7 @@ impl BulkLane {
                         }
                     }
                     message if self.accepts_message(&message) => {
-                        if matches!(message, Message::Publish { .. } | Message::Messages(_)) {
+                        if matches!(message, Message::Messages(_)) {
                             self.last_frame.insert(PUBSUB, next);
                         }
                         large.push_message(message);
@@ -236,11 +236,10 @@ impl BulkLane {
                 payload_len(batch)
             }
             Message::Fetched { item: Some(item), .. } => item.value_len(),
-            Message::Publish { .. } | Message::Messages(_) if self.is_queued(PUBSUB) => {
+            Message::Messages(_) if self.is_queued(PUBSUB) => {
                 return true;
             }
             Message::Messages(run) => run.len_bytes(),
-            Message::Publish { publication, .. } => publication.len(),
             _ => 0,
         };
         len >= self.chunk_bytes

@@ -87,8 +87,6 @@ pub(crate) struct Link {
     pub(crate) is_full: bool,
     /// For how many turns its output has been corked.
     pub(crate) corked_turns: u8,
-    /// The peer knows the messages from [`Message::Messages`](crate::mail::batch::Message::Messages) on.
-    pub(crate) shares_clients: bool,
     pub(crate) callers: Callers,
 }
 

@@ -225,19 +225,14 @@ pub(crate) enum Message {
     /// The sender is running out of memory for its replicas of the receiver's groups and lacks
     /// `bytes`. 0 ends the shortage.
     MemoryShortage { bytes: u64 },
-    /// A pub/sub message from a shard of this node, or from a node of the previous release. `count` is
-    /// set if the sender is counting receivers.
-    Publish {
-        publication: Publication,
-        #[serde(skip)]
-        count: Option<u32>,
-    },
+    /// Was the predecessor of [`Message::Messages`].
+    Retired9(Retired),
     /// Client-side caching invalidations for clients of the receiving shard.
     Invalidate(Vec<Invalidation>),
     /// A tracking client has disconnected.
     StopTracking { client: u64 },
-    /// [`Message::Prefixes`] in the previous release.
-    TrackPrefixes(Vec<SharedBytes>),
+    /// Was the predecessor of [`Message::Prefixes`].
+    Retired12(Retired),
     /// The sending node's clock. It precedes any expiry time on the link.
     Clock { now_ms: u64 },
     /// A primary requests a read lease from a shard that replicates its groups.
@@ -264,10 +259,10 @@ pub(crate) enum Message {
     Finish { transaction: TransactionId, commits: bool },
     /// The sender has locks for this attempt. If that is over, the reply is [`Message::Finish`].
     Probe { transaction: TransactionId },
-    /// From the previous release, which sends all its messages to a node that does not reply.
-    HasSubscribers { asked_ms: u64 },
-    /// Its reply, which this release neither sends nor receives.
-    NoSubscribers { asked_ms: u64 },
+    /// Was the predecessor of [`Message::AskCountsVersion`].
+    Retired26(Retired),
+    /// Was the reply to that.
+    Retired27(Retired),
     /// Was the predecessor of [`Message::Records`].
     Retired28(Retired),
     /// A Sentinel client on this host has been given the address of the receiver's node.
@@ -358,6 +353,9 @@ pub(crate) enum Message {
     /// The clients that have subscribed by this time may have missed messages.
     #[serde(skip)]
     MessagesLost { until_ms: u64, loss: Loss },
+    /// A pub/sub message from a shard of this node. `count` is set if the sender is counting receivers.
+    #[serde(skip)]
+    Publish { publication: Publication, count: Option<u32> },
     /// Reply to [`Message::Publish`]: the number of subscribers that received it.
     #[serde(skip)]
     Published { number: u32, receivers: u32 },

@@ -37,6 +37,10 @@ macro_rules! never_sent {
             | Message::Retired1(_)
             | Message::Retired2(_)
             | Message::Retired5(_)
+            | Message::Retired9(_)
+            | Message::Retired12(_)
+            | Message::Retired26(_)
+            | Message::Retired27(_)
             | Message::Retired28(_)
             | Message::Step(_)
             | Message::StepResults(_)
@@ -49,6 +53,7 @@ macro_rules! never_sent {
             | Message::SubscriptionsChanged { .. }
             | Message::MessagesLost { .. }
             | Message::Published { .. }
+            | Message::Publish { .. }
             | Message::Adopt { .. }
             | Message::Routes(_)
             | Message::Remote { .. }
@@ -79,20 +84,16 @@ macro_rules! untranslated {
             | Message::Fsynced { .. }
             | Message::Accesses(_)
             | Message::Thresholds(_)
-            | Message::Publish { .. }
             | Message::Messages(_)
             | Message::MessagesTaken { .. }
             | Message::RepeatMessages
             | Message::AwaitReceipt(_)
             | Message::Receipt(_)
-            | Message::HasSubscribers { .. }
-            | Message::NoSubscribers { .. }
             | Message::SubscriberCounts(_)
             | Message::AskCountsVersion { .. }
             | Message::CountsVersion { .. }
             | Message::Barrier(_)
             | Message::BarrierPassed(_)
-            | Message::TrackPrefixes(_)
             | Message::Prefixes { .. }
             | Message::Monitoring
             | Message::Monitor(_)

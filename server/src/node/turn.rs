@@ -376,20 +376,16 @@ impl<W: Wire> Turn<W> {
                     admin::adopt_settings(&mut self.shard, &cluster);
                     drop(receipt);
                 }
-                ShardEvent::Control(ControlEvent::Link {
-                    peer,
-                    link,
-                    socket,
-                    shares_clients,
-                    session,
-                }) => match self.wire.adopt(socket, session.map(|session| *session)) {
-                    Ok(conn) => self.shard.linked(conn, (peer, shares_clients), link),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot register a connection to another node");
-                        let lost = ControlRequest::LinkLost { peer, link };
-                        self.shard.env.control_requests.push(lost);
+                ShardEvent::Control(ControlEvent::Link { peer, link, socket, session }) => {
+                    match self.wire.adopt(socket, session.map(|session| *session)) {
+                        Ok(conn) => self.shard.linked(conn, peer, link),
+                        Err(error) => {
+                            tracing::warn!(%error, "cannot register a connection to another node");
+                            let lost = ControlRequest::LinkLost { peer, link };
+                            self.shard.env.control_requests.push(lost);
+                        }
                     }
-                },
+                }
                 ShardEvent::MemoryLimits => self.shard.store.limit_writes(&self.shard.env),
                 ShardEvent::Accepted(socket, listener) => self.accepted(socket, listener.number()),
                 ShardEvent::Client(socket) => self.adopt_from_thread(socket, false),

@@ -235,11 +235,6 @@ impl Outgoing {
         self.first >= end || self.queue.is_empty()
     }
 
-    /// Takes all messages, for a node that does not acknowledge any.
-    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Publication> + use<> {
-        std::mem::take(self).queue.into_iter().map(|it| it.1).filter(|it| !it.is_in_doubt())
-    }
-
     /// The receiver has all messages below `next`.
     pub(crate) fn acknowledge(&mut self, next: u64) {
         while self.first < next && !self.queue.is_empty() {

@@ -411,7 +411,6 @@ impl Shard {
             Message::CountsVersion { asked_ms, version } => {
                 take_counts_version(&self.env, from, asked_ms, version)
             }
-            Message::HasSubscribers { .. } | Message::NoSubscribers { .. } => {}
             Message::Barrier(id) => self.env.send(from, Message::BarrierPassed(id)),
             Message::BarrierPassed(id) => self.worker.pass_barrier(&mut self.env, from, id),
             Message::Published { number, receivers } => {
@@ -423,11 +422,8 @@ impl Shard {
             Message::StopTracking { client } => {
                 self.store.consumers_mut().readers.forget(Reader { shard: from, client });
             }
-            Message::TrackPrefixes(prefixes) => {
-                self.store.listen(&mut self.env, from, prefixes, None)
-            }
             Message::Prefixes { prefixes, is_late } => {
-                self.store.listen(&mut self.env, from, prefixes, Some(is_late))
+                self.store.listen(&mut self.env, from, prefixes, is_late)
             }
             Message::Park(parked) => self.store.add_local_waiter(&self.env, &parked),
             Message::Block(request) => self.store.add_remote_waiter(from, request),

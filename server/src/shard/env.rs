@@ -104,7 +104,6 @@ impl Env {
                 kept_databases: config.keep_databases,
                 databases: config.databases,
                 stream_node_entries_max: config.stream_node_entries_max,
-                uses_new_formats: !config.is_clustered(),
                 ..ExecContext::default()
             },
             budget: TurnBudget::default(),
@@ -191,15 +190,8 @@ impl Env {
         }
     }
 
-    /// Finds out whether `min-replicas-to-write` is met, and whether all other members run this release.
+    /// Finds out whether `min-replicas-to-write` is met.
     pub(crate) fn review_peers(&mut self) {
-        let is_current = |peer| self.links.to(peer).any(|link| link.shares_clients);
-        self.ctx.uses_new_formats = match &self.routes.cluster {
-            Some(cluster) => {
-                cluster.peers(self.node_state.node).all(|peer| is_current(peer.info.member))
-            }
-            None => !self.config.is_clustered(),
-        };
         let live = || self.node_state.live_replicas().min(self.links.peer_count());
         let wanted = self.config.min_replicas_to_write;
         self.lacks_replicas = wanted > 0 && live() < wanted;
@@ -303,11 +295,6 @@ impl Env {
     /// Whether there is a link to the node at this address, even one whose send buffer is full.
     pub(crate) fn has_link(&self, address: u16) -> bool {
         self.any_link(address, |_| true)
-    }
-
-    /// Whether there is one, and the node knows the messages from [`Message::Messages`] on.
-    pub(crate) fn shares_clients(&self, address: u16) -> bool {
-        self.any_link(address, |link| link.shares_clients)
     }
 
     /// The shard at the other end of the link to an address, and that address's core. It takes the requests

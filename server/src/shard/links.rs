@@ -28,12 +28,7 @@ const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
     /// Registers a new link to another node.
-    pub(crate) fn linked(
-        &mut self,
-        conn: ConnId,
-        (peer, shares_clients): (Member, bool),
-        number: u16,
-    ) {
+    pub(crate) fn linked(&mut self, conn: ConnId, peer: Member, number: u16) {
         if self.env.links.to(peer).next().is_some() {
             // Requests move to the new link, and must not overtake those on the old one.
             self.worker.drain_pipelines();
@@ -54,7 +49,6 @@ impl Shard {
             clock_sent_ms: 0,
             clock_offset_ms: None,
             busy_until_ms: 0,
-            shares_clients,
             callers: Callers::default(),
             is_full: false,
             corked_turns: 0,
@@ -387,7 +381,7 @@ impl Shard {
         lost.retain(|shard| addresses.contains(shard));
         if !lost.is_empty() {
             // The node sends its prefixes again over its next link.
-            lost.iter().for_each(|shard| _ = consumers.readers.set_prefixes(*shard, Vec::new()));
+            lost.iter().for_each(|shard| consumers.readers.set_prefixes(*shard, Vec::new()));
             // The other nodes flush their clients' caches too, so the table can go as a whole.
             consumers.readers.all_changed();
             consumers.refresh_listeners();

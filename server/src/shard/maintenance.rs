@@ -73,7 +73,7 @@ impl Shard {
         }
         self.check_links(wire);
         self.env.review_peers();
-        self.store.review_formats(&self.env);
+        self.store.review_formats();
         self.greet_peers();
         self.env.review_streams();
         self.worker.end_overdue_barriers(&mut self.env);

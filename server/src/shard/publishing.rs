@@ -72,7 +72,7 @@ impl Env {
     pub(crate) fn record_publisher(&mut self, to: u16, conn: ConnId) {
         if to == self.id {
             self.receipts.record(self.ctx.now_ms, conn, Transit::FromOwnShard);
-        } else if self.routes.is_local(to) || self.shares_clients(to) {
+        } else if self.routes.is_local(to) || self.has_link(to) {
             self.send(to, Message::AwaitReceipt(conn));
             self.promise_receipt(to, conn);
         }
@@ -117,7 +117,7 @@ impl Env {
                     || self.streams.of(member).outgoing.has_passed(end)
             })
         }) {
-            if self.routes.is_local(to) || self.shares_clients(to) {
+            if self.routes.is_local(to) || self.has_link(to) {
                 self.send(to, Message::Receipt(conn));
             }
         }
@@ -172,8 +172,7 @@ impl Env {
                 continue;
             }
             let next_question_ms = &mut self.streams.of(peer.member).next_question_ms;
-            if now_ms >= *next_question_ms && self.links.to(peer.member).any(|it| it.shares_clients)
-            {
+            if now_ms >= *next_question_ms && self.links.to(peer.member).next().is_some() {
                 *next_question_ms = now_ms + LEASE_MS / 2;
                 let question = Message::AskCountsVersion { asked_ms: now_ms };
                 self.mail.outbox[peer.addresses.start].push_message(question);
@@ -230,21 +229,14 @@ impl Env {
     #[inline]
     pub(crate) fn send_streams(&mut self) {
         for stream in self.streams.all.iter_mut().filter(|it| it.outgoing.has_run()) {
-            let (peer, link) =
-                (self.routes.peer_of(stream.member), self.links.to(stream.member).last());
-            let Some((peer, link)) = peer.zip(link) else { continue };
+            let is_linked = self.links.to(stream.member).next().is_some();
+            let Some(peer) = self.routes.peer_of(stream.member).filter(|_| is_linked) else {
+                continue;
+            };
             // Always the same shard, which keeps their order.
             let batch =
                 &mut self.mail.outbox[peer.addresses.start + self.id % peer.addresses.len() as u16];
-            if link.shares_clients {
-                batch.push_message(Message::Messages(
-                    stream.outgoing.next_run(self.streams.is_ending),
-                ));
-                continue;
-            }
-            for publication in stream.outgoing.take_all().filter(|_| !link.is_full) {
-                batch.push_message(Message::Publish { publication, count: None });
-            }
+            batch.push_message(Message::Messages(stream.outgoing.next_run(self.streams.is_ending)));
         }
     }
 
@@ -271,14 +263,14 @@ impl Env {
                 Some(_) => PeerState::Down,
                 None => PeerState::Departed,
             };
-            let Some(link) = self.links.to(member).last() else {
+            if self.links.to(member).next().is_none() {
                 stream.outgoing.expire(now_ms);
                 let until_ms = stream.take_loss(now_ms, state, self.id == 0);
                 until_ms.into_iter().for_each(|it| self.lose_messages(it, Loss::NodeGone));
                 self.streams.all.retain(|it| it.member != member || state != PeerState::Departed);
                 continue;
-            };
-            if std::mem::take(&mut stream.needs_repetition) && link.shares_clients {
+            }
+            if std::mem::take(&mut stream.needs_repetition) {
                 let addresses = peer.into_iter().flat_map(|it| it.addresses.clone());
                 addresses.for_each(|address| self.send(address, Message::RepeatMessages));
             }

@@ -202,13 +202,13 @@ impl Readers {
         self.shards.iter().chain(broadcast_shards).copied().collect()
     }
 
-    /// Replaces the BCAST prefixes of a shard's clients. Returns whether these are its first.
-    pub(crate) fn set_prefixes(&mut self, shard: u16, prefixes: Vec<Arc<[u8]>>) -> bool {
+    /// Replaces the BCAST prefixes of a shard's clients.
+    pub(crate) fn set_prefixes(&mut self, shard: u16, prefixes: Vec<Arc<[u8]>>) {
         if prefixes.is_empty() {
             self.prefixes.remove(&shard);
-            return false;
+        } else {
+            self.prefixes.insert(shard, prefixes);
         }
-        self.prefixes.insert(shard, prefixes).is_none()
     }
 
     /// Schedules the removal of a disconnected client from the tracking table.

@@ -201,7 +201,7 @@ impl Page {
                 self.count += 1;
             }
         }
-        // Release 0.3.0 does not say.
+        // A malformed page must not make the scan endless.
         self.units += part.next().map_or(SCAN_UNITS, |units| units.integer() as usize);
         next
     }

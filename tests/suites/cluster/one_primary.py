@@ -117,7 +117,7 @@ def follows_its_clients(velodrome: str) -> None:
 def older_node_is_refused(velodrome: str) -> None:
     with Cluster(velodrome, shards=1) as cluster:
         with joining_node(cluster, release_binary(OUTDATED)):
-            refusal = "upgrade all nodes to 0.3.0 first"
+            refusal = "upgrade all nodes to 0.4.0 first"
             eventually(lambda: any(refusal in it.process.log() for it in cluster.nodes), WAIT_MAX_S, "it is refused")
         equal(len(cluster.status()["nodes"]), 3)
 

@@ -61,8 +61,11 @@ class RetryingClient:
 
 
 def replacements_of(previous, velodrome):
-    """Each node's index with its next binary. Rollback must work until the last node is upgraded."""
-    return [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]
+    """Each node's index with its next binary.
+
+    The previous release returns once all nodes have run the new one, and must read all that they have written.
+    """
+    return [(0, velodrome), (1, velodrome), (2, velodrome), (1, previous), (1, velodrome)]
 
 
 def with_one_primary(velodrome):
@@ -107,8 +110,8 @@ def upgrade(cluster, previous, velodrome):
             cluster.wait_until_healthy()
             builds[index] = build_of(binary)
             check_versions(cluster, builds)
-            # From the rollback on, each combination of versions occurs once.
-            if phase >= replacements.index((1, previous)):
+            # With one, three and two upgraded nodes, the last after the rollback.
+            if phase in (0, 2, 3):
                 check_cross_shard_commands(cluster, f"phase{phase}")
             equal(cluster.status()["primaries"], "spread")
             check_during_upgrade(cluster, ("allkeys-lfu", "allkeys-lru")[phase % 2])

@@ -352,8 +352,6 @@ pub struct ExecContext {
     pub databases: u8,
     /// The most entries in a block of approximate stream trimming; 0 means no limit.
     pub stream_node_entries_max: u16,
-    /// Every node that may read what is written now runs this release, so data need not suit 0.3.0.
-    pub uses_new_formats: bool,
     /// The limit on a reply or an intermediate result.
     pub result_limit: ResultLimit,
 }

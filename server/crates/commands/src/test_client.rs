@@ -50,12 +50,7 @@ impl TestClient {
     pub(crate) fn new() -> Self {
         let config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), velodrome_ring::slot);
         let engine = Engine::new(config, IgnoreEffects::default()).expect("the limits are valid");
-        let ctx = ExecContext {
-            now_ms: START_MS,
-            databases: 16,
-            uses_new_formats: true,
-            ..ExecContext::default()
-        };
+        let ctx = ExecContext { now_ms: START_MS, databases: 16, ..ExecContext::default() };
         Self { engine, ctx, db: 0, proto: Proto::Resp2 }
     }
 

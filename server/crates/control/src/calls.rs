@@ -7,7 +7,6 @@
 //! That must not happen to a namesake from another cluster that has taken over the address. Only a
 //! cluster that was founded after the caller last heard from its member can be the second one.
 
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,13 +19,12 @@ use velodrome_ring::NodeId;
 use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, lock, random};
 use super::peer::connect;
-use crate::features::Features;
 
 /// How often a member calls.
 pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long a node's peer port must have been open before it founds a cluster.
 pub(crate) const CALL_WAIT: Duration = Duration::from_millis(400);
-/// A caller that has stopped calling is forgotten after this long. Release 0.3.0 calls once a second.
+/// A caller that has stopped calling is forgotten after this long.
 const CALL_MEMORY: Duration = Duration::from_millis(2500);
 const CALLERS_MAX: usize = 16;
 
@@ -76,8 +74,8 @@ pub(crate) struct Caller {
     at: Instant,
 }
 
-/// Takes note of an authenticated node that has connected from this IP address.
-pub(crate) fn receive(local: &LocalNode, own: &Hello, other: &Hello, ip: Option<IpAddr>) {
+/// Takes note of an authenticated node that has connected.
+pub(crate) fn receive(local: &LocalNode, own: &Hello, other: &Hello) {
     if other.cluster == 0 || other.cluster == own.cluster {
         return;
     }
@@ -90,21 +88,17 @@ pub(crate) fn receive(local: &LocalNode, own: &Hello, other: &Hello, ip: Option<
         }
         return;
     }
-    let address = match &other.call {
-        Some(call) if call.node == own.node || call.is_at_address => Some(call.from.clone()),
-        // Release 0.3.0 does not say where it is. Most nodes have the same peer port.
-        None if !other.features.contains(Features::CALLS) => {
-            let port = local.info.peer_address.rsplit(':').next().and_then(|it| it.parse().ok());
-            ip.zip(port).map(|(ip, port)| SocketAddr::new(ip.to_canonical(), port).to_string())
-        }
-        _ => None,
-    };
     // A connection without a call, such as the leader's check of a name, withdraws none.
-    let Some(address) = address else { return };
+    let is_for_this_node = |call: &&Call| call.node == own.node || call.is_at_address;
+    let Some(call) = other.call.as_ref().filter(is_for_this_node) else { return };
     let mut callers = lock(&local.callers);
     callers.retain(|it| it.name != other.name && it.at.elapsed() < CALL_MEMORY);
     if callers.len() < CALLERS_MAX {
-        callers.push(Caller { name: other.name.clone(), address, at: Instant::now() });
+        callers.push(Caller {
+            name: other.name.clone(),
+            address: call.from.clone(),
+            at: Instant::now(),
+        });
     }
 }
 

@@ -31,8 +31,6 @@ pub enum ControlEvent {
         link: u16,
         /// The connection.
         socket: OwnedFd,
-        /// The node knows the messages of `Features::SHARED_CLIENTS`.
-        shares_clients: bool,
         /// Its TLS session, if any.
         session: Option<Box<rustls::Connection>>,
     },

@@ -1,8 +1,8 @@
 //! Feature negotiation for rolling upgrades.
 //!
-//! Nodes of this release and the previous one can form one cluster. Each node advertises its
-//! features in the handshake, which refuses one without [`Features::REQUIRED`]. The encoding of
-//! all other messages and of `cluster.log` never changes, which `released/` here and
+//! Nodes of this release and the previous one can form one cluster. In the handshake, each node names
+//! the features that it has and those that it requires, and either node refuses if one is missing.
+//! The encoding of all other messages and of `cluster.log` never changes, which `released/` here and
 //! `mail/released.rs` in the server verify.
 //!
 //! To add a message:
@@ -16,6 +16,11 @@
 //! 4. In the release after next, add the bit to [`Features::REQUIRED`] and remove the old
 //!    behaviour. The bit is still advertised, because the previous release checks it. A variant that is
 //!    no longer sent keeps its position.
+//!
+//! A new form of *data*, such as another encoding of a value, cannot be negotiated: it outlasts the
+//! connection, and an older node may join or return later. So it takes two releases. The first reads it,
+//! and adds its bit to [`Features::SUPPORTED`]. Only one that has the bit in [`Features::REQUIRED`] writes it.
+//! The `upgrade` suite checks that by returning the previous release to a cluster that is fully upgraded.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,17 +29,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Features(u64);
 
 impl Features {
-    /// The features of release 0.3.0, the oldest that may share a cluster with this one.
-    pub(crate) const REQUIRED: Features = Features((1 << 41) - 1);
-    /// Without a cluster secret, the handshake proves passwords.
-    pub(crate) const PASSWORDS: Features = Features(1 << 41);
-    /// A `Hello` may have a `Call`.
-    pub(crate) const CALLS: Features = Features(1 << 42);
-    /// Links carry what makes the clients of all nodes seem to share one server: numbered pub/sub
-    /// messages, subscriber counts, barriers, `MONITOR` and redirected invalidations.
-    pub(crate) const SHARED_CLIENTS: Features = Features(1 << 43);
-    /// Function libraries and loaded scripts have a size limit each.
-    pub(crate) const PROGRAM_LIMITS: Features = Features(1 << 44);
+    /// The features of release 0.4.0, the oldest that may share a cluster with this one.
+    pub(crate) const REQUIRED: Features = Features((1 << 45) - 1);
     /// The features of this release: all of the above.
     pub(crate) const SUPPORTED: Features = Features((1 << 45) - 1);
 

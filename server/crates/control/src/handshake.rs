@@ -32,7 +32,6 @@ use crate::message::{Undecodable, read_optional, write};
 use crate::passwords::PROOFS_MAX;
 use crate::secrets::Keys;
 use crate::status::Build;
-use crate::users;
 
 /// Nodes with different versions reject each other, so this never changes. Releases negotiate
 /// through `features` instead.
@@ -69,9 +68,12 @@ pub(crate) struct Hello {
     /// Encoded after the features.
     #[serde(skip)]
     pub(crate) build: Build,
-    /// Encoded after the build, with [`Features::CALLS`].
+    /// Encoded after the build.
     #[serde(skip)]
     pub(crate) call: Option<Call>,
+    /// What its peers must have. Encoded after the call; release 0.4.0 does not send it.
+    #[serde(skip)]
+    pub(crate) required: Features,
     /// Not sent: the handshake has shown that both nodes know the same secret or password.
     #[serde(skip)]
     pub(crate) knows_password: bool,
@@ -111,9 +113,13 @@ pub(crate) enum HandshakeError {
     #[error("it does not know this node yet")]
     UnknownMember,
     #[error(
-        "it runs a release older than 0.3.0, which cannot share a cluster with this one: upgrade all nodes to 0.3.0 first"
+        "it runs a release older than 0.4.0, which cannot share a cluster with this one: upgrade all nodes to 0.4.0 first"
     )]
     Outdated,
+    #[error(
+        "it runs a later release, whose data and messages this one would misread: upgrade this node, without skipping a release"
+    )]
+    Newer,
     #[error(
         "the cluster has a password and no cluster secret, and the two nodes share no password: give \
          the node one that the cluster accepts, or all nodes a cluster secret"
@@ -140,8 +146,9 @@ impl HandshakeError {
 
     /// The status byte that reports this error to the peer; 0 means success.
     fn code(&self) -> u8 {
-        // An outdated peer knows no closer code.
-        let error = if *self == HandshakeError::Outdated { &HandshakeError::Version } else { self };
+        // The peer finds out by itself which of the two is older, if its release can.
+        let is_release = matches!(self, HandshakeError::Outdated | HandshakeError::Newer);
+        let error = if is_release { &HandshakeError::Version } else { self };
         let at = HandshakeError::CODES.iter().position(|known| known == error);
         at.map_or(u8::MAX, |at| at as u8 + 1)
     }
@@ -180,6 +187,7 @@ pub(crate) async fn initiate(
     if !keys.verify(&[&theirs], &mac) {
         return Err(HandshakeError::Secret);
     }
+    check_release(own, &other)?;
     other.knows_password = local.has_secret();
     if let Some(passwords) = password_keys(stream, local, &other)? {
         send_proofs(stream, passwords.iter(), &ours).await?;
@@ -214,8 +222,11 @@ pub(crate) async fn reply(
     write(stream, &keys.sign(&[&ours])).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
-    let mut status = Err(HandshakeError::Secret);
-    if keys.verify(&[&theirs], &mac) {
+    let mut status = match keys.verify(&[&theirs], &mac) {
+        true => check_release(own, &other),
+        false => Err(HandshakeError::Secret),
+    };
+    if status.is_ok() {
         other.knows_password = local.has_secret();
         if let Some(passwords) = password_keys(stream, local, &other)? {
             let shared = proved(&passwords, &theirs, &receive_proofs(stream).await?);
@@ -235,7 +246,7 @@ fn password_keys(
     local: &LocalNode,
     other: &Hello,
 ) -> io::Result<Option<Vec<Keys>>> {
-    if local.has_secret() || !other.features.contains(Features::PASSWORDS) {
+    if local.has_secret() {
         return Ok(None);
     }
     let is_member = local.is_member(other.node);
@@ -267,26 +278,23 @@ fn proved<'a>(keys: &'a [Keys], transcript: &[u8], proofs: &[u8]) -> Option<&'a 
     keys.iter().find(|key| proofs.chunks(MAC_BYTES).any(|mac| key.verify(&[transcript], mac)))
 }
 
-/// Rejects a peer that knows neither a secret nor a password, while the cluster has a password. A
-/// member that has yet to be upgraded cannot prove one.
+/// Rejects a peer that knows neither a secret nor a password, while the cluster has a password.
 pub(crate) fn check_password(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
-    let is_older_member = || {
-        !other.features.contains(Features::PASSWORDS)
-            && local.last_cluster().is_some_and(|cluster| {
-                cluster.nodes.contains_key(&other.node)
-                    && !users::has_reported(&cluster, other.node)
-            })
-    };
-    let is_required = !other.knows_password && lock(&local.passwords).are_required();
-    if is_required && !is_older_member() { Err(HandshakeError::Password) } else { Ok(()) }
+    let is_missing = !other.knows_password && lock(&local.passwords).are_required();
+    if is_missing { Err(HandshakeError::Password) } else { Ok(()) }
 }
 
-/// Checks that two nodes may connect: the peer's release is supported, and they belong to the same
-/// cluster or, if one is joining, their clocks agree.
-fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
-    if !other.features.contains(Features::REQUIRED) {
+/// Checks that each node has the features that the other requires. It precedes the proofs, which an
+/// outdated peer would not send.
+fn check_release(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
+    if !other.features.contains(own.required) {
         return Err(HandshakeError::Outdated);
     }
+    if own.features.contains(other.required) { Ok(()) } else { Err(HandshakeError::Newer) }
+}
+
+/// Checks that two nodes belong to the same cluster or, if one is joining, that their clocks agree.
+fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
     // Clock skew is checked only on joining; it never splits an existing cluster.
     let joining = own.cluster == 0 || other.cluster == 0;
     if !joining && own.cluster != other.cluster {
@@ -299,7 +307,8 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 }
 
 fn encode(hello: &Hello) -> Vec<u8> {
-    let body = postcard::to_vec(&(hello, hello.features, &hello.build, &hello.call));
+    let body =
+        postcard::to_vec(&(hello, hello.features, &hello.build, &hello.call, hello.required));
     let body = body.expect("it is plain data");
     [&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat()
 }
@@ -335,13 +344,13 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeE
 fn decode(body: &[u8]) -> Result<Hello, Undecodable> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
     let (features, rest) = read_optional::<Features>(rest)?;
-    let (build, call) = match rest {
-        _ if features.contains(Features::CALLS) => postcard::from_bytes(rest)?,
-        _ if features.contains(Features::REQUIRED) => (postcard::from_bytes(rest)?, None),
-        // `check` refuses it, and names the cure.
-        _ => Default::default(),
-    };
-    Ok(Hello { features, build, call, ..hello })
+    if !features.contains(Features::REQUIRED) {
+        // `check_release` refuses it, and names the cure.
+        return Ok(Hello { features, ..hello });
+    }
+    let ((build, call), rest) = postcard::take_from_bytes(rest)?;
+    let (required, _) = read_optional(rest)?;
+    Ok(Hello { features, build, call, required, ..hello })
 }
 
 /// What each side signs to prove that it knows the cluster secret.
@@ -368,35 +377,45 @@ mod tests {
             features: Features::REQUIRED,
             build: Build::default(),
             call: None,
+            required: Features::default(),
             knows_password: false,
         };
         let fields = b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02";
-        let features_and_build = b"\xff\xff\xff\xff\xff\x3f\x00\x00";
-        let previous_release = [&fields[..], &[11; 16], features_and_build].concat();
+        let features_build_and_call = b"\xff\xff\xff\xff\xff\xff\x07\x00\x00\x00";
+        let previous_release = [&fields[..], &[11; 16], features_build_and_call].concat();
         assert_eq!(decode(&previous_release), Ok(hello.clone()));
         let hello_bytes = encode(&hello);
         let body =
-            hello_bytes.strip_prefix(b"VELO\x04\x00\x27\x00").expect("magic, version, length");
+            hello_bytes.strip_prefix(b"VELO\x04\x00\x29\x00").expect("magic, version, length");
         assert!(body.starts_with(&previous_release), "new fields come last");
-        let current = Hello { features: Features::SUPPORTED, build: Build::own(), ..hello };
+        let (features, required) = (Features::SUPPORTED, Features::REQUIRED);
+        let current = Hello { features, required, build: Build::own(), ..hello };
         let mut later = encode(&current).split_off(8);
         later.extend(b"a field of a later release");
         assert_eq!(decode(&later), Ok(current));
     }
 
     #[test]
-    fn a_release_before_the_previous_one_is_refused() {
-        let hello = |features: &[u8]| {
-            let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], features].concat();
+    fn releases_that_would_misread_each_other_are_refused() {
+        let hello = |tail: &[&[u8]]| {
+            let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], &tail.concat()].concat();
             decode(&body).expect("it is well-formed")
         };
-        let previous = hello(b"\xff\xff\xff\xff\xff\x3f\x00\x00");
-        assert_eq!(check(&previous, &previous), Ok(()));
-        for features in [&b""[..], b"\xff\xff\xff\x01", b"\xff\xff\xff\xff\x3f\x00\x00"] {
-            assert_eq!(check(&previous, &hello(features)), Err(HandshakeError::Outdated));
+        let previous = hello(&[b"\xff\xff\xff\xff\xff\xff\x07\x00\x00\x00"]);
+        let (features, required) = (Features::SUPPORTED, Features::REQUIRED);
+        let own = Hello { features, required, ..previous.clone() };
+        assert_eq!(check_release(&own, &previous), Ok(()));
+        let release_0_3 = b"\xff\xff\xff\xff\xff\x3f\x00\x00";
+        for older in [&b""[..], b"\xff\xff\xff\x01", b"\xff\xff\xff\xff\x3f\x00\x00", release_0_3] {
+            assert_eq!(check_release(&own, &hello(&[older])), Err(HandshakeError::Outdated));
         }
-        let refusal = HandshakeError::Outdated;
-        assert!(refusal.is_permanent() && refusal.to_string().ends_with("to 0.3.0 first"));
-        assert_eq!(HandshakeError::of_code(refusal.code()), Err(HandshakeError::Version));
+        let all_63_bits = b"\xff\xff\xff\xff\xff\xff\xff\xff\x7f";
+        let later = hello(&[all_63_bits, b"\x00\x00\x00", all_63_bits]);
+        assert_eq!(check_release(&own, &later), Err(HandshakeError::Newer));
+        assert_eq!(check_release(&own, &Hello { required: features, ..later }), Ok(()));
+        for refusal in [HandshakeError::Outdated, HandshakeError::Newer] {
+            assert!(refusal.is_permanent());
+            assert_eq!(HandshakeError::of_code(refusal.code()), Err(HandshakeError::Version));
+        }
     }
 }

@@ -214,8 +214,8 @@ fn health_changes(local: &LocalNode, cluster: &Cluster, since: Instant) -> Vec<C
             tracing::warn!("node {} {state}", node.info.name);
             changes.push(Change::Down { member, is_down });
         }
-        // Its process has ended, and its keys with it. Up to release 0.3.0, each start without
-        // `--node-id` made a new member.
+        // Its process has ended, and its keys with it. The node at its address has another name
+        // now.
         let has_successor = || {
             let mut others = cluster.peers(member.node).filter(|it| !it.is_down).map(|it| &it.info);
             !node.info.is_durable

@@ -15,7 +15,6 @@ use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, into_parts, socket_of};
 
-use super::features::Features;
 use super::handshake::Purpose;
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
@@ -128,13 +127,13 @@ async fn keep_open(
         let purpose = Purpose::Link { number, from: own, to: peer.member };
         let head_start = if relayed.is_empty() { HEAD_START } else { Duration::ZERO };
         match reach(&local, peer.member.node, &peer.peer_address, purpose, head_start).await {
-            Ok(PeerConnection { stream, hello, is_relayed }) => {
+            Ok(PeerConnection { stream, is_relayed, .. }) => {
                 missing.remove(&number);
                 backoff = BACKOFF_MIN;
                 let socket = is_relayed.then(|| socket_of(&stream).as_fd().try_clone_to_owned());
                 relayed.remove(&number);
                 relayed.extend(socket.and_then(Result::ok).map(|socket| (number, socket)));
-                pass_to_shard(&local, (peer.member, hello.features), number, stream);
+                pass_to_shard(&local, peer.member, number, stream);
             }
             Err(error) => {
                 tracing::debug!(peer = peer.name, number, refusal = %error, "could not open a link");
@@ -146,19 +145,13 @@ async fn keep_open(
 }
 
 /// Passes a link to the shard that serves it.
-pub(crate) fn pass_to_shard(
-    local: &LocalNode,
-    (peer, features): (Member, Features),
-    link: u16,
-    stream: PeerStream,
-) {
+pub(crate) fn pass_to_shard(local: &LocalNode, peer: Member, link: u16, stream: PeerStream) {
     // On failure the shorter control timeout remains, which only drops the link sooner.
     let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     match into_parts(stream) {
         Ok((socket, session)) => {
             let session = session.map(Box::new);
-            let shares_clients = features.contains(Features::SHARED_CLIENTS);
-            let event = ControlEvent::Link { peer, link, socket, shares_clients, session };
+            let event = ControlEvent::Link { peer, link, socket, session };
             local.shards.notify(link % local.shards.count(), event);
         }
         Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),

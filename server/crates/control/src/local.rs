@@ -85,7 +85,7 @@ pub(crate) struct LocalNode {
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
     /// What each peer ran when this node last connected to it.
-    builds: Mutex<BTreeMap<NodeId, (Build, Features)>>,
+    builds: Mutex<BTreeMap<NodeId, Build>>,
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
     /// Nodes that the operator declared permanently lost while no leader could commit that.
@@ -304,23 +304,19 @@ impl LocalNode {
             features: Features::SUPPORTED,
             build: Build::own(),
             call: None,
+            required: Features::REQUIRED,
             knows_password: false,
         }
     }
 
     /// Records what a peer runs.
     pub(crate) fn record_build(&self, other: &Hello) {
-        lock(&self.builds).insert(other.node, (other.build.clone(), other.features));
+        lock(&self.builds).insert(other.node, other.build.clone());
     }
 
     /// What the peers run, as far as this node has reached them.
     pub(crate) fn builds(&self) -> BTreeMap<NodeId, Build> {
-        lock(&self.builds).iter().map(|(node, (build, _))| (*node, build.clone())).collect()
-    }
-
-    /// Whether all of them have these features.
-    pub(crate) fn peers_have(&self, features: Features) -> bool {
-        lock(&self.builds).values().all(|(_, theirs)| theirs.contains(features))
+        lock(&self.builds).clone()
     }
 
     pub(crate) fn context(&self) -> Option<RaftContext> {

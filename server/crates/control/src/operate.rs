@@ -9,11 +9,9 @@ use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeState, Primaries};
 use velodrome_ring::indexes::IndexEdit;
-use velodrome_ring::limits::PROGRAMS_BYTES_MAX;
 use velodrome_ring::programs::ProgramEdit;
 use velodrome_ring::replication::Member;
 
-use super::features::Features;
 use super::local::{LocalNode, RaftContext, lock};
 use super::message::Request;
 use super::{capacity, catch_up, recovery, settings, users, vitals};
@@ -241,14 +239,7 @@ async fn change_scripts(
     };
     let cluster = context.machine.cluster();
     if !cluster.programs.has_applied(&change) {
-        let mut next = cluster.programs.clone();
-        next.apply(change.clone())?;
-        // A node of the previous release would refuse the entry, and so differ from the others.
-        if next.libraries.len_bytes() + next.scripts.len_bytes() > PROGRAMS_BYTES_MAX
-            && !local.peers_have(Features::PROGRAM_LIMITS)
-        {
-            return Err("Functions and scripts share one limit until all nodes are upgraded".into());
-        }
+        cluster.programs.clone().apply(change.clone())?;
         local.commit(Change::EditPrograms(change.clone())).await?;
         let applied = context.machine.wait_until(|cluster| cluster.programs.has_applied(&change));
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;

@@ -55,12 +55,12 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         }
         return;
     }
-    let (own, ip) = (local.hello(Purpose::Control), stream.peer_addr().ok().map(|it| it.ip()));
+    let own = local.hello(Purpose::Control);
     let handshake = async {
         configure_socket(&stream)?;
         let mut stream = peers::accept(stream, local.config.certificates.as_deref()).await?;
         let authorise = |other: &Hello| {
-            calls::receive(&local, &own, other, ip);
+            calls::receive(&local, &own, other);
             authorise(&local, other)
         };
         let other = handshake::reply(&mut stream, &local, &own, authorise).await?;
@@ -70,8 +70,8 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         Ok(Ok((stream, other @ Hello { purpose: Purpose::Control, .. }))) => {
             serve_requests(&local, &other, stream).await;
         }
-        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
-            links::pass_to_shard(&local, (from, features), number, stream);
+        Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, .. }))) => {
+            links::pass_to_shard(&local, from, number, stream);
         }
         Ok(Err(error)) if error.is_permanent() => {
             tracing::warn!("rejected a node at {from}: {error}");

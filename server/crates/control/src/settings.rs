@@ -13,7 +13,6 @@ use velodrome_ring::growth::STANDBY_CURE;
 use velodrome_ring::limits::COPIES_MAX;
 use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit, UNCLEAN_FAILOVER, Values};
 
-use super::features::Features;
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
 use super::users::Unapplied;
@@ -27,10 +26,6 @@ const UNAPPLIED: &str = "unapplied-users";
 
 /// The Raft log of a release before 0.3.0 lacks two entries, which follow within a second of the start.
 const STARTING: &str = "the cluster is still starting: try again";
-
-/// The settings that promise safety and that the previous release ignores, with their values for "off".
-const NEW_SAFEGUARDS: [(&str, &str); 2] =
-    [("min-replicas-to-write", "0"), ("reserve-databases", "")];
 
 /// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
 const WAIT_MAX: Duration = Duration::from_secs(4);
@@ -142,15 +137,6 @@ pub(crate) async fn configure(
         || values.contains_key(COLOCATE_DATABASES) && cluster.growth.is_none()
     {
         return Err(format!("CONFIG SET failed - {STARTING}"));
-    }
-    for (name, off) in NEW_SAFEGUARDS {
-        if values.get(name).is_some_and(|it| it != off)
-            && !local.peers_have(Features::SHARED_CLIENTS)
-        {
-            return Err(format!(
-                "CONFIG SET failed - an older node lacks {name}: finish the rolling upgrade first"
-            ));
-        }
     }
     commit(local, context, Change::Settings(SettingsEdit::Set(values))).await.map_err(failed)
 }

@@ -107,7 +107,7 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// Groups that it is synchronising as a learner.
     pub learning: usize,
-    /// Its release, such as `0.3.0`. `None` until the reporting node has reached it.
+    /// Its release, such as `0.4.0`. `None` until the reporting node has reached it.
     pub version: Option<String>,
     /// The git commit of its binary, if `version` is known.
     pub commit: Option<String>,

@@ -23,7 +23,6 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::settings::Values;
 
-use super::features::Features;
 use super::local::{LocalNode, RaftContext, lock};
 use super::operate::{APPLY_TIMEOUT, NOT_APPLIED};
 use super::{catch_up, flags};
@@ -37,8 +36,6 @@ const TRIES_MAX: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Further users that differ are only counted.
 const NAMES_SHOWN_MAX: usize = 5;
-/// The commands that the previous release cannot parse in an ACL rule.
-const NEW_COMMANDS: [&str; 2] = ["rm", "client|maint_notifications"];
 
 /// Runs an ACL command cluster-wide. Live nodes have applied the change when this returns.
 pub(crate) async fn edit(
@@ -59,9 +56,6 @@ pub(crate) async fn edit(
             store.apply_cluster_list(&cluster.users);
             let mut users = Users::clone(&store.get());
             reply = store.settings().edit(&mut users, &edit, &file)?;
-            if !local.peers_have(Features::SHARED_CLIENTS) {
-                check_for_previous_release(&users, cluster)?;
-            }
             Ok(Some(users))
         };
         commit(local, context, next).await?;
@@ -79,21 +73,6 @@ pub(crate) async fn edit(
         flags::report(local, context).await.map_err(failed)?;
     }
     Ok(reply)
-}
-
-/// Fails if a changed user has a rule that the previous release cannot parse. Such a node disables
-/// the user, and its next change of any user commits that, without the passwords and permissions.
-fn check_for_previous_release(users: &Users, cluster: &Cluster) -> Result<(), String> {
-    let list = users.to_cluster();
-    let changed = list.rules.iter().filter(|it| cluster.users.rules.get(it.0) != Some(it.1));
-    let rules = changed.flat_map(|(_, rules)| rules.split(' '));
-    let mut commands = rules.filter_map(|it| it.trim_end_matches(')').strip_prefix(['+', '-']));
-    match commands.find(|it| NEW_COMMANDS.contains(it)) {
-        Some(name) => Err(format!(
-            "an older node lacks the command '{name}': finish the rolling upgrade first"
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Commits the users that `next` makes of the current state, unless it makes none.
@@ -168,7 +147,7 @@ pub(crate) fn check_new_member(
 }
 
 /// Whether a node has reported these settings, which releases up to 0.3.0 do not.
-pub(crate) fn has_reported(cluster: &Cluster, node: NodeId) -> bool {
+fn has_reported(cluster: &Cluster, node: NodeId) -> bool {
     cluster.reported(node, PASSWORD).is_some()
 }
 

@@ -56,9 +56,9 @@ impl Store {
     }
 
     /// Determines whether renames get short records.
-    pub(crate) fn review_formats(&mut self, env: &Env) {
+    pub(crate) fn review_formats(&mut self) {
         self.engine.effects_mut().logs_renames =
-            env.ctx.uses_new_formats && self.aof.is_some() && self.snapshot_cursor.next.is_none();
+            self.aof.is_some() && self.snapshot_cursor.next.is_none();
     }
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.

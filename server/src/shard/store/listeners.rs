@@ -171,18 +171,18 @@ impl Store {
     }
 
     /// Replaces the BCAST prefixes registered for a shard's clients, and flushes their caches if that
-    /// `is_late`. The previous release does not say so, and sends its first ones late.
+    /// `is_late`.
     pub(crate) fn listen(
         &mut self,
         env: &mut Env,
         shard: u16,
         prefixes: Vec<SharedBytes>,
-        is_late: Option<bool>,
+        is_late: bool,
     ) {
         let prefixes = prefixes.into_iter().map(|prefix| prefix.0).collect();
-        let is_new = self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
+        self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
         self.engine.effects_mut().refresh_listeners();
-        if is_late.unwrap_or(is_new) {
+        if is_late {
             env.send_invalidation(shard, Invalidation::All);
         }
     }

@@ -45,10 +45,8 @@ impl HeldReply {
 }
 
 impl Worker {
-    /// Sends a reply once these shards have caught up. One without a link is awaited in vain, and one of
-    /// the previous release not at all.
-    pub(crate) fn reply_after(&mut self, env: &mut Env, mut awaited: Vec<u16>, reply: HeldReply) {
-        awaited.retain(|shard| env.shares_clients(*shard) || !env.has_link(*shard));
+    /// Sends a reply once these shards have caught up. One without a link is awaited in vain.
+    pub(crate) fn reply_after(&mut self, env: &mut Env, awaited: Vec<u16>, reply: HeldReply) {
         if awaited.is_empty() {
             return reply.send(env);
         }

@@ -104,7 +104,7 @@ impl Worker {
     /// Asks the other nodes for their commands, and returns the shards that were asked.
     pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<u16> {
         let firsts = env.routes.members().iter().map(|peer| peer.addresses.start);
-        let shards: Vec<u16> = firsts.filter(|shard| env.shares_clients(*shard)).collect();
+        let shards: Vec<u16> = firsts.filter(|shard| env.has_link(*shard)).collect();
         shards.iter().for_each(|shard| env.send(*shard, Message::Monitoring));
         shards
     }

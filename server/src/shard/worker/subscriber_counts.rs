@@ -20,7 +20,7 @@ impl Worker {
         let peers = peers.filter(|peer| routes.is_up(peer) || env.has_link(peer.addresses.start));
         let awaited: Vec<u16> = peers.map(|peer| peer.addresses.start).collect();
         for address in &awaited {
-            if env.shares_clients(*address) {
+            if env.has_link(*address) {
                 env.send(*address, Message::SubscriberCounts(update.clone()));
             }
         }
@@ -33,7 +33,7 @@ impl Worker {
     /// Sends all counts to the node at this address, which may have missed updates.
     pub(crate) fn repeat_counts(&self, env: &mut Env, address: u16) {
         let first = env.routes.peer(address).map(|peer| peer.addresses.start);
-        if let Some(first) = first.filter(|_| env.id == 0 && env.shares_clients(address)) {
+        if let Some(first) = first.filter(|_| env.id == 0 && env.has_link(address)) {
             env.send(first, Message::SubscriberCounts(self.pubsub.node_counts.whole()));
         }
     }

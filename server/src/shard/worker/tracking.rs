@@ -120,10 +120,7 @@ impl Worker {
         let mut prefixes: Vec<_> =
             self.tracking.prefixes.keys().cloned().map(SharedBytes).collect();
         prefixes.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        match env.routes.is_local(shard) || env.shares_clients(shard) {
-            true => env.send(shard, Message::Prefixes { prefixes, is_late }),
-            false => env.send(shard, Message::TrackPrefixes(prefixes)),
-        }
+        env.send(shard, Message::Prefixes { prefixes, is_late });
     }
 
     /// Delivers invalidations to this shard's clients.
@@ -280,10 +277,10 @@ impl Worker {
 fn send_redirected(env: &mut Env, from: u64, to: u64, keys: Option<&[Arc<[u8]>]>) {
     let shard = address_of_client(to).unwrap_or_else(|| env.node_state.shard_of_client(to));
     let to = local_client_id(to);
-    if env.routes.is_local(shard) || env.shares_clients(shard) {
+    if env.routes.is_local(shard) || env.has_link(shard) {
         let keys = keys.map(|keys| keys.iter().cloned().map(SharedBytes).collect());
         env.send(shard, Message::RedirectInvalidation { from, to, keys });
-    } else if env.has_link(shard) || !env.routes.all_shards().contains(&shard) {
+    } else if !env.routes.all_shards().contains(&shard) {
         env.send(env.id, Message::RedirectBroken { from, to });
     }
 }

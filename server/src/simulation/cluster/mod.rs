@@ -574,7 +574,7 @@ impl<A: Actor> SimCluster<A> {
             let conn = ConnId::new(self.generation, conn_index);
             let turn = &mut node.shards.turns[number];
             turn.wire.open(conn);
-            turn.shard.linked(conn, (peer, true), number as u16);
+            turn.shard.linked(conn, peer, number as u16);
             LinkEnd { member: node.member, shard: number, conn, in_flight: VecDeque::new() }
         });
         self.links.push(Link { ends, is_cut: false });

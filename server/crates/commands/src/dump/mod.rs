@@ -235,15 +235,14 @@ pub(crate) fn restore(
         object if appends => {
             let kind = object.kind().ok_or(WrongType)?;
             let found = look_up_for_write(engine, key, kind, ctx)?;
-            let schemas = (kind == Kind::Stream && ctx.uses_new_formats)
-                .then(|| Schemas::of(found.view().rows()).into_owned());
+            let schemas =
+                (kind == Kind::Stream).then(|| Schemas::of(found.view().rows()).into_owned());
             let edits = object.edits_after(found.view().len(), schemas, budget)?;
             drop(found);
             apply_edits(engine, key, &edits, ctx)?;
         }
         object => {
-            let edits =
-                object.edits_after(0, ctx.uses_new_formats.then(Schemas::default), budget)?;
+            let edits = object.edits_after(0, Some(Schemas::default()), budget)?;
             let flat = edits.to_flat(engine.collection_seed());
             if flat.is_empty() {
                 return Err(Corrupt.into());

@@ -281,7 +281,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The edits that build the collection, in a form that every release can read.
+    /// The edits that build the collection, without shared field names.
     pub(super) fn edits(self, budget: Budget) -> Result<Edits, RestoreError> {
         self.edits_after(0, None, budget)
     }

@@ -1,7 +1,7 @@
 //! Verifies encodings against those of the previous release. Each line of a `released.txt` has a
 //! type, the bytes of a value, and the value's `Debug` output or a prefix of it. Add a line for
-//! each new variant. Existing lines never change: list a renamed type, variant or field in
-//! `RENAMED` instead.
+//! each new variant, and remove that of a retired one. A line never changes: list a renamed type,
+//! variant or field in `RENAMED` instead.
 
 use std::any::type_name;
 
@@ -23,12 +23,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("unused_flag", "keep"),
     ("Replication", "Copies"),
     ("MemoryShortage", "Short"),
-    ("Publish", "Message"),
     ("Publication", "Message"),
-    ("publication", "message"),
     ("Invalidate", "Stale"),
     ("StopTracking", "Unread"),
-    ("TrackPrefixes", "Prefixes"),
     ("LeaseRequest", "LeaseWanted"),
     ("LeaseGrant", "LeaseGiven"),
     ("requested_ms", "asked_ms"),

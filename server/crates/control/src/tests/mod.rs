@@ -29,8 +29,7 @@ use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 use velodrome_ring::settings::{Settings, Values};
 use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
 
-use super::features::Features;
-use super::handshake::{Hello, Purpose};
+use super::handshake::Purpose;
 use super::local::lock;
 use super::message::{Response, Rpc};
 use super::peer::authenticate;
@@ -429,40 +428,6 @@ fn all_nodes_have_the_same_users() {
             "a revocation applies on every node at once"
         );
     }
-}
-
-#[test]
-fn changes_that_the_previous_release_would_drop_wait_for_the_upgrade() {
-    let node = Node::start("a", 0, |_| {});
-    node.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
-    let local = &node.control.as_ref().expect("it runs").local;
-    let meet = |features| local.record_build(&Hello { features, ..local.hello(Purpose::Control) });
-    let user = |name: &str, rule: &str| {
-        Operation::Users(Edit::Set { name: name.to_owned(), rules: vec![rule.to_owned()] })
-    };
-    let setting = |name: &str, value: &str| {
-        Operation::Configure(Values::from([(name.to_owned(), value.to_owned())]))
-    };
-    let changes = || {
-        [
-            user("ann", "+RM"),
-            user("bob", "(+@all -client|maint_notifications)"),
-            setting("min-replicas-to-write", "1"),
-            setting("reserve-databases", "2=10%"),
-        ]
-    };
-    meet(Features::REQUIRED);
-    for change in changes() {
-        let error = node.operate(change).expect_err("a member is not upgraded");
-        assert!(error.contains("finish the rolling upgrade"), "{error}");
-    }
-    meet(Features::SUPPORTED);
-    for change in changes() {
-        assert_eq!(node.operate(change), Ok(SimpleReply::Ok));
-    }
-    meet(Features::REQUIRED);
-    assert_eq!(node.operate(user("eve", "+get")), Ok(SimpleReply::Ok));
-    assert_eq!(node.operate(setting("min-replicas-to-write", "0")), Ok(SimpleReply::Ok));
 }
 
 /// A node without a cluster secret.

@@ -491,8 +491,7 @@ fn add(
     meta.put(&mut edits);
     let mut schemas = Schemas::of(stream.view.rows());
     // A schema costs more than it saves in a stream of one entry.
-    let names =
-        (ctx.uses_new_formats && meta.added > 1).then(|| encode_strings(fields.iter().step_by(2)));
+    let names = (meta.added > 1).then(|| encode_strings(fields.iter().step_by(2)));
     let mut encoded = Vec::with_capacity(fields.lens().sum());
     match names.and_then(|names| schemas.find_or_add(&names, &mut edits)) {
         Some(schema) => {

@@ -159,19 +159,23 @@ fn the_lag_counts_only_entries_that_can_still_be_delivered() {
     }
 }
 
-/// The stream of one client shares its field names, but for a while in the middle. That of the other never does.
+/// The stream of one client shares its field names while it has schemas left. That of the other has
+/// used them up, and so stores its entries as release 0.3.0 did.
 #[test]
 fn shared_field_names_change_no_reply_and_save_memory() {
     let mut clients = [TestClient::new(), TestClient::new()];
-    clients[1].ctx.uses_new_formats = false;
+    for at in 1..=40 {
+        clients[0].send(&format!("XADD s 0-{at} unused 1"));
+        clients[1].send(&format!("XADD s 0-{at} unused_{at} 1"));
+    }
     let both = |clients: &mut [TestClient; 2], request: &str| {
         let [shared, plain] = clients.each_mut().map(|it| it.send(request));
         assert_eq!(shared, plain, "{request}");
         assert!(!shared.starts_with('-'), "{request}: {shared}");
     };
-    both(&mut clients, "XGROUP CREATE s g 0 MKSTREAM");
+    both(&mut clients, "XADD s MAXLEN 1 0-41 first 1");
+    both(&mut clients, "XGROUP CREATE s g 0");
     for at in 1..=3000_i64 {
-        clients[0].ctx.uses_new_formats = !(1500..1600).contains(&at);
         let shape = if at % 20 == 0 { at / 20 } else { 0 };
         let trim = ["", "MAXLEN 2000", "MAXLEN = 2000 DELREF"][at as usize % 3];
         let fields = format!("temperature_{shape} {} relative_humidity 0{at} 7 ok", at * (at - 99));
