@@ -27,6 +27,9 @@ use super::user::{DEFAULT, User, hash, is_word};
 /// Maximum number of users.
 const USERS_MAX: usize = 1000;
 
+/// An entry of the cluster's list that is no user: it records the rotation of `requirepass`.
+pub const ROTATION_USER: &str = "@password-rotation";
+
 const NO_FILE: &str = "No ACL file is configured: start the node with --aclfile FILE";
 
 /// A snapshot of the users. It always contains the default user.
@@ -154,7 +157,7 @@ impl Users {
     pub fn from_cluster(list: &UserList) -> Users {
         let mut users = Users::empty(list.revision);
         users.put(User::new(DEFAULT));
-        for (name, rules) in &list.rules {
+        for (name, rules) in list.rules.iter().filter(|(name, _)| *name != ROTATION_USER) {
             users.put(User::parse(name, rules).unwrap_or_else(|error| {
                 tracing::error!(
                     user = name,
@@ -246,6 +249,9 @@ impl Users {
     pub fn edit(&mut self, edit: &Edit, file: &str) -> Result<SimpleReply, String> {
         let mut reply = SimpleReply::Ok;
         match edit {
+            Edit::Set { name, .. } if name == ROTATION_USER => {
+                return Err(format!("The user name '{ROTATION_USER}' is reserved"));
+            }
             Edit::Set { name, rules } => self.set(name, rules.iter().map(String::as_str))?,
             Edit::Delete { names } if names.iter().any(|name| name == DEFAULT) => {
                 return Err("The 'default' user cannot be removed".to_owned());
@@ -254,7 +260,11 @@ impl Users {
                 let deleted = names.iter().filter_map(|name| self.users.remove(name.as_str()));
                 reply = SimpleReply::Count(deleted.count() as i64);
             }
-            Edit::Load => self.replace(file)?,
+            Edit::Load => {
+                self.replace(file)?;
+                // ACL SAVE on a node of release 0.4.0 writes it.
+                self.users.remove(ROTATION_USER);
+            }
             Edit::Save => {}
         }
         let bytes: usize = self.iter().map(|user| user.name.len() + user.rules().len()).sum();
@@ -523,6 +533,7 @@ mod tests {
         for edit in [
             set("ann", "off +nope"),
             set("a b", "on"),
+            set(ROTATION_USER, "on"),
             set("", "on"),
             Edit::Delete { names: vec!["ann".into(), DEFAULT.into()] },
             Edit::Load,
