@@ -287,8 +287,9 @@ class Cluster:
         has_sentinel_port: bool = False,
         replicas: int = 3,
         has_equal_ports: bool = False,
+        password: str | None = None,
     ) -> None:
-        config = NodeConfig(velodrome=velodrome, shards=shards, has_sentinel_port=has_sentinel_port)
+        config = NodeConfig(velodrome=velodrome, shards=shards, password=password, has_sentinel_port=has_sentinel_port)
         peer_ports = [free_port() for _ in range(count)]
         peers = ",".join(f"127.0.0.{1 + at * has_equal_ports}:{port}" for at, port in enumerate(peer_ports))
         self.nodes: list[Node] = []
@@ -318,6 +319,8 @@ class Cluster:
         """One node's CLUSTER STATUS, or None if the node cannot report it."""
         try:
             with RawClient(self.nodes[index]) as conn:
+                if password := self.nodes[index].config.password:
+                    conn.call("AUTH", password)
                 reply = parsed(conn.call("CLUSTER", "STATUS"))
             return None if reply.startswith(b"-") else json.loads(reply)
         except (OSError, AssertionError):

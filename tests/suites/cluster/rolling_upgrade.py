@@ -17,6 +17,7 @@ import tomllib
 
 import redis
 
+from cluster import passwords
 from cluster.failover import Writer, check_counters
 from cluster.settings import check_during_upgrade
 from cluster.upgrade_load import Client, Load
@@ -189,6 +190,7 @@ def main():
     tally, velodrome = Tally(), parser.parse_args().velodrome
     tally.run("spread primaries", with_spread_primaries, velodrome)
     tally.run("one primary", with_one_primary, velodrome)
+    tally.run("password rotation", passwords.rotate, velodrome, release_binary(PREVIOUS))
     tally.close()
 
 

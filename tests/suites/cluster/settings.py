@@ -12,7 +12,7 @@ import urllib.request
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cluster import failover
+from cluster import failover, passwords
 from cluster.one_primary import joining_node
 from cluster.operating import doctor, http_get
 from harness import equal, eventually
@@ -397,4 +397,5 @@ CHECKS = {
     "CONFIG REWRITE": rewrite_saves_to_all_files,
     "replication factor": replication_factor_changes,
     "secret rotation": secret_rotates,
+    "password rotation": passwords.rotate,
 }

@@ -111,6 +111,7 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let settings: SettingsReport =
         connection.call_json(&["CLUSTER", "SETTINGS"]).unwrap_or_default();
     findings.extend(unapplied_users(&settings));
+    findings.extend(differing_passwords(&settings));
     findings.extend(settings.differences().iter().map(differing_setting));
     let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
     findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Note, problem, fix)));
@@ -439,6 +440,12 @@ fn unapplied_users(settings: &SettingsReport) -> Vec<Finding> {
         )
     };
     nodes.into_iter().map(describe).collect()
+}
+
+/// Reports a mistyped `requirepass`, or a rotation that is not finished.
+fn differing_passwords(settings: &SettingsReport) -> Option<Finding> {
+    let fix = "Restart the nodes that have the old or a mistyped password with the right one.";
+    Some(finding(Severity::Slight, settings.password_difference()?, fix))
 }
 
 /// Reports that the node fell back from io_uring to epoll.

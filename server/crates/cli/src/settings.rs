@@ -30,9 +30,10 @@ pub(crate) fn show(report: &SettingsReport) -> String {
     let names: Vec<&str> = differences.iter().map(|it| it.name).collect();
     if !names.is_empty() {
         text += &format!("The nodes differ in {}.\n", names.join(", "));
-    } else if report.overridden.is_empty() {
+    } else if report.overridden.is_empty() && report.passwords.is_empty() {
         text += "The nodes agree.\n";
     }
+    text.extend(report.password_difference().map(|it| it + "\n"));
     text.extend(report.overridden.iter().map(|flag| format!("{flag}\n")));
     for (node, unapplied) in &report.unapplied {
         text += &format!("On node {node}, {}.\n", unapplied.differences);

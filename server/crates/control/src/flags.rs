@@ -14,7 +14,7 @@ use super::message::Response;
 use super::operate::{APPLY_TIMEOUT, NOT_APPLIED};
 
 /// How often a node checks whether it has something new to report.
-const INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const INTERVAL: Duration = Duration::from_millis(250);
 /// In place of a boot id: the append-only log is complete after any reboot.
 const ANY_BOOT: &str = "any";
 

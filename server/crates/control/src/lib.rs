@@ -26,6 +26,7 @@
 //! | `operate`, `capacity`, `catch_up` | execute administrative operations |
 //! | `settings` | changes cluster-wide settings, and compares those of the nodes |
 //! | `users` | changes the ACL users, also when a node restarts with other settings |
+//! | `rotation` | accepts the passwords of all running members, and ends the old one |
 //! | `flags` | reports what this node was started with |
 //! | `secrets`, `passwords` | sign with the cluster secret and reload it, or stand in for it |
 //! | `local` | state shared by this thread's tasks |
@@ -72,6 +73,7 @@ pub mod registry;
 mod relay;
 #[cfg(test)]
 mod released;
+mod rotation;
 mod secrets;
 pub mod settings;
 mod state_machine;
@@ -511,6 +513,7 @@ async fn serve(
             () = &mut settings, if !has_applied_settings => {
                 has_applied_settings = true;
                 tasks.spawn(flags::maintain(local.clone(), context.clone()));
+                tasks.spawn(users::maintain_passwords(local.clone(), context.clone()));
                 changes.mark_changed();
             }
             action = &mut recovery => match action {

@@ -15,7 +15,7 @@ use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit, UNCLEAN_FAILOVE
 
 use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{LeaderCommand, Request, Response};
-use super::users::Unapplied;
+use super::users::{self, Unapplied};
 use super::{capacity, catch_up, recovery};
 
 /// The name under which a node reports the fingerprints of its cluster secrets.
@@ -49,6 +49,9 @@ pub struct SettingsReport {
     /// The nodes whose `requirepass` or `aclfile` is not in force.
     #[serde(default)]
     pub unapplied: BTreeMap<String, Unapplied>,
+    /// The running nodes, grouped by their `requirepass`. Empty unless several of those are accepted.
+    #[serde(default)]
+    pub passwords: Vec<Vec<String>>,
     /// The nodes that are down, or did not respond.
     pub missing: Vec<String>,
 }
@@ -75,6 +78,15 @@ impl SettingsReport {
         Self { cluster: values, from_flags, overridden, ..Self::default() }
     }
 
+    /// A sentence that says which nodes share a password, if they differ in `requirepass`.
+    pub fn password_difference(&self) -> Option<String> {
+        let groups: Vec<String> = self.passwords.iter().map(|nodes| nodes.join(", ")).collect();
+        let groups = groups.join("; another on ");
+        (!groups.is_empty()).then(|| {
+            format!("The nodes differ in requirepass, and accept each password: one on {groups}.")
+        })
+    }
+
     /// The settings in which the nodes differ.
     pub fn differences(&self) -> Vec<Difference<'_>> {
         let names: BTreeSet<&String> = self.nodes.values().flat_map(Values::keys).collect();
@@ -92,6 +104,7 @@ impl SettingsReport {
 /// Asks all nodes for their settings. Returns a [`SettingsReport`].
 pub(crate) async fn report(local: &Arc<LocalNode>, cluster: &Cluster) -> String {
     let mut report = SettingsReport::new(cluster);
+    report.passwords = users::differing_passwords(cluster);
     report.nodes.insert(local.info.name.clone(), own_values(local));
     for (name, response) in ask_others(local, cluster, || Request::Settings).await {
         match response {
