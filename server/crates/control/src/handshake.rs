@@ -398,7 +398,8 @@ mod tests {
     #[test]
     fn releases_that_would_misread_each_other_are_refused() {
         let hello = |tail: &[&[u8]]| {
-            let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], &tail.concat()].concat();
+            let tail: Vec<u8> = tail.concat();
+            let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], &tail[..]].concat();
             decode(&body).expect("it is well-formed")
         };
         let previous = hello(&[b"\xff\xff\xff\xff\xff\xff\x07\x00\x00\x00"]);

@@ -6,7 +6,7 @@
 //!   because a node may restart twice during a rotation.
 //! - A command has the last word. What it adds stays, and what it removes stays away. A password
 //!   that it adds outside a rotation leaves the removal of the old one to a command too.
-//! - Nothing ends unless a running member has a password that is accepted.
+//! - The last password never ends, nor does any while all running members lack one.
 //!
 //! The states are stored in the cluster's list of users, as the key patterns of the disabled user
 //! [`ROTATION_USER`]. So they change atomically with the passwords, and the previous release keeps them
@@ -155,7 +155,11 @@ impl Rotation {
             }
         }
         let accepted = in_use().filter(|it| self.accepts(&it.digest));
-        let Some(newest) = accepted.map(|it| it.revision).max() else { return };
+        let newest = accepted.map(|it| it.revision).max();
+        let has_lasting = self.users.default_user().passwords().any(|it| self.state(&it).is_none());
+        if in_use().next().is_none() || newest.is_none() && !has_lasting {
+            return;
+        }
         for digest in [State::Following, State::Suspended].map(|it| self.with_state(it)).concat() {
             if in_use().any(|it| it.digest == digest) {
                 continue;
@@ -163,7 +167,8 @@ impl Rotation {
             if self.accepts(&digest) {
                 self.change_default('!', &digest);
             }
-            let is_newer = members.iter().any(|it| it.digest == digest && it.revision > newest);
+            let is_newer =
+                members.iter().any(|it| it.digest == digest && Some(it.revision) > newest);
             self.set_state(&digest, if is_newer { State::Suspended } else { State::Ended });
         }
     }
