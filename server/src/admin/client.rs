@@ -161,7 +161,12 @@ fn kill(
     matches: impl Fn(&Session) -> bool,
 ) {
     let (mut killed, mut others) = (0, Vec::new());
-    for session in shard.worker.sessions_mut().filter(|session| matches(session)) {
+    // A connection of the HTTP threads stands for a client only while it waits or listens. Otherwise it is
+    // about to carry the request of another.
+    let is_client = |it: &Session| {
+        !it.profile().is_http || it.is_blocking() || it.is_delayed() || it.is_listening()
+    };
+    for session in shard.worker.sessions_mut().filter(|it| is_client(it) && matches(it)) {
         killed += 1;
         if session.id() == caller.client {
             session.close();

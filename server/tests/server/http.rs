@@ -10,60 +10,21 @@ use velodrome_launcher::{Node, TIMEOUT, Topology, free_port, send_command};
 use crate::snapshots::History;
 
 /// A node with HTTP.
-struct HttpNode {
-    node: Node,
+pub(crate) struct HttpNode {
+    pub(crate) node: Node,
     port: u16,
 }
 
 /// An HTTP response.
-struct Response {
-    status: u16,
+pub(crate) struct Response {
+    pub(crate) status: u16,
     headers_text: String,
-    body: String,
+    pub(crate) body: String,
 }
 
 impl Response {
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("invalid JSON: {}", self.body))
-    }
-
-    fn header(&self, name: &str) -> Option<&str> {
-        self.headers_text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-    }
-}
-
-impl HttpNode {
-    fn start(args: &[&str]) -> HttpNode {
-        let port = free_port();
-        let port_flag = format!("--http-port={port}");
-        let args: Vec<&str> = args.iter().copied().chain([&*port_flag]).collect();
-        HttpNode { node: Node::start(Topology { shards: 2, driver: "epoll" }, &args), port }
-    }
-
-    fn new_key(&self, name: &str, role: &str) -> String {
-        let address = self.node.address().to_string();
-        velodrome_launcher::new_api_key(&[name, "--role", role, "--connect", &address])
-            .expect("a key")
-    }
-
-    fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], self.port)));
-        let stream = stream.expect("the node listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
-        stream
-    }
-
-    /// Sends a request with these header lines.
-    fn request_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
-        let mut stream = self.connect();
-        let mut request = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
-        if !headers.iter().any(|header| header.starts_with("Host:")) {
-            request += "Host: localhost\r\n";
-        }
-        headers.iter().for_each(|header| request += &format!("{header}\r\n"));
-        request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
-        // The node may reject the request before it has read all of it.
-        let _ = stream.write_all(request.as_bytes());
+    /// Reads the only response on a connection.
+    pub(crate) fn read(mut stream: TcpStream) -> Response {
         let mut bytes = Vec::new();
         let _ = stream.read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
@@ -76,7 +37,57 @@ impl HttpNode {
         }
     }
 
-    fn request(&self, method: &str, path: &str, body: &str) -> Response {
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("invalid JSON: {}", self.body))
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers_text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+}
+
+impl HttpNode {
+    pub(crate) fn start(args: &[&str]) -> HttpNode {
+        let port = free_port();
+        let port_flag = format!("--http-port={port}");
+        let args: Vec<&str> = args.iter().copied().chain([&*port_flag]).collect();
+        HttpNode { node: Node::start(Topology { shards: 2, driver: "epoll" }, &args), port }
+    }
+
+    fn new_key(&self, name: &str, role: &str) -> String {
+        let address = self.node.address().to_string();
+        velodrome_launcher::new_api_key(&[name, "--role", role, "--connect", &address])
+            .expect("a key")
+    }
+
+    pub(crate) fn connect(&self) -> TcpStream {
+        let stream = TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], self.port)));
+        let stream = stream.expect("the node listens");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
+        stream
+    }
+
+    /// Sends a request with these header lines.
+    pub(crate) fn request_with(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> Response {
+        let mut stream = self.connect();
+        let mut request = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
+        if !headers.iter().any(|header| header.starts_with("Host:")) {
+            request += "Host: localhost\r\n";
+        }
+        headers.iter().for_each(|header| request += &format!("{header}\r\n"));
+        request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
+        // The node may reject the request before it has read all of it.
+        let _ = stream.write_all(request.as_bytes());
+        Response::read(stream)
+    }
+
+    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Response {
         self.request_with(method, path, &[], body)
     }
 

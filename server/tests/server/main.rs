@@ -12,6 +12,7 @@ mod durable_cluster;
 mod extremes;
 mod hostile;
 mod http;
+mod http_waits;
 mod import;
 mod io_uring_fallback;
 mod limits;

@@ -1,6 +1,7 @@
 //! Request extractors: bodies, paths and queries.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::extract::path::ErrorKind;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::ToSchema;
 
 use crate::guard::header_text;
@@ -22,6 +24,10 @@ use crate::{field_names, parse_error};
 
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests that may hold a large body in memory. Further ones wait before theirs is read.
+pub(crate) const LARGE_BODIES_MAX: usize = 1024;
+/// `--maxclients` alone bounds the bodies up to this size, so that requests that wait keep no other from being read.
+pub(crate) const SMALL_BODY_BYTES_MAX: usize = 16 << 10;
 /// The query parameter that selects a database on any route.
 const DATABASE: &str = "db";
 
@@ -99,13 +105,31 @@ fn reject_wrapping(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))
 }
 
+/// Lets a request keep a body that may be large in memory, until it has its response.
+#[derive(Clone)]
+pub(crate) struct BodyPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+
+impl BodyPermit {
+    pub(crate) async fn acquire(permits: &Arc<Semaphore>) -> Self {
+        // The semaphore is never closed.
+        Self(Arc::new(Mutex::new(permits.clone().acquire_owned().await.ok())))
+    }
+}
+
 /// Reads the raw request body.
 pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Problem> {
     reject_wrapping(request.headers())?;
+    let permit = request.extensions().get::<BodyPermit>().cloned();
     let read = tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, state)).await;
     let read = read.map_err(|_| {
         Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")
     })?;
+    // The length of a chunked body is known only now.
+    if let Some(permit) = permit
+        && read.as_ref().is_ok_and(|bytes| bytes.len() <= SMALL_BODY_BYTES_MAX)
+    {
+        *crate::lock(&permit.0) = None;
+    }
     read.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             Problem::new(rejection.status(), "The body is too large: raise --http-body-max")

@@ -13,6 +13,7 @@ use velodrome_config::Consistency;
 use velodrome_protocol::command::{Spec, find, find_full, flags};
 use velodrome_protocol::resp::{Encoded, Value};
 
+use crate::lanes::Lane;
 use crate::pool::{Commands, Pool, Sharing};
 use crate::problem::Problem;
 
@@ -30,6 +31,7 @@ pub(crate) struct Batch {
     setup: Commands,
     commands: Commands,
     sharing: Sharing,
+    lane: Lane,
     /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
     /// The caller's permissions have been checked already.
@@ -98,10 +100,10 @@ impl Batch {
         };
         self.sharing = self.sharing.max(match spec {
             Some(spec) if spec.keys.is_empty() || may_wait(spec) => unless_on_keys,
-            Some(spec) if spec.flags.contains(flags::WRITE) => Sharing::Writes,
-            Some(spec) if spec.touches_keys() => Sharing::Reads,
+            Some(spec) if spec.touches_keys() => Sharing::Shared,
             _ => unless_on_keys,
         });
+        self.lane = self.lane.max(spec.map_or(Lane::Control, |spec| Lane::of(spec, args)));
         self.commands.push(args);
         self.audited.extend(spec.filter(|spec| audit::is_audited(spec)));
     }
@@ -243,7 +245,7 @@ impl Gateway {
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
         batch.act_for(self.caller()?);
-        let replies = self.pool.run(batch.setup, batch.commands, batch.sharing).await?;
+        let replies = self.pool.run(batch.setup, batch.commands, batch.sharing, batch.lane).await?;
         Ok(replies.into_iter().map(Reply).collect())
     }
 

@@ -6,6 +6,7 @@
 //! | `listener` | accepts connections |
 //! | `guard` | authentication, CSRF protection and rate limits |
 //! | `gateway`, `pool` | runs commands on the shards; the connections to them |
+//! | `lanes` | keeps requests that wait from delaying others |
 //! | `observer` | samples metrics once a second; history, `/alerts` and `/metrics` |
 //! | `problem`, `parse_error`, `body`, `value`, `ttl` | errors, extractors and value encoding |
 //! | `text`, `field_names`, `envelope` | what a client meant by its body: encoding, field names, raw or JSON |
@@ -44,6 +45,7 @@ mod guard;
 mod invitation;
 mod json_snapshot;
 mod keyspace;
+mod lanes;
 mod listener;
 mod node;
 mod nodes;
@@ -111,8 +113,8 @@ pub(crate) struct Shared {
     sessions: Sessions,
     rate_limits: RateLimits,
     http_counters: HttpCounters,
-    /// Permits to hold the body of a request in memory.
-    bodies: Semaphore,
+    /// Permits to hold a large request body in memory.
+    bodies: Arc<Semaphore>,
     observer: Observer,
     /// Becomes true when the node shuts down.
     stop: watch::Receiver<bool>,
@@ -185,7 +187,7 @@ pub fn start(
         sessions: Sessions::default(),
         rate_limits: RateLimits::new(config.http_rate_max),
         http_counters: HttpCounters::default(),
-        bodies: Semaphore::new(listener::BODIES_MAX),
+        bodies: Arc::new(Semaphore::new(body::LARGE_BODIES_MAX)),
         observer: Observer::default(),
         stop: stopping,
     });

@@ -24,12 +24,11 @@ use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
+use crate::body::{BodyPermit, SMALL_BODY_BYTES_MAX};
 use crate::pool::IDLE_TIMEOUT;
 use crate::problem::Problem;
 use crate::{AppState, guard, router, stopped};
 
-/// Requests that may hold a body in memory. Further ones wait before theirs is read.
-pub(crate) const BODIES_MAX: usize = 1024;
 /// Connections beyond `--maxclients` that are being told so. Further ones are closed at once.
 const REFUSALS_MAX: usize = 32;
 /// The next thread gets connections once those before it have this many more. Fewer threads share more pipelines.
@@ -172,9 +171,14 @@ impl Server {
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(client.clone());
-            let permit = (!request.body().is_end_stream()).then(|| app.bodies.acquire());
+            let len_max = request.body().size_hint().upper();
+            let may_be_large = len_max.is_none_or(|len| len > SMALL_BODY_BYTES_MAX as u64);
             async move {
-                let _permit = OptionFuture::from(permit).await;
+                let permit = may_be_large.then(|| BodyPermit::acquire(&app.bodies));
+                let permit = OptionFuture::from(permit).await;
+                if let Some(permit) = &permit {
+                    request.extensions_mut().insert(permit.clone());
+                }
                 router.clone().oneshot(request).await
             }
         });

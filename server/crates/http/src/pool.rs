@@ -2,7 +2,7 @@
 //!
 //! A connection carries one pipeline at a time. Short requests on keys that arrive together share a pipeline, and
 //! so the system calls and the shard's wake-up. Later ones take another connection, and never wait behind them.
-//! The pool size bounds the load that HTTP clients can put on the shards.
+//! The [`Lanes`] bound the number of connections.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,11 +22,10 @@ use tokio::time::timeout;
 use velodrome_protocol::resp::{ReplyParser, encode_command};
 
 use crate::backend::Backend;
+use crate::lanes::{ACTIVE_TOTAL_MAX, Admission, Lane, Lanes};
 use crate::lock;
 use crate::problem::Problem;
 
-/// The pool size, and so the maximum number of pipelines in flight.
-const CONNECTIONS_MAX: usize = 32;
 /// Each subscription has a connection outside the pool. The limit is for all threads together.
 const SUBSCRIPTIONS_MAX: usize = 256;
 /// Connections idle for this long are closed.
@@ -43,6 +42,8 @@ const BUFFERED_KIB_MAX: usize = 256 << 10;
 const SHARED_BYTES_MAX: usize = 32 << 10;
 /// The least free space in a buffer before a read.
 const READ_BYTES_MIN: usize = 4 << 10;
+/// A pipeline with a larger buffer keeps its permit while it waits, because only the permits bound that memory.
+const WAITING_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 const _: () = assert!(REPLIES_BYTES_MAX >> 10 <= BUFFERED_KIB_MAX);
 
@@ -53,7 +54,7 @@ pub(crate) struct Pool {
     idle: Mutex<Vec<Connection>>,
     /// The shared pipelines that have not been sent, oldest first.
     unsent: Mutex<Vec<Pipeline>>,
-    connection_permits: Semaphore,
+    lanes: Lanes,
     subscription_permits: Arc<Semaphore>,
     buffered_kib: Arc<Semaphore>,
 }
@@ -68,10 +69,9 @@ pub(crate) struct Commands {
 /// With which others a request's commands may share a pipeline. That of several commands is their maximum.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sharing {
+    /// Those of its lane.
     #[default]
-    Reads,
-    /// Their replies may wait for the disk or for replicas, and those of reads must not wait with them.
-    Writes,
+    Shared,
     /// None, because they may take long.
     Alone,
     /// None, and they may change the connection's state.
@@ -83,6 +83,7 @@ struct Pipeline {
     setup: Commands,
     commands: Commands,
     sharing: Sharing,
+    lane: Lane,
     /// Each request's number of commands, and where its replies go.
     requests: Vec<(usize, oneshot::Sender<Replies>)>,
 }
@@ -94,6 +95,14 @@ struct Connection {
     socket: UnixStream,
     received: BytesMut,
     last_used: Instant,
+}
+
+/// The receiving half of a connection.
+struct Reader<'a> {
+    socket: ReadHalf<'a>,
+    received: &'a mut BytesMut,
+    /// `None` for a connection outside the pool.
+    admission: Option<Admission<'a>>,
 }
 
 /// Replies that count towards `BUFFERED_KIB_MAX` until the last of them is dropped.
@@ -109,17 +118,18 @@ impl Pool {
             next: AtomicU16::new(0),
             idle: Mutex::default(),
             unsent: Mutex::default(),
-            connection_permits: Semaphore::new(CONNECTIONS_MAX),
+            lanes: Lanes::new(),
             subscription_permits: Arc::new(Semaphore::new(SUBSCRIPTIONS_MAX)),
             buffered_kib: Arc::new(Semaphore::new(BUFFERED_KIB_MAX)),
         }
     }
 
-    /// A pool for another thread, within the same limits on memory and subscriptions.
+    /// A pool for another thread, within the same limits on memory, subscriptions and waiting requests.
     pub(crate) fn sibling(&self) -> Self {
         let (subscription_permits, buffered_kib) =
             (self.subscription_permits.clone(), self.buffered_kib.clone());
-        Self { subscription_permits, buffered_kib, ..Self::new(self.backend.clone()) }
+        let lanes = self.lanes.sibling();
+        Self { lanes, subscription_permits, buffered_kib, ..Self::new(self.backend.clone()) }
     }
 
     pub(crate) fn backend(&self) -> &dyn Backend {
@@ -132,11 +142,12 @@ impl Pool {
         setup: Commands,
         commands: Commands,
         sharing: Sharing,
+        lane: Lane,
     ) -> Replies {
         let (sender, replies) = oneshot::channel();
         let requests = vec![(commands.count, sender)];
-        let pipeline = Pipeline { setup, commands, sharing, requests };
-        if sharing <= Sharing::Writes && pipeline.commands.bytes.len() < SHARED_BYTES_MAX {
+        let pipeline = Pipeline { setup, commands, sharing, lane, requests };
+        if sharing == Sharing::Shared && pipeline.commands.bytes.len() < SHARED_BYTES_MAX {
             self.share(pipeline);
         } else {
             // If its client leaves, this is dropped with the connection, which ends a blocking command.
@@ -149,7 +160,7 @@ impl Pool {
     fn share(self: &Arc<Self>, mut pipeline: Pipeline) {
         let mut unsent = lock(&self.unsent);
         let fits = |it: &&mut Pipeline| {
-            (it.sharing, &it.setup) == (pipeline.sharing, &pipeline.setup)
+            (it.lane, &it.setup) == (pipeline.lane, &pipeline.setup)
                 && it.commands.bytes.len() < SHARED_BYTES_MAX
         };
         if let Some(shared) = unsent.iter_mut().rfind(fits) {
@@ -164,46 +175,57 @@ impl Pool {
         });
     }
 
-    async fn send(&self, Pipeline { setup, mut commands, sharing, mut requests }: Pipeline) {
+    async fn send(&self, mut pipeline: Pipeline) {
+        let problem = match timeout(PIPELINE_TIMEOUT, self.exchange(&mut pipeline)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(problem)) => problem,
+            Err(_) => Problem::timed_out(),
+        };
+        for (_, sender) in pipeline.requests {
+            _ = sender.send(Err(problem.clone()));
+        }
+    }
+
+    /// Runs a pipeline, and removes each request that has got its replies.
+    async fn exchange(&self, pipeline: &mut Pipeline) -> Result<(), Problem> {
+        let Pipeline { setup, commands, sharing, lane, requests } = pipeline;
         // The next pipeline must find the connection in its initial state.
-        let resets = sharing == Sharing::Stateful || setup.count > 0;
+        let resets = *sharing == Sharing::Stateful || setup.count > 0;
         if resets {
             commands.push(&[b"RESET"]);
         }
         requests.reverse();
-        let exchange = async {
-            // The semaphore is never closed.
-            let _permit = self.connection_permits.acquire().await;
-            let idle = lock(&self.idle).pop();
-            let mut connection = idle.map_or_else(|| self.open_next(), Ok)?;
-            let Connection { socket, received, .. } = &mut connection;
-            let (mut reader, mut writer) = socket.split();
-            let read = async {
-                read_replies(&mut reader, received, setup.count, usize::MAX).await?;
-                while let Some((count, _)) = requests.last() {
-                    // An excess is read all the same if the replies to other requests follow it.
-                    let bytes_max = if requests.len() > 1 { usize::MAX } else { REPLIES_BYTES_MAX };
-                    let read = read_replies(&mut reader, received, *count, bytes_max).await?;
-                    let replies = self.count(read).await;
-                    _ = requests.pop().map(|(_, sender)| sender.send(replies));
-                }
-                read_replies(&mut reader, received, resets.into(), usize::MAX).await
-            };
-            // The shard may reply before it has read everything, and must not stall.
-            let mut bytes = Buf::chain(&setup.bytes[..], &commands.bytes[..]);
-            tokio::try_join!(writer.write_all_buf(&mut bytes), read)?;
-            // Frees the buffer, which a large reply may have grown.
-            (connection.received, connection.last_used) = (BytesMut::new(), Instant::now());
-            lock(&self.idle).push(connection);
-            io::Result::Ok(())
+        let admission = Some(self.lanes.admit(*lane, requests.len()).await?);
+        let mut connection = self.take_idle().map_or_else(|| self.open_next(), Ok)?;
+        let (socket, mut writer) = connection.socket.split();
+        let mut reader = Reader { socket, received: &mut connection.received, admission };
+        let read = async {
+            reader.replies(setup.count, usize::MAX).await?;
+            while let Some((count, _)) = requests.last() {
+                // An excess is read all the same if the replies to other requests follow it.
+                let bytes_max = if requests.len() > 1 { usize::MAX } else { REPLIES_BYTES_MAX };
+                let replies = self.count(reader.replies(*count, bytes_max).await?).await;
+                _ = requests.pop().map(|(_, sender)| sender.send(replies));
+            }
+            reader.replies(resets.into(), usize::MAX).await
         };
-        let problem = match timeout(PIPELINE_TIMEOUT, exchange).await {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => too_large(),
-            Ok(Err(_)) => Problem::bad_reply(),
-            Err(_) => Problem::timed_out(),
-        };
-        requests.into_iter().for_each(|(_, sender)| _ = sender.send(Err(problem.clone())));
+        // The shard may reply before it has read everything, and must not stall.
+        let mut bytes = Buf::chain(&setup.bytes[..], &commands.bytes[..]);
+        tokio::try_join!(writer.write_all_buf(&mut bytes), read).map_err(problem_of)?;
+        drop(reader);
+        // Frees the buffer, which a large reply may have grown.
+        (connection.received, connection.last_used) = (BytesMut::new(), Instant::now());
+        let mut idle = lock(&self.idle);
+        if idle.len() < ACTIVE_TOTAL_MAX {
+            idle.push(connection);
+        }
+        Ok(())
+    }
+
+    /// Takes the idle connection that was used last, and drops those that their shard has closed.
+    fn take_idle(&self) -> Option<Connection> {
+        let mut idle = lock(&self.idle);
+        std::iter::from_fn(|| idle.pop()).find(Connection::is_open)
     }
 
     /// Waits until there is memory for these replies. The caller keeps its connection meanwhile, so slow HTTP
@@ -231,9 +253,9 @@ impl Pool {
             );
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text));
         };
-        let mut connection = self.open_next().map_err(|_| Problem::bad_reply())?;
+        let mut connection = self.open_next()?;
         let last = timeout(PIPELINE_TIMEOUT, connection.call(commands)).await;
-        let last = last.map_err(|_| Problem::timed_out())?.map_err(|_| Problem::bad_reply())?;
+        let last = last.map_err(|_| Problem::timed_out())?.map_err(problem_of)?;
         let messages = stream::unfold((connection, permit), |(mut connection, permit)| async {
             Some((connection.next_reply().await.ok()?, (connection, permit)))
         });
@@ -259,8 +281,13 @@ impl Pool {
     }
 
     /// Opens a connection to the next shard in round-robin order.
-    fn open_next(&self) -> io::Result<Connection> {
-        self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.backend.shard_count() as u16)
+    fn open_next(&self) -> Result<Connection, Problem> {
+        let shard = self.next.fetch_add(1, Ordering::Relaxed) % self.backend.shard_count() as u16;
+        self.open(shard).map_err(|error| {
+            Problem::unavailable(format!(
+                "The command has not run, for lack of a connection: {error}"
+            ))
+        })
     }
 
     fn open(&self, shard: u16) -> io::Result<Connection> {
@@ -287,6 +314,11 @@ impl Commands {
 }
 
 impl Connection {
+    /// Whether an idle connection can be used. This takes no system call unless the socket has had an event.
+    fn is_open(&self) -> bool {
+        self.socket.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     /// Sends a few short commands, and returns the last reply.
     async fn call(&mut self, commands: &Commands) -> io::Result<Bytes> {
         self.socket.write_all(&commands.bytes).await?;
@@ -297,8 +329,9 @@ impl Connection {
     }
 
     async fn next_reply(&mut self) -> io::Result<Bytes> {
-        let (mut reader, _) = self.socket.split();
-        Ok(read_replies(&mut reader, &mut self.received, 1, REPLIES_BYTES_MAX).await?.0.freeze())
+        let (socket, _) = self.socket.split();
+        let mut reader = Reader { socket, received: &mut self.received, admission: None };
+        Ok(reader.replies(1, REPLIES_BYTES_MAX).await?.0.freeze())
     }
 }
 
@@ -308,30 +341,53 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Takes `count` replies from the connection. Returns them with the length of each.
-async fn read_replies(
-    reader: &mut ReadHalf<'_>,
-    received: &mut BytesMut,
-    count: usize,
-    bytes_max: usize,
-) -> io::Result<(BytesMut, Vec<usize>)> {
-    let (mut parser, mut lens, mut total) = (ReplyParser::new(), Vec::with_capacity(count), 0);
-    while lens.len() < count {
-        let skipped = parser.skip(&received[total..]).map_err(|_| io::ErrorKind::InvalidData)?;
-        if let Some(skipped) = skipped {
-            total += *lens.push_mut(skipped.consumed);
-            continue;
+impl Reader<'_> {
+    /// Takes `count` replies from the connection. Returns them with the length of each.
+    async fn replies(
+        &mut self,
+        count: usize,
+        bytes_max: usize,
+    ) -> io::Result<(BytesMut, Vec<usize>)> {
+        let (mut parser, mut lens, mut total) = (ReplyParser::new(), Vec::with_capacity(count), 0);
+        while lens.len() < count {
+            let skipped = parser.skip(&self.received[total..]);
+            if let Some(skipped) = skipped.map_err(|_| io::ErrorKind::InvalidData)? {
+                total += *lens.push_mut(skipped.consumed);
+                continue;
+            }
+            if self.received.len() > bytes_max {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            let lacking = parser.len_min().saturating_sub(self.received.len() - total);
+            self.received.reserve(lacking.min(REPLIES_BYTES_MAX) + READ_BYTES_MIN);
+            if self.read().await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
         }
-        if received.len() > bytes_max {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        let lacking = parser.len_min().saturating_sub(received.len() - total);
-        received.reserve(lacking.min(REPLIES_BYTES_MAX) + READ_BYTES_MIN);
-        if reader.read_buf(received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        Ok((self.received.split_to(total), lens))
     }
-    Ok((received.split_to(total), lens))
+
+    /// Reads once. While the shard is silent, the pipeline counts as waiting.
+    async fn read(&mut self) -> io::Result<usize> {
+        let Self { socket, received, admission } = self;
+        if let Some(admission) = admission
+            && received.capacity() <= WAITING_BUFFER_BYTES_MAX
+        {
+            match timeout(admission.silence_max(), socket.read_buf(*received)).await {
+                Ok(read) => return read,
+                Err(_) => admission.wait(socket.readable()).await?,
+            }
+        }
+        socket.read_buf(*received).await
+    }
+}
+
+fn problem_of(error: io::Error) -> Problem {
+    match error.kind() {
+        io::ErrorKind::FileTooLarge => too_large(),
+        io::ErrorKind::InvalidData => Problem::bad_reply(),
+        _ => Problem::disconnected(),
+    }
 }
 
 fn too_large() -> Problem {

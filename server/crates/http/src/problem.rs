@@ -105,6 +105,11 @@ impl Problem {
         Self::new(StatusCode::BAD_GATEWAY, "The command got no valid reply: see the server log")
     }
 
+    pub(crate) fn disconnected() -> Self {
+        let text = "The command's connection was closed, for example by CLIENT KILL; it may have been executed";
+        Self::new(StatusCode::BAD_GATEWAY, text)
+    }
+
     pub(crate) fn timed_out() -> Self {
         let text = "The command timed out; it may still be executed";
         Self::new(StatusCode::GATEWAY_TIMEOUT, text)
