@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use velodrome_launcher::{Node, TIMEOUT, Topology, free_port, send_command};
+use velodrome_launcher::{Node, TIMEOUT, Topology, eventually, free_port, send_command};
 
 use crate::snapshots::History;
 
@@ -375,6 +375,28 @@ fn a_node_without_flags_saves_and_loads() {
     std::fs::write(&path, "hello").expect("a file");
     assert_eq!(http.request("GET", "/load?file=cache.json", "").status, 422);
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
+}
+
+#[test]
+fn a_cluster_node_without_persistence_keeps_named_snapshots_in_its_data_directory() {
+    let (dir, peer_port) = (tempfile::tempdir().unwrap(), free_port());
+    let http = HttpNode::start(&[
+        &format!("--peers=127.0.0.1:{peer_port}"),
+        &format!("--peer-port={peer_port}"),
+        &format!("--data-dir={}", dir.path().display()),
+    ]);
+    eventually("the node is ready", || http.status("GET", "/ready", &[]) == 200);
+    let mut redis = http.node.connect();
+    assert_eq!(send_command(&mut redis, "SET session Ann"), "+OK");
+    for (path, file) in [("/save?file=monday", "saved/monday"), ("/save", "saved/cache.snapshot")] {
+        assert_eq!(http.request("POST", path, "").json()["file"], json!(dir.path().join(file)));
+    }
+    assert_eq!(http.request("GET", "/snapshots", "").json()[1]["file"], "monday");
+    for path in ["/load?file=monday", "/load"] {
+        assert_eq!(send_command(&mut redis, "DEL session"), ":1");
+        assert_eq!(http.status("POST", path, &[]), 200);
+        assert_eq!(send_command(&mut redis, "GET session"), "\"Ann\"");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Snapshot routes: `/save`, `/load`, `/snapshot` and `/snapshots`.
 //!
-//! A node with persistence stores snapshots in its data directory. On any other node, `/save` reads all
-//! items as a client would, and writes them in the same format to a fallback directory.
+//! Snapshots are in the data directory, or in a fallback directory if the node has none. On a node without
+//! persistence, `/save` reads all items as a client would, and writes them in the same format.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -102,10 +102,10 @@ pub(crate) fn data_directory(app: &AppState) -> Option<PathBuf> {
     app.config.data_dir.clone().filter(|_| app.backend.has_snapshots())
 }
 
-/// The directory for snapshots: the data directory, or the fallback without persistence.
+/// The directory for snapshots: the data directory, or the fallback if there is none.
 async fn directory(app: &AppState) -> Result<PathBuf, Problem> {
-    if let Some(directory) = data_directory(app) {
-        return Ok(directory);
+    if let Some(directory) = &app.config.data_dir {
+        return Ok(directory.clone());
     }
     let port = app.config.http_port.to_string();
     on_disk(move || fallback_directory(&port)).await
