@@ -41,7 +41,10 @@ pub(crate) fn run_on_connection(
         MemcachedCommand::Auth { user, password } => {
             shard.store.consumers_mut().counts().add(Event::Auth);
             match log_in(shard, session, user, password, "mcauth") {
-                Ok(()) => form.encode_ok("STORED", "Authenticated", bytes),
+                Ok(()) => {
+                    session.end_memcached_login();
+                    form.encode_ok("STORED", "Authenticated", bytes);
+                }
                 Err(text) => {
                     shard.store.consumers_mut().counts().add(Event::AuthError);
                     out.error(text);

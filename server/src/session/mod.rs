@@ -184,6 +184,8 @@ pub(crate) struct Profile {
     pub(crate) is_memcached: bool,
     /// `--memcached-user`, on that port.
     pub(crate) anonymous_user: Option<String>,
+    /// A memcached client has logged in, or used a key without that.
+    pub(crate) is_past_login: bool,
     pub(crate) is_on_sentinel_port: bool,
     pub(crate) sentinel_use: SentinelUse,
     /// The name by which it has asked for the master, unless that is `--sentinel-master`.
@@ -271,6 +273,8 @@ pub(crate) struct Session {
     user: Option<Arc<User>>,
     /// The user has all permissions and no rate limit, so its requests need no check.
     is_unrestricted: bool,
+    /// It has no user, or is a memcached client whose next `set` may be a login.
+    may_log_in: bool,
     /// The warning about its unread replies has been logged.
     warned_unread: bool,
     /// The connection closes after its last reply.
@@ -311,6 +315,7 @@ impl Session {
             options: Options { proto, ..Options::default() },
             user: None,
             is_unrestricted: false,
+            may_log_in: true,
             warned_unread: false,
             closing: false,
             is_leaving: false,
@@ -331,6 +336,20 @@ impl Session {
         self.is_unrestricted = self.user.as_ref().is_some_and(|it| it.is_unrestricted())
             && !self.is_limited()
             && !self.profile.is_on_sentinel_port;
+        self.may_log_in =
+            self.user.is_none() || self.profile.is_memcached && !self.profile.is_past_login;
+    }
+
+    /// Whether the next request may be a login that the parser must know of.
+    #[inline]
+    pub(crate) fn may_log_in(&self) -> bool {
+        self.may_log_in
+    }
+
+    /// From now on, a memcached client's `set` stores a value.
+    pub(crate) fn end_memcached_login(&mut self) {
+        self.profile.is_past_login = true;
+        self.log_in(self.user.clone());
     }
 
     /// Sets or removes the connection's rate limit.

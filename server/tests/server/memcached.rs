@@ -14,6 +14,7 @@ on_every_topology! {
     stats_are_summed_over_shards,
     flush_all_is_immediate_or_delayed,
     password_is_required,
+    a_login_is_never_stored,
     every_user_may_send_a_no_op,
     redis_clients_cannot_call_memcached_commands,
     websites_cannot_write,
@@ -250,6 +251,42 @@ fn password_is_required(topology: Topology) {
     assert_eq!(read_response(&mut conn).3, b"Authenticated");
     conn.send(&frame(0, 5, b"", "k", b""));
     assert_eq!(read_response(&mut conn), (0, 1, 5, b"Not found".to_vec()));
+}
+
+/// Where no login is needed, a `set` is one only if it comes first and has a user's credentials.
+fn a_login_is_never_stored(topology: Topology) {
+    const FAILURE: &str = "CLIENT_ERROR authentication failure";
+    const DENIED: &str = "CLIENT_ERROR permission denied";
+    for flags in [&["--memcached-user=legacy"][..], &[]] {
+        let (node, address) = start(topology, flags);
+        let mut redis = node.connect();
+        for user in ["legacy on ~* +@all", "shop on >pw ~shop:* +@all", "former off >pw"] {
+            assert_eq!(send_command(&mut redis, &format!("ACL SETUSER {user}")), "+OK");
+        }
+        for exchanges in [
+            &[("set auth 0 0 7|shop pw|get other", &*format!("STORED|{DENIED}"))][..],
+            &[("mn", "MN"), ("set any 0 0 7|shop pw", "STORED"), ("get other", DENIED)],
+            &[("set auth 0 0 7|shop no", FAILURE), ("set any 0 0 7|shop pw", "STORED")],
+            &[("set any 0 0 9|former pw", FAILURE), ("get other", "END")],
+        ] {
+            check(&mut RawClient::connect(address), exchanges);
+            assert_eq!(send_command(&mut redis, "DBSIZE"), ":0", "{exchanges:?}");
+        }
+        for (before, key, value) in [
+            (None, "a", "hello world"),
+            (None, "b", "shop open"),
+            (None, "c", "default value"),
+            (None, "d", "legacy "),
+            (None, "auth", "token"),
+            (Some(("get other", "END")), "auth", "shop open"),
+            (Some(("set auth 0 0 7|shop pw", "STORED")), "shop:1", "shop pw"),
+        ] {
+            let mut conn = RawClient::connect(address);
+            check(&mut conn, before.as_slice());
+            check(&mut conn, &[(&format!("set {key} 0 0 {}|{value}", value.len()), "STORED")]);
+            assert_eq!(send_command(&mut redis, &format!("GET {key}")), format!("{value:?}"));
+        }
+    }
 }
 
 /// A client ends a batch of quiet commands with a no-op, so neither rules nor a rate limit may reject that.

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `clients`, `users` | sessions and their permissions |
+//! | `memcached_login` | tells a memcached client's login from an ordinary `set` |
 //! | `backlog` | clients with requests that are left over from earlier turns |
 //! | `waits`, `forwarding` | clients that wait for an element, or for a primary |
 //! | `slow_clients` | clients that are idle, or do not read |
@@ -17,6 +18,7 @@ pub(crate) mod clients;
 mod drain;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
+pub(crate) mod memcached_login;
 pub(crate) mod monitors;
 mod pubsub;
 mod scripts;
