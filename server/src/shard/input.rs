@@ -30,6 +30,7 @@ use crate::shard::client_memory::input_bytes_max;
 use crate::shard::loans::AcquiredStores;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
+use crate::shard::worker::memcached_login::parses_as_login;
 use crate::shard::worker::slow_clients::enforce_output_limit;
 use crate::shard::worker::users::log_in_by_certificate;
 
@@ -274,9 +275,13 @@ impl Shard {
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
             // the next one. Anything after a transaction that waits would be parsed for nothing.
-            let limits = if session.user().is_none() { &unauthenticated } else { &authenticated };
-            let one_at_a_time = session.user().is_none()
-                || std::mem::take(&mut session.pipeline_mut().ran_transaction);
+            let (limits, one_at_a_time) = if session.may_log_in() {
+                let rest = &input.bytes.as_slice()[input.parsed_len..];
+                let is_login = parses_as_login(&self.env, session, rest, &authenticated);
+                (if is_login { &unauthenticated } else { &authenticated }, true)
+            } else {
+                (&authenticated, std::mem::take(&mut session.pipeline_mut().ran_transaction))
+            };
             let parser = &mut session.inbound_mut().parser;
             while !input.ended && input.parse_one(index, parser, arguments, requests, limits) {
                 if is_full(requests, requests_max) {
