@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 
 use velodrome_config::{DATABASES_MAX, nearest};
 use velodrome_protocol::command::{
-    CATEGORIES, COMMANDS, ClusterCommand, Command, MemoryCommand, SPEC_COUNT, Spec, channels_of,
-    find, find_full, flags, is_pattern, is_unsupported_category, is_unsupported_command,
-    unsupported_commands,
+    AclCommand, CATEGORIES, COMMANDS, ClusterCommand, Command, MemoryCommand, SPEC_COUNT,
+    SlowlogCommand, Spec, channels_of, find, find_full, flags, is_pattern, is_unsupported_category,
+    is_unsupported_command, unsupported_commands,
 };
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
@@ -229,6 +229,16 @@ impl Selector {
         self.commands.allows(spec)
     }
 
+    /// Whether it has a rule for databases.
+    pub(crate) fn limits_databases(&self) -> bool {
+        self.databases.is_some()
+    }
+
+    /// Whether it names this database, or has keys in every one.
+    pub(crate) fn covers_database(&self, db: u8) -> bool {
+        self.databases.as_ref().map_or(!self.keys.is_empty(), |known| known.contains(&db.into()))
+    }
+
     /// Whether it permits everything, so that checks can be skipped.
     pub fn is_unrestricted(&self) -> bool {
         self.allows_all_keys()
@@ -392,15 +402,32 @@ fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
         Ok(Command::Select { db }) => vec![db],
         Ok(Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) => vec![current, db],
         Ok(Command::SwapDb { dbs }) => dbs.to_vec(),
-        Ok(Command::FlushAll | Command::Memory(MemoryCommand::Forecast)) => {
-            (0..DATABASES_MAX.into()).collect()
-        }
+        Ok(command) if covers_all_databases(&command) => (0..DATABASES_MAX.into()).collect(),
         Ok(Command::Cluster(
             ClusterCommand::CountKeysInSlot { .. } | ClusterCommand::GetKeysInSlot { .. },
         )) => vec![current],
         _ if spec.touches_keys() || spec.keys_in(args).next().is_some() => vec![current],
         _ => Vec::new(),
     }
+}
+
+/// Whether a command changes keys of every database, or reports their names.
+fn covers_all_databases(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::FlushAll
+            | Command::Memory(MemoryCommand::Forecast)
+            | Command::HotKeys { .. }
+            | Command::HotTransactions
+            | Command::TrackHotKeys(_)
+            | Command::BigKeys { .. }
+            | Command::Queues { .. }
+            | Command::Slowlog(_, SlowlogCommand::Get { .. })
+            | Command::Acl(AclCommand::Log { .. })
+            | Command::Monitor
+            | Command::Sync
+            | Command::Export(_)
+    )
 }
 
 /// The closest valid rule for a misspelt command or category.

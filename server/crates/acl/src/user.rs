@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
+use velodrome_config::DATABASES_MAX;
 use velodrome_protocol::command::{Spec, find_full};
 use velodrome_protocol::resp::Args;
 
@@ -262,6 +263,17 @@ impl User {
         self.all_selectors().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
+    /// Whether the user may learn the key names of a database from notifications and reports.
+    pub fn sees_database(&self, db: u8) -> bool {
+        !self.all_selectors().any(Selector::limits_databases)
+            || self.all_selectors().any(|selector| selector.covers_database(db))
+    }
+
+    /// The same for every database.
+    pub fn sees_all_databases(&self) -> bool {
+        (0..DATABASES_MAX).all(|db| self.sees_database(db))
+    }
+
     fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.selectors)
     }
@@ -501,6 +513,8 @@ mod tests {
             ("FLUSHDB", ""),
             ("FLUSHALL", "database 1"),
             ("MEMORY FORECAST", "database 1"),
+            ("SLOWLOG GET", "database 1"),
+            ("SLOWLOG LEN", ""),
             ("PING", ""),
         ] {
             assert_eq!(denied(&ann, request), expected, "{request}");
@@ -516,6 +530,20 @@ mod tests {
             "CLUSTER GETKEYSINSLOT 1 10",
         ] {
             assert_eq!(denied(&db2_only, request), "database 0", "{request}");
+        }
+    }
+
+    #[test]
+    fn key_names_are_visible_in_the_databases_of_any_selector() {
+        for (rules, expected) in [
+            ("&* +subscribe", [true, true, true]),
+            ("db=1 &* +subscribe", [false, true, false]),
+            ("db=1 ~* +@all (+ping)", [false, true, false]),
+            ("(db=1 ~* +@all) (db=2 ~* +get)", [false, true, true]),
+            ("db=1 ~* +@all (~* +get)", [true, true, true]),
+            ("resetdbs ~* +@all", [false, false, false]),
+        ] {
+            assert_eq!([0, 1, 2].map(|db| user(rules).sees_database(db)), expected, "{rules}");
         }
     }
 
