@@ -45,6 +45,14 @@ pub(crate) enum Side {
     Destination,
 }
 
+/// The database that a channel of keyspace notifications is about.
+pub(crate) fn database_of_channel(channel: &[u8]) -> Option<u8> {
+    let rest =
+        channel.strip_prefix(b"__keyspace@").or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let digits = rest.split(|byte| *byte == b'_').next()?;
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
 /// Puts the events about each source before those about its destination.
 pub(crate) fn put_sources_first<T>(events: &mut [T], side: impl Fn(&T) -> Side) {
     // Where the destination's events of the current command begin, and whether its source has been seen.

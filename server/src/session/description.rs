@@ -71,6 +71,13 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     text.push('\n');
 }
 
+/// Lines of CLIENT LIST with an empty `top-keys`.
+pub(crate) fn without_key_names(lines: &str) -> String {
+    const FIELD: &str = "top-keys=";
+    let fields = lines.split(' ').map(|field| if field.starts_with(FIELD) { FIELD } else { field });
+    fields.collect::<Vec<_>>().join(" ")
+}
+
 /// Names with their percentages: `get:80,set:20`.
 fn format_shares(top: &HeavyHitters) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'=').add(b'%');

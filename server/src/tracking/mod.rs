@@ -41,6 +41,8 @@
 //! a matching key. The client gets its reply once they all know. A shard that learns of them later, for
 //! example over a new link, may have missed changes, and sends C a flush.
 //!
+//! C tells a BCAST client only of the keys in its user's databases.
+//!
 //! With REDIRECT, C passes invalidations on to the target's shard. If that is on another node, the
 //! target's cache is flushed when their link ends, and again when the next begins.
 
@@ -118,13 +120,39 @@ pub(crate) enum Invalidation {
         #[serde(with = "velodrome_commands::shared")]
         key: Arc<[u8]>,
     },
-    /// A key that matches a BCAST prefix. `by` is the client that changed it, if that client set
-    /// NOLOOP.
+    /// A key that matches a BCAST prefix. `by` is an encoded [`ChangeOrigin`].
     Prefixed {
         by: u64,
         #[serde(with = "velodrome_commands::shared")]
         key: Arc<[u8]>,
     },
+}
+
+/// Who has changed a key, and in which database.
+///
+/// It travels as a client id with the database in the bits for a shard's address, which release 0.4.0 ignores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChangeOrigin {
+    /// The client's id on its own node if it has set NOLOOP, or else 0.
+    pub(crate) client: u64,
+    /// `None` from a node of release 0.4.0.
+    pub(crate) db: Option<u8>,
+}
+
+impl ChangeOrigin {
+    pub(crate) const CLIENT_BITS: u32 = 48;
+    const CLIENT_MASK: u64 = (1 << Self::CLIENT_BITS) - 1;
+    /// The highest byte if the next is a database. No cluster has that many shard addresses.
+    const HAS_DATABASE: u8 = u8::MAX;
+
+    fn encode(client: u64, db: u8) -> u64 {
+        u64::from_be_bytes([Self::HAS_DATABASE, db, 0, 0, 0, 0, 0, 0]) | client & Self::CLIENT_MASK
+    }
+
+    pub(crate) fn decode(bits: u64) -> Self {
+        let [mark, db, ..] = bits.to_be_bytes();
+        Self { client: bits & Self::CLIENT_MASK, db: (mark == Self::HAS_DATABASE).then_some(db) }
+    }
 }
 
 /// The clients of one shard that track keys.
@@ -240,3 +268,21 @@ pub(crate) fn info(tracking: Option<&Tracking>, redirect: i64, out: &mut Encoder
 /// Reference-counted bytes that can be serialised inside a collection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SharedBytes(#[serde(with = "velodrome_commands::shared")] pub(crate) Arc<[u8]>);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_origin_of_a_change_has_a_database_unless_it_is_a_plain_client_id() {
+        let remote_client = 3 << ChangeOrigin::CLIENT_BITS | 7;
+        for (bits, client, db) in [
+            (ChangeOrigin::encode(0, 0), 0, Some(0)),
+            (ChangeOrigin::encode(remote_client, 15), 7, Some(15)),
+            (0, 0, None),
+            (remote_client, 7, None),
+        ] {
+            assert_eq!(ChangeOrigin::decode(bits), ChangeOrigin { client, db });
+        }
+    }
+}

@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use velodrome_engine::{Cause, Change, Effect};
 
 use crate::limits::READERS_SWEPT_PER_TICK;
-use crate::tracking::Invalidation;
+use crate::tracking::{ChangeOrigin, Invalidation};
 
 /// Approximate memory of a key with one reader, without the key's bytes.
 const KEY_BYTES: usize = 160;
@@ -150,8 +150,8 @@ impl Readers {
         for (shard, _) in self.prefixes.iter().filter(|(_, prefixes)| matches_key(prefixes)) {
             let writer =
                 writer.filter(|writer| writer.shard == *shard).map_or(0, |writer| writer.client);
-            self.invalidations
-                .push((*shard, Invalidation::Prefixed { by: writer, key: key.into() }));
+            let by = ChangeOrigin::encode(writer, effect.db);
+            self.invalidations.push((*shard, Invalidation::Prefixed { by, key: key.into() }));
         }
     }
 

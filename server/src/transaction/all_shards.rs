@@ -16,7 +16,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::Abort;
 use crate::pubsub::Publication;
 use crate::transaction::attempt::Attempt;
-use crate::transaction::combine::{combine, needs_shard};
+use crate::transaction::combine::{combine_for, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand};
 use crate::transaction::job::{
     cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
@@ -227,7 +227,7 @@ async fn compose(attempt: &mut Attempt, call: &Call<'_>, parts: Vec<Vec<u8>>, re
         return reply.extend(&attempt.run_locally(command).await, None);
     }
     let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
-    combine(&call.command, &parts, &mut reply.encoder(proto));
+    combine_for(attempt.user(), &call.command, &parts, &mut reply.encoder(proto));
 }
 
 /// Runs a command on every shard in its scope, and merges the replies.

@@ -14,7 +14,7 @@ use crate::mail::routes::Routes;
 use crate::mail::step::Abort;
 use crate::tracking::NO_REDIRECT_TARGET;
 use crate::transaction::attempt::Attempt;
-use crate::transaction::combine::combine;
+use crate::transaction::combine::combine_for;
 use crate::transaction::exchange::Exchange;
 
 /// What the shards have answered.
@@ -65,7 +65,7 @@ pub(super) async fn run(
             return Err(text.into());
         }
     }
-    combine(&call.command, &parts, &mut reply.encoder(attempt.proto()));
+    combine_for(attempt.user(), &call.command, &parts, &mut reply.encoder(attempt.proto()));
     Ok(())
 }
 

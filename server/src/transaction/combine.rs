@@ -1,5 +1,6 @@
 //! How the answers of several shards become one reply.
 
+use velodrome_acl::user::User;
 use velodrome_commands::{combine_big, combine_hot, combine_tree};
 use velodrome_metrics::{hot_keys, hot_transactions, latency_report, merge};
 use velodrome_protocol::command::{
@@ -11,6 +12,8 @@ use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 use velodrome_transactions::Reply;
 
 use crate::pubsub;
+use crate::pubsub::events::database_of_channel;
+use crate::session::description::without_key_names;
 
 /// Whether the reply to a command needs the state of the coordinator's shard, so that [`combine`]
 /// cannot write it. Most of these read the metrics that every shard has just published.
@@ -24,6 +27,31 @@ pub(super) fn needs_shard(command: &Command<'_>) -> bool {
             | Command::Memory(Stats | Doctor | MallocStats)
             | Command::Cluster(ClusterCommand::Stats)
     )
+}
+
+/// Like [`combine`], without the key names of databases that a restricted `user` may not use.
+pub(super) fn combine_for(
+    user: Option<&User>,
+    command: &Command<'_>,
+    parts: &[Encoded<'_>],
+    out: &mut Encoder<'_>,
+) {
+    let has_error = parts.iter().any(|part| part.is_error());
+    let Some(user) = user.filter(|user| !has_error && !user.sees_all_databases()) else {
+        return combine(command, parts, out);
+    };
+    match command {
+        Command::Client(ClientCommand::List(_)) => {
+            let texts = parts.iter().map(|part| without_key_names(part.text()));
+            out.verbatim(*b"txt", texts.collect::<String>().as_bytes());
+        }
+        Command::PubSub(PubSubCommand::Channels { .. }) => {
+            let mut names = pubsub::distinct_names(parts);
+            names.retain(|name| database_of_channel(name).is_none_or(|db| user.sees_database(db)));
+            out.bulks(names.into_iter());
+        }
+        _ => combine(command, parts, out),
+    }
 }
 
 /// Writes the reply to a command, given each shard's part of it. The first error stands for all.

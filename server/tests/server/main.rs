@@ -6,6 +6,7 @@ mod backup;
 mod client_limits;
 mod clients;
 mod configuration;
+mod confinement;
 mod cycles;
 mod durability;
 mod durable_cluster;

@@ -72,7 +72,11 @@ async fn clients(
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<Clients>, Problem> {
     let lists = nodes.call(&app, &[b"CLIENT", b"LIST"], parse_clients).await?;
-    Ok(Json(Clients { clients: lists.into_iter().flatten().collect() }))
+    let mut clients: Vec<Client> = lists.into_iter().flatten().collect();
+    if !app.gateway.caller()?.user.sees_all_databases() {
+        clients.iter_mut().for_each(|client| client.top_keys.clear());
+    }
+    Ok(Json(Clients { clients }))
 }
 
 fn parse_clients(node: &str, list: &Value<'_>) -> Vec<Client> {

@@ -210,6 +210,22 @@ impl Gateway {
         self.call_unchecked(args).await
     }
 
+    /// Whether the caller may learn the key names of a database.
+    pub(crate) fn sees_database(&self, db: u8) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.user.sees_database(db))
+    }
+
+    /// Fails for a caller who is confined to some databases.
+    pub(crate) fn require_all_databases(&self) -> Result<(), Problem> {
+        let user = &self.caller()?.user;
+        if user.sees_all_databases() {
+            return Ok(());
+        }
+        let text =
+            format!("This route covers all databases, and '{}' may use only some", user.name);
+        Err(Problem::forbidden(text))
+    }
+
     /// Runs a command whatever the caller's permissions, which must have been checked.
     pub(crate) async fn call_unchecked(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
         self.call_one(Batch { is_permitted: true, ..Batch::of(args) }).await

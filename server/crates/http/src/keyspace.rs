@@ -546,9 +546,9 @@ pub(crate) async fn hottest(
     count: Option<usize>,
     encode: impl Fn(&[u8]) -> String,
 ) -> Result<Vec<HotKey>, Problem> {
-    let reply = ranking(app, b"HOTKEYS", count).await?;
+    let reply = ranking(app, "hotkeys", count).await?;
     let value = reply.value();
-    let keys = value.items().iter().map(|row| HotKey {
+    let keys = visible_rows(app, &value).map(|row| HotKey {
         key: encode(row.field("key").and_then(Value::as_bytes).unwrap_or_default()),
         db: integer(row.field("db")),
         accesses: integer(row.field("accesses")),
@@ -565,9 +565,9 @@ async fn big_keys(
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<BigKeys>, Problem> {
-    let reply = ranking(&app, b"BIGKEYS", count).await?;
+    let reply = ranking(&app, "bigkeys", count).await?;
     let value = reply.value();
-    let keys = value.items().iter().map(|row| BigKey {
+    let keys = visible_rows(&app, &value).map(|row| BigKey {
         key: encoding.encode_value(row.field("key")),
         db: integer(row.field("db")),
         bytes: integer(row.field("bytes")),
@@ -575,10 +575,18 @@ async fn big_keys(
     Ok(Json(BigKeys { keys: keys.collect() }))
 }
 
-/// Runs `command`, HOTKEYS or BIGKEYS, for the top `count` keys (default 10).
-async fn ranking(app: &AppState, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
+/// Runs `command`, HOTKEYS or BIGKEYS, for the top `count` keys (default 10) of all databases.
+async fn ranking(app: &AppState, command: &str, count: Option<usize>) -> Result<Reply, Problem> {
     let count = check_limit(count.unwrap_or(10))?.to_string();
-    app.gateway.call(&[command, b"COUNT", count.as_bytes()]).await
+    app.gateway.call_permitted_as(command, &[command.as_bytes(), b"COUNT", count.as_bytes()]).await
+}
+
+/// The rows of a ranking that are in the caller's databases.
+fn visible_rows<'a, 'b>(
+    app: &'a AppState,
+    ranking: &'a Value<'b>,
+) -> impl Iterator<Item = &'a Value<'b>> {
+    ranking.items().iter().filter(|row| app.gateway.sees_database(integer(row.field("db")) as u8))
 }
 
 /// Deletes all keys in all databases on all nodes.

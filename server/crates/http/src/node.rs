@@ -345,6 +345,7 @@ async fn slow_log(
     app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<SlowLog>, Problem> {
+    app.gateway.require_all_databases()?;
     let argument = |argument: &Value<'_>| printable(argument.as_bytes().unwrap_or_default());
     let read = |node: &str, log: &Value<'_>| {
         let entries = log.items().iter().map(Value::items).map(|fields| SlowCommand {

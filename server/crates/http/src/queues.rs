@@ -45,6 +45,7 @@ async fn query(app: &AppState, request: &[&[u8]]) -> Result<Vec<Queue>, Problem>
     let value = reply.value();
     let queues = value.items().iter().map(|it| parse_reply(&text(Some(it))));
     let mut queues: Vec<Queue> = queues.collect::<Result<_, _>>()?;
+    queues.retain(|queue| app.gateway.sees_database(queue.db));
     queues.sort_by_key(|it| Reverse((it.blocked_clients > 0 || !it.groups.is_empty(), it.length)));
     queues.truncate(QUEUES_MAX);
     Ok(queues)

@@ -93,6 +93,7 @@ impl FromRequest<AppState> for Snapshot {
             let why = "this requires permission to run SAVE";
             return Err(Problem::forbidden(format!("'{}' may not save or load: {why}", user.name)));
         }
+        app.gateway.require_all_databases()?;
         Ok(Self { file })
     }
 }

@@ -9,6 +9,7 @@ use crate::limits::{MESSAGES_ACKNOWLEDGED_BYTES, SENTINEL_SUBSCRIPTION_BYTES_MAX
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::pubsub::counts::{CountChange, SubscriberCounts};
 use crate::pubsub::deferred::Audience;
+use crate::pubsub::events::database_of_channel;
 use crate::pubsub::streams::MessageRun;
 use crate::pubsub::{Loss, MessageOrigin, Publication, Subscriptions, Topics};
 use crate::sentinel::events::is_reserved;
@@ -279,12 +280,16 @@ impl Worker {
         }
         let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
         let (mut receivers, mut in_doubt) = (0, Vec::new());
+        let event_db = database_of_channel(&publication.channel);
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
         {
             let session = sessions.by_conn.get_mut(conn.index()).and_then(Option::as_mut);
             let (Some(session), Some(out)) = (session, wire.output(conn)) else { continue };
             if publication.is_foreign_event && session.options().scope != Scope::Cluster {
+                continue;
+            }
+            if event_db.is_some_and(|db| !session.user().is_some_and(|it| it.sees_database(db))) {
                 continue;
             }
             let out = &mut Encoder::new(out, session.proto());

@@ -16,7 +16,9 @@ use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::shard::worker::slow_clients::enforce_push_limit;
-use crate::tracking::{Invalidation, NO_REDIRECT_TARGET, SharedBytes, Tracking, validate_options};
+use crate::tracking::{
+    ChangeOrigin, Invalidation, NO_REDIRECT_TARGET, SharedBytes, Tracking, validate_options,
+};
 
 impl Worker {
     /// CLIENT TRACKING
@@ -141,7 +143,9 @@ impl Worker {
                         self.invalidate_at(env, conn, Some(&[key]), wire);
                     }
                 }
-                Invalidation::Prefixed { by, key } => prefixed.push((by, key)),
+                Invalidation::Prefixed { by, key } => {
+                    prefixed.push((ChangeOrigin::decode(by), key))
+                }
             }
         }
         if !prefixed.is_empty() {
@@ -149,16 +153,31 @@ impl Worker {
         }
     }
 
-    /// Tells this shard's BCAST clients of changed keys, each of which comes with the client that is not told.
-    fn broadcast(&mut self, env: &mut Env, changes: &[(u64, Arc<[u8]>)], wire: &mut impl Wire) {
+    /// Tells this shard's BCAST clients of the changed keys in their users' databases.
+    fn broadcast(
+        &mut self,
+        env: &mut Env,
+        changes: &[(ChangeOrigin, Arc<[u8]>)],
+        wire: &mut impl Wire,
+    ) {
         let listeners: Vec<(u64, ConnId)> =
             self.tracking.listeners.iter().map(|(id, conn)| (*id, *conn)).collect();
         for (id, conn) in listeners {
-            let Some(tracking) = self.session(conn).and_then(|it| it.tracking()) else {
+            let Some(session) = self.session(conn) else { continue };
+            let (Some(tracking), Some(user)) = (session.tracking(), session.user()) else {
                 continue;
             };
-            let keys = changes.iter().filter(|(by, _)| *by != id).map(|(_, key)| key);
-            for group in tracking.group_by_prefix(keys) {
+            let visible = changes.iter().filter(|(origin, _)| {
+                origin.client != id && origin.db.is_none_or(|db| user.sees_database(db))
+            });
+            let groups = tracking.group_by_prefix(visible.clone().map(|(_, key)| key));
+            // A key of an unknown database can neither be named nor be left in the client's cache.
+            let is_unknown = visible.clone().any(|(origin, _)| origin.db.is_none());
+            if is_unknown && !groups.is_empty() && !user.sees_all_databases() {
+                self.invalidate_at(env, conn, None, wire);
+                continue;
+            }
+            for group in groups {
                 self.invalidate_at(env, conn, Some(&group), wire);
             }
         }

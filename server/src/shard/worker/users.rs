@@ -140,7 +140,7 @@ impl Worker {
     }
 
     /// Gives a connection its user's current permissions. Closes it if the user was deleted or has
-    /// lost access to a subscribed channel, or if the node has just joined a cluster that does not
+    /// lost access to a subscribed channel or a monitored database, or if the node has just joined a cluster that does not
     /// accept its password.
     pub(crate) fn renew(
         &mut self,
@@ -170,8 +170,10 @@ impl Worker {
         let user = self.access.users.get(&before.name);
         let user = user.filter(|user| !have_joined || user.has_passwords_of(before)).cloned();
         let topics = session.topics();
-        let may_stay =
-            user.as_ref().is_some_and(|user| topics.is_none_or(|it| it.are_allowed(user)));
+        let may_stay = user.as_ref().is_some_and(|user| {
+            topics.is_none_or(|it| it.are_allowed(user))
+                && (!session.profile().is_monitor || user.sees_all_databases())
+        });
         session.log_in(user);
         if !may_stay {
             self.expel(env, session, wire);
