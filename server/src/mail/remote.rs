@@ -23,11 +23,12 @@ use crate::mail::groups::SHARED_LOG;
 use crate::mail::packed_exec;
 use crate::mail::records::Record;
 use crate::mail::replication::Change;
-use crate::tracking::Invalidation;
+use crate::tracking::{ChangeOrigin, Invalidation};
 
 /// The low bits of a client id. The bits above them are 0 for local clients and contain the
 /// sender's address for remote ones.
 pub(crate) const CLIENT_BITS: u32 = 48;
+const _: () = assert!(CLIENT_BITS == ChangeOrigin::CLIENT_BITS);
 const _: () = assert!(CORES_MAX <= 1 << u8::BITS, "a core travels as one byte");
 
 /// Matches the messages that never leave their node.
@@ -289,9 +290,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         }
         Message::Invalidate(all) => {
             for invalidation in all {
-                if let Invalidation::Read { client: id, .. }
-                | Invalidation::Prefixed { by: id, .. } = invalidation
-                {
+                if let Invalidation::Read { client: id, .. } = invalidation {
                     *id = local_client_id(*id);
                 }
             }
