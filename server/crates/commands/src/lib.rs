@@ -32,6 +32,7 @@ mod object;
 mod patch;
 mod queue;
 mod ranking;
+mod reply_len;
 mod set;
 pub mod shared;
 mod simd;
@@ -74,6 +75,7 @@ pub use multi_key::{
 };
 pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};
+pub use reply_len::{reply_len, returns_data};
 pub use simd::vectorised;
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};

@@ -4,6 +4,9 @@
 pub(crate) const RESULT_BYTES_MIN: u32 = 8 << 20;
 pub(crate) const RESULT_BYTES_MAX: u32 = 512 << 20;
 
+/// A read whose reply is shorter than this never waits for client memory.
+pub const SMALL_REPLY_BYTES: usize = 4 << 10;
+
 /// The per-element overhead of such a result: its framing, or its entry in an index.
 pub(crate) const ELEMENT_OVERHEAD_BYTES: usize = 16;
 

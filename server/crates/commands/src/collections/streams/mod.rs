@@ -557,7 +557,7 @@ fn write_reply(
 }
 
 /// The ranks of the entries that XRANGE or XREVRANGE returns.
-pub(super) fn ranks_between(
+pub(crate) fn ranks_between(
     view: &View<'_>,
     (first, last): (StreamId, StreamId),
     is_reversed: bool,
