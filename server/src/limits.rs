@@ -1,8 +1,7 @@
 //! The limits of the server, each with its unit in its name.
 
-use std::ops::RangeInclusive;
-
 use std::time::Duration;
+
 use velodrome_engine::limits::INLINE_VALUE_PAGES_MAX;
 use velodrome_net::HEAD_BYTES;
 
@@ -435,15 +434,21 @@ pub(crate) const OUTPUT_BYTES_PER_TURN_MAX: usize = 4 << 20;
 /// The maximum expected size of all outstanding replies from other shards.
 pub(crate) const REPLY_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 
-/// A read whose result is expected to have this size reserves client memory (`shard/results.rs`).
+/// Reads with replies of this size are the first to wait for client memory (`shard/results.rs`).
 pub(crate) const LARGE_RESULT_BYTES: usize = 32 << 10;
-/// The bounds of what it expects for each key. The lower limits the keys in flight before any value is known.
-pub(crate) const RESULT_BYTES_PER_KEY: RangeInclusive<usize> = 2 << 10..=256 << 10;
-/// Clients with up to this multiple of the expected size count as having such a result.
-pub(crate) const RESULT_ERROR_FACTOR: usize = 8;
-/// What one shard reserves at most, and for how long.
-pub(crate) const RESULTS_RESERVED_BYTES_MAX: usize = 16 << 20;
+const _: () = assert!(velodrome_commands::limits::SMALL_REPLY_BYTES < LARGE_RESULT_BYTES);
+/// The keys of a command that are looked up for the size of its reply. They stand for the others.
+pub(crate) const MEASURED_KEYS_MAX: usize = KEYS_PER_OP_MAX;
+/// Transactions of one shard with replies of unknown size that may be under way at first.
+pub(crate) const RESULTS_WINDOW_MIN: usize = 16;
+/// A transaction that waits or runs for longer no longer holds up the next ones.
 pub(crate) const RESULT_RESERVATION_MS_MAX: u64 = 1_000;
+/// How often a shard looks at the node's client memory while that is short.
+pub(crate) const REPLY_POLL_MS: u64 = 2;
+/// A shard counts its unread replies at most once in a millisecond for this many connections.
+pub(crate) const CONNECTIONS_COUNTED_PER_MS: usize = 1000;
+/// A longer script or `EXEC` from another node never waits for reply memory, because it takes some itself.
+pub(crate) const PARKED_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Reads that wait for memory and are tried again in one turn.
 pub(crate) const RESULTS_RESUMED_MAX: usize = 16;
 
@@ -476,6 +481,8 @@ pub(crate) const ADMITTED_MS_MAX: u64 = 30_000;
 /// When buffer memory is low, a client is disconnected if it has made no progress for this long: it
 /// reads no replies, or does not send the rest of a request.
 pub(crate) const STUCK_MS_MIN: u64 = 500;
+/// While other clients' reads wait for that memory, reading less than this is no progress.
+pub(crate) const PROGRESS_BYTES_MIN: u64 = 128 << 10;
 
 /// Rounds in one turn in which a shard processes the batches that it sends to itself.
 pub(crate) const SELF_DELIVERY_ROUNDS_MAX: usize = 64;

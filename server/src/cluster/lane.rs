@@ -57,6 +57,8 @@ pub(crate) struct BulkLane {
     frames: VecDeque<Frame>,
     /// Unsent bytes in `frames`, with the values of replies.
     bytes: usize,
+    /// The length of the replies in `frames`.
+    reply_bytes: usize,
     /// The length of the other strings that `frames` reference.
     strings_len: usize,
     /// The number of frames sent completely.
@@ -74,6 +76,7 @@ struct Frame {
     /// The receiving core.
     to: u16,
     bytes: Pieces,
+    reply_bytes: usize,
 }
 
 impl Frame {
@@ -109,6 +112,16 @@ impl BulkLane {
         self.bytes + self.strings_len
     }
 
+    /// The replies to clients in the frames that have not been sent completely.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// The same without the frame that is being sent.
+    pub(crate) fn waiting_reply_bytes(&self) -> usize {
+        self.reply_bytes - self.frames.front().map_or(0, |frame| frame.reply_bytes)
+    }
+
     /// Queues a batch that [`BulkLane::split_off_large`] returned, behind its detached values.
     pub(crate) fn push(
         &mut self,
@@ -119,7 +132,9 @@ impl BulkLane {
         let bytes = Pieces::new(large, |len| frame_header(len, to, from));
         self.bytes += bytes.len() + transfers.replies_len();
         self.strings_len += transfers.strings_len();
-        self.frames.push_back(Frame { transfers, to, bytes });
+        let reply_bytes = transfers.replies_len() + replies_len(large);
+        self.reply_bytes += reply_bytes;
+        self.frames.push_back(Frame { transfers, to, bytes, reply_bytes });
     }
 
     /// Moves the entries that must use the lane out of `batch`, and returns them as a batch that
@@ -279,6 +294,7 @@ impl BulkLane {
                 if frame.bytes.is_sent() {
                     complete_bytes += frame.bytes.len();
                     self.bytes -= frame.transfers.replies_len();
+                    self.reply_bytes -= frame.reply_bytes;
                     self.strings_len -= frame.transfers.strings_len();
                     std::mem::take(&mut frame.transfers).into_values().for_each(&mut release);
                     self.frames.pop_front();
@@ -293,6 +309,15 @@ impl BulkLane {
         }
         complete_bytes
     }
+}
+
+/// The length of a batch's replies, with their large values.
+fn replies_len(batch: &MessageBatch) -> usize {
+    let tails = batch.entries.iter().map(|entry| match entry {
+        BatchEntry::SingleReply { tail: Some(tail), .. } => tail.value.len(),
+        _ => 0,
+    });
+    batch.reply_bytes.len() + tails.sum::<usize>()
 }
 
 /// The total size in bytes of a transaction batch's arguments and values.

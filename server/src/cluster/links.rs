@@ -10,6 +10,9 @@
 //! `to` and `from` are cores of the two nodes. Any link between two nodes can carry batches for any
 //! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
 //! When a link closes or times out, every request pending on that node fails immediately.
+//!
+//! An empty frame has no receiving core. Unless its `to` is 0, that is the code of the largest
+//! [`ReplyClass`] for which its sender has memory. Release 0.4.0 takes it for a heartbeat.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +26,7 @@ use crate::cluster::lane::BulkLane;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{CHUNK_BYTES, LINK_CORK_BYTES_MAX, LINK_CORK_TURNS_MAX, LINK_CORK_US_MAX};
 use crate::mail::batch::MessageBatch;
+use crate::mail::reply_memory::ReplyClass;
 use crate::session::wire::Wire;
 
 pub(crate) const HEADER_LEN: usize = 8;
@@ -85,6 +89,9 @@ pub(crate) struct Link {
     pub(crate) busy_until_ms: u64,
     /// The peer is not reading, and the output buffer is full.
     pub(crate) is_full: bool,
+    /// The largest replies that the peer accepts, and those that it has been told this node accepts.
+    pub(crate) peer_accepts: ReplyClass,
+    pub(crate) own_accepts: ReplyClass,
     /// For how many turns its output has been corked.
     pub(crate) corked_turns: u8,
     pub(crate) callers: Callers,
@@ -120,6 +127,37 @@ impl Link {
         if !batch.is_empty() {
             batch.append_cores(to);
             write_frame(out, to, from, |out| batch.write(out));
+        }
+    }
+
+    /// The largest reply that may be produced for the peer, after `fresh_bytes` that are not posted yet.
+    /// A short queue keeps the link busy, and lets replication pass.
+    pub(crate) fn largest_reply(
+        &self,
+        fresh_bytes: usize,
+        window_bytes: usize,
+        wire: &impl Wire,
+    ) -> ReplyClass {
+        let unsent_bytes = wire.unsent_bytes(self.conn) + fresh_bytes;
+        // The lane keeps a few chunks in the output, even if they are not replies.
+        let unsent_bytes = unsent_bytes.saturating_sub(4 * CHUNK_BYTES);
+        let class = if unsent_bytes + self.lane.reply_bytes() < window_bytes {
+            ReplyClass::Huge
+        } else if unsent_bytes + self.lane.waiting_reply_bytes() < 2 * window_bytes {
+            ReplyClass::Medium
+        } else {
+            ReplyClass::Small
+        };
+        class.min(self.peer_accepts)
+    }
+
+    /// Tells the peer the largest replies that this node accepts, if that has changed.
+    pub(crate) fn limit_replies(&mut self, class: ReplyClass, wire: &mut impl Wire) {
+        if class != self.own_accepts
+            && let Some(out) = wire.output(self.conn)
+        {
+            self.own_accepts = class;
+            write_frame(out, class.code(), 0, |_| {});
         }
     }
 

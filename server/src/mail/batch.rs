@@ -28,6 +28,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::records::Records;
 use crate::mail::replication::{GroupMessage, Slice};
+use crate::mail::reply_memory::Charge;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
 use crate::mail::waiting::Waited;
@@ -346,7 +347,7 @@ pub(crate) enum Message {
     Release { blocked: TransactionId, reply: Option<Reply> },
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
-    LongReply { conn: ConnId, reply_index: u32, reply: Reply },
+    LongReply { conn: ConnId, reply_index: u32, reply: Reply, charge: Box<Charge> },
     /// For shard 0: the sender's subscriptions have changed. The reply leaves once other nodes know.
     #[serde(skip)]
     SubscriptionsChanged { changes: Vec<CountChange>, reply: Option<(Ticket, Vec<u8>)> },
@@ -522,6 +523,9 @@ pub(crate) struct MessageBatch {
     /// How many bytes of `reply_bytes` have been processed.
     #[serde(skip)]
     pub(crate) reply_bytes_taken: usize,
+    /// Counts long replies as client memory while they are on their way.
+    #[serde(skip)]
+    pub(crate) charge: Option<Box<Charge>>,
     pub(crate) entries: VecDeque<BatchEntry>,
     /// Requests and replies are stored outside `entries`, so that each cache line that crosses
     /// cores carries two requests or eight replies.
@@ -751,6 +755,7 @@ impl MessageBatch {
     /// Empties the batch for reuse.
     pub(crate) fn clear(&mut self) {
         self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
+        self.charge = None;
         self.reply_bytes.clear();
         self.reply_bytes.shrink_to(BATCH_CAPACITY_KEPT_BYTES);
         self.requests.clear();

@@ -9,6 +9,7 @@ use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::{Outcome, Version};
 
 use crate::mail::batch::{Request, Ticket};
+use crate::mail::reply_memory::Charge;
 
 pub(crate) const UNCERTAIN: &str =
     "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
@@ -34,6 +35,8 @@ pub(crate) struct DeferredReply {
     pub(crate) tail: Option<ZeroCopyValue>,
     /// Large values within `bytes`, in a reply to a client of this node.
     pub(crate) values: Vec<(usize, ZeroCopyValue)>,
+    /// Counts a long reply as client memory.
+    pub(crate) charge: Option<Box<Charge>>,
     /// Outstanding acknowledgements: one per group, plus one for the append-only log.
     pub(crate) pending_acks: u32,
     /// At least one acknowledgement will never arrive.
@@ -72,6 +75,7 @@ impl DeferredReply {
             bytes: SmallVec::new(),
             tail: None,
             values: Vec::new(),
+            charge: None,
             pending_acks: 1,
             uncertain: false,
             uncertain_error: UNCERTAIN,

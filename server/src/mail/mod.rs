@@ -18,6 +18,7 @@ pub(crate) mod records;
 mod released;
 pub(crate) mod remote;
 pub(crate) mod replication;
+pub(crate) mod reply_memory;
 pub(crate) mod routes;
 pub(crate) mod step;
 pub(crate) mod waiting;

@@ -11,6 +11,7 @@ use hashbrown::HashSet;
 use velodrome_net::ConnId;
 
 use crate::mail::batch::MessageBatch;
+use crate::mail::reply_memory::ReplyNeed;
 
 /// Why a request has not run yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,9 +19,9 @@ pub(crate) enum Reason {
     /// The store of this shard is busy, or has a conflicting lock. That shard's nudge ends the wait,
     /// and `Shard::reason_to_wait` bounds it.
     Store(u16),
-    /// Clients have no memory left for a result of about this many bytes. It ends as they read
-    /// their replies, or are closed because they do not.
-    ResultMemory(u32),
+    /// There is no memory for its reply. It ends as clients read theirs, or are closed because they
+    /// do not (`shard/results.rs`).
+    ReplyMemory(ReplyNeed),
     /// `CLIENT PAUSE`, a throttle, a slow disk, a closed database, or a node that is joining. It lasts
     /// as long as that does; a client of a joining node is refused after `JOIN_WAIT_MS_MAX`.
     Restriction,
@@ -67,7 +68,7 @@ pub(crate) struct Waiting {
 impl Reason {
     /// Whether the wait can be long, so that `INFO` and `CLIENT LIST` show the client as blocked.
     pub(crate) fn is_long(self) -> bool {
-        !matches!(self, Self::Store(_) | Self::ResultMemory(_) | Self::Shards)
+        !matches!(self, Self::Store(_) | Self::ReplyMemory(_) | Self::Shards)
     }
 }
 

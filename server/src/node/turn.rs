@@ -310,7 +310,8 @@ impl<W: Wire> Turn<W> {
             self.shard.deliver_to_stores();
         }
         self.served_connections = self.shard.serve(&mut self.inputs, &mut self.wire);
-        self.wire.throttle_receives(self.shard.receives_little(&self.wire));
+        let is_throttled = self.shard.receives_little(&self.wire);
+        self.wire.throttle_receives(is_throttled);
     }
 
     /// The last phase: continues transactions, sends, and does maintenance.
@@ -676,7 +677,10 @@ impl<W: Wire> Turn<W> {
             more | self.compression.exchange(&mut self.shard) | (snapshot_in_ms == Some(0));
         let now_ms = self.shard.env.ctx.now_ms;
         let snapshot_due_ms = snapshot_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
-        let waits_due_ms = self.shard.worker.wait_due_ms(&self.shard.env);
+        let mut waits_due_ms = self.shard.worker.wait_due_ms(&self.shard.env);
+        if let Some(due_ms) = self.shard.review_replies(&mut self.wire) {
+            waits_due_ms = Some(waits_due_ms.map_or(due_ms, |other_ms| other_ms.min(due_ms)));
+        }
         let next_due_ms = next_due_ms
             .into_iter()
             .chain(snapshot_due_ms)
@@ -738,7 +742,6 @@ impl<W: Wire> Turn<W> {
             let client_bytes = self.shard.client_bytes(&self.wire);
             self.shard.env.client_budget.report_if_changed(client_bytes);
         }
-        self.shard.resume_results(&self.wire);
         self.shard.env.metrics.turns += 1;
         let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());
         if self.shard.env.metrics.turn_times.add(turn_ns) {

@@ -73,12 +73,6 @@ impl Shard {
         // A SELECT may have run since the key was located.
         let key = key.filter(|key| key.db == session.db());
         match self.admit(session, spec, args, key) {
-            Verdict::Runs(spec)
-                if (self.results.are_large || key.is_none())
-                    && !self.admit_result(session, (spec, args), key.is_some(), wire) =>
-            {
-                return false;
-            }
             Verdict::Runs(spec) => {
                 let is_shown = self.shows_on_arrival(session, spec, args);
                 let outcome = self.run_admitted(session, spec, args, key, wire);
@@ -191,6 +185,8 @@ impl Shard {
                     Some(key) => {
                         self.step_on_key(session, (spec, command), args, (key, permit), wire)
                     }
+                    None if self.results.is_checked
+                        && self.parks_read(session, (spec, command), false, wire) => {}
                     None => self.step(session, (spec, command), None, permit, wire),
                 }
             }
@@ -215,6 +211,9 @@ impl Shard {
         (located, permit): (&LocatedKey<'_>, Permit),
         wire: &mut impl Wire,
     ) {
+        if self.results.is_checked && self.parks_read(session, (spec, command), false, wire) {
+            return;
+        }
         let LocatedKey { bytes, slot, core: shard, .. } = *located;
         let (env, store) = self.env_and_store(permit.store(shard));
         let hashed;

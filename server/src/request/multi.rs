@@ -123,6 +123,10 @@ impl Shard {
             false => Err(Obstacle::Other),
         };
         match entered {
+            Ok(_) if self.results.is_checked && self.parks_exec(session, &queued, false, wire) => {
+                *session.queued_mut() = Some(queued);
+                return Outcome::Ran;
+            }
             Ok(permit) => {
                 self.exec_at_once(session, (call.spec, &queued), permit, wire);
                 self.worker.clients_mut().keep_queue(queued);
@@ -151,10 +155,27 @@ impl Shard {
             }
             return Outcome::Ran;
         }
+        if self.results.checks_transactions() && self.parks_exec(session, &queued, true, wire) {
+            *session.queued_mut() = Some(queued);
+            return Outcome::Ran;
+        }
         queued.keeps_position =
             self.pipelines_exec(session, &queued) && self.is_self_contained(&queued, session.db());
         let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
+    }
+
+    /// Parks an `EXEC` if its reply must wait for memory, and returns whether it does.
+    #[inline(never)]
+    fn parks_exec(
+        &mut self,
+        session: &mut Session,
+        queued: &MultiQueue,
+        is_delayed: bool,
+        wire: &impl Wire,
+    ) -> bool {
+        let len = self.exec_reply_len(self.env.id, session.db(), queued.calls());
+        self.parks_reply(session, len, is_delayed, wire)
     }
 
     /// Passes the gate with a transaction that cannot fail or wait.

@@ -15,9 +15,6 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::worker::lost_replies::LOST_RESULT;
 
-pub(crate) const LINK_FLOODED: &str =
-    "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
-
 impl Shard {
     /// Sends the reply to the current request, or defers it. The connection's next commands run
     /// meanwhile.
@@ -57,6 +54,7 @@ impl Shard {
             deferred.bytes.extend_from_slice_copy(&reply.bytes);
             self.keep_reply(reply);
         } else {
+            deferred.charge = self.env.client_budget.charge_if_large(reply.bytes.len());
             deferred.bytes = reply.bytes.into();
         }
         let (env, store) = self.env_and_store(at);

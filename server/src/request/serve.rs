@@ -9,15 +9,14 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 use velodrome_transactions::{Call, Mode, Position, Reply};
 
 use crate::cluster::replication::{Groups, Unavailable};
-use crate::limits::CHUNK_BYTES;
+use crate::limits::PARKED_REQUEST_BYTES_MAX;
 use crate::mail::batch::{Message, MessageBatch, NO_SLOT, Request, makes_calls};
 use crate::mail::client::Client;
 use crate::mail::packed_exec;
 use crate::mail::records::{Counted, Name};
-use crate::mail::waiting::Waiter;
+use crate::mail::waiting::{Reason, Waiter};
 use crate::request::confirm::Deferral;
 use crate::request::plan::exceeds_step;
-use crate::request::reply::LINK_FLOODED;
 use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -25,7 +24,7 @@ use crate::shard::gate::{Access, Needs, Permit, Reach, Size, StorePermit};
 use crate::shard::loans::Obstacle;
 use crate::shard::store::replies::Confirms;
 use crate::transaction::job::{Job, Work, is_usually_short, keys_of, locks_of, mode_of};
-use crate::transaction::participant::LockWaiter;
+use crate::transaction::participant::{LockWaiter, LockedRequest};
 use crate::transaction::relocation::is_displaced;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
@@ -60,7 +59,8 @@ impl Shard {
         let entered = match key {
             _ if is_fence
                 || self.env.routes.shard_of(request.slot) != home
-                || self.must_retry(from, request, spec, args) =>
+                || self.must_retry(from, request, spec, args)
+                || self.results.is_checked && self.may_lack_memory(from, (spec, command), wire) =>
             {
                 Err(Obstacle::Other)
             }
@@ -128,6 +128,12 @@ impl Shard {
         if client.is_none() && makes_calls(call.spec) {
             return self.answer_rejection(from, request, Some(call.spec), DISCONNECTED);
         }
+        if is_remote
+            && self.results.checks_transactions()
+            && self.parks_fence(sender, request, call, wire)
+        {
+            return;
+        }
         let origin = Origin { caller: request.caller, client, client_shard: from, reach };
         let only_reads = call.spec.flags.contains(flags::READONLY);
         let began_ns = wire.now_ns();
@@ -164,6 +170,35 @@ impl Shard {
         if self.store.consumers().waiters.is_touched() {
             self.serve_touched(start, wire);
         }
+    }
+
+    /// Parks another node's transaction if its reply must wait for memory, and returns whether it does.
+    /// Its connection has nothing else outstanding, so nothing can overtake it.
+    #[inline(never)]
+    fn parks_fence(
+        &mut self,
+        sender @ (from, _): (u16, &MessageBatch),
+        request: &Request,
+        call: &Call<'_>,
+        wire: &impl Wire,
+    ) -> bool {
+        let db = request.caller.db;
+        let len = match call.command {
+            _ if makes_calls(call.spec) && call.args.total_len_max() > PARKED_REQUEST_BYTES_MAX => {
+                0
+            }
+            Command::Exec => {
+                let Some(queued) = self.unpack(db, call.args) else { return false };
+                let len = self.exec_reply_len(from, db, queued.calls());
+                self.worker.clients_mut().keep_queue(queued);
+                len
+            }
+            _ => self.reply_len(from, db, call.spec, &call.command),
+        };
+        let Some(need) = self.unmet_need(from, (len, true), None, wire) else { return false };
+        let batch = Box::new(self.repack(sender, request, call.spec, call.args));
+        self.env.mail.waiting.push(Reason::ReplyMemory(need), Waiter::Forwarded(from, batch));
+        true
     }
 
     /// Runs a forwarded transaction without a coordinator. Returns its reply, and what that must wait for.
@@ -250,8 +285,8 @@ impl Shard {
         batch
     }
 
-    /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
-    /// transaction, or has its reply.
+    /// Returns true if a request may run now. Otherwise it waits for its locks or for memory, has
+    /// become a transaction, or has its reply.
     #[inline(never)]
     fn lock_request(
         &mut self,
@@ -266,14 +301,15 @@ impl Shard {
         let locks = &self.store.participants().locks;
         let is_unlocked = locks.admits(&wanted, |filter| filter.allows(spec, command));
         // In a cluster, an earlier request that waits for its locks may yet have to be retried.
-        let may_begin = is_unlocked || !self.store.is_replicated();
+        let need = self.unmet_need_of((from, request.caller.db), (spec, command), wire);
+        let may_begin = need.is_none() && (is_unlocked || !self.store.is_replicated());
         if may_begin
             && self.transact_request((from, position), request, (spec, command), args, wire)
         {
             return false;
         }
         let participants = self.store.participants();
-        if is_unlocked {
+        if is_unlocked && need.is_none() {
             participants.locks.record_set(&wanted, position);
             return true;
         }
@@ -282,8 +318,12 @@ impl Shard {
         }
         let waiter =
             LockWaiter::Request { from, request: *request, args: ArgumentBuffer::of(args) };
-        let granted = participants.locks.acquire(position, wanted, waiter);
-        assert!(granted.is_none(), "a request at the newest position waits for all that conflict");
+        if let Some(LockWaiter::Request { from, request, args }) =
+            participants.locks.acquire(position, wanted, waiter)
+        {
+            let need = need.expect("a request at the newest position waits for all that conflict");
+            self.results.push_locked(need, LockedRequest { position, from, request, args });
+        }
         self.env.metrics.runs_elsewhere = true;
         false
     }
@@ -430,19 +470,16 @@ impl Shard {
         let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
         let (start, tail) =
             (out.written_len(), step.run(&mut env.budget, store.engine_mut(), &mut out));
-        let len = out.written_len() - start;
         if is_observed {
             store.consumers_mut().readers.set_writer(None);
         }
         self.record_batched_reply(from, spec, start, tail.as_ref());
         let (env, store) = self.env_and_store(at);
-        // All of a long reply to another node is copied into the link.
-        if (tail.is_some() || len >= CHUNK_BYTES) && !env.routes.is_local(from) {
-            env.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
-            if env.is_flood(env.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
-                env.mail.outbox[from].reply_bytes.truncate(start);
-                return self.answer_error(from, request, spec, LINK_FLOODED);
-            }
+        // A large value for another node is copied into the link.
+        if let Some(tail) = &tail
+            && !env.routes.is_local(from)
+        {
+            env.budget.add_output(tail.value.len());
         }
         match may_wait {
             true => store.finish(env, from, request, command, start, tail),

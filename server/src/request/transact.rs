@@ -33,6 +33,11 @@ impl Shard {
         {
             return Outcome::Ran;
         }
+        if self.results.checks_transactions()
+            && self.parks_read(session, (call.spec, &call.command), true, wire)
+        {
+            return Outcome::Ran;
+        }
         let mut begun = None;
         if is_usually_short(&call.command) && self.is_in_order(session) {
             let origin = Origin::of(session, self.env.id);
@@ -139,6 +144,7 @@ impl Shard {
             return true;
         }
         self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
+        self.reserve_for_script(session);
         self.forward(session, home, first, call.spec, call.args);
         // It may restart at a later position, and must still precede the next request.
         if !is_pipelined && session.drain() {

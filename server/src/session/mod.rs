@@ -283,6 +283,8 @@ pub(crate) struct Session {
     is_leaving: bool,
     /// Since when the peer has not read any of its replies.
     slow_since_ms: Option<u64>,
+    /// While it has unread output: when it last made progress, and `sent_total` at that time.
+    progress: Option<(u64, u64)>,
     /// Bytes that the peer had read at the last check.
     sent_total: u64,
     /// The current command or, between commands, the last one.
@@ -320,6 +322,7 @@ impl Session {
             closing: false,
             is_leaving: false,
             slow_since_ms: None,
+            progress: None,
             sent_total: 0,
             last_command: None,
             queued: None,

@@ -1,7 +1,8 @@
 //! Whether a client is idle, slow or stuck, from what it has sent and read at each tick.
 
 use crate::limits::{
-    HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN, UNREAD_WARN_MS,
+    HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, PROGRESS_BYTES_MIN, STUCK_MS_MIN,
+    UNREAD_WARN_MS,
 };
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -15,6 +16,8 @@ impl Session {
         self.sent_total += read_bytes;
         let stalled_since_ms = self.slow_since_ms.filter(|_| read_bytes == 0);
         self.slow_since_ms = (unsent > 0).then(|| stalled_since_ms.unwrap_or(now_ms));
+        let last = self.progress.filter(|(_, total)| self.sent_total < total + PROGRESS_BYTES_MIN);
+        self.progress = (unsent > 0).then(|| last.unwrap_or((now_ms, self.sent_total)));
         if self.waits_for_server() || !self.replies.is_empty() || unsent > 0 || read_bytes > 0 {
             self.profile.busy_ms = now_ms;
         }
@@ -66,6 +69,12 @@ impl Session {
         let since_ms =
             if receives_pushes { self.profile.unread_since_ms } else { self.slow_since_ms };
         since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN) || self.is_stuck_mid_request(now_ms)
+    }
+
+    /// Whether the client is stuck, or reads so little that it would keep its memory for long.
+    pub(crate) fn reads_slowly(&self, now_ms: u64) -> bool {
+        self.is_stuck(now_ms)
+            || self.progress.is_some_and(|(at_ms, _)| now_ms >= at_ms + STUCK_MS_MIN)
     }
 
     /// Whether the client is in the middle of a request or transaction, and has sent nothing for

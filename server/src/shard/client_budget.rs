@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crossbeam_utils::CachePadded;
+use velodrome_commands::limits::SMALL_REPLY_BYTES;
 
 use crate::limits::{
-    CLIENT_BYTES_REPORTED_MIN, CLIENT_SHARES, INPUT_STALL_BYTES, MULTI_QUEUE_BYTES_MAX,
-    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, RESULTS_RESERVED_BYTES_MAX,
-    SPARE_MAPPINGS_BYTES_MAX,
+    CLIENT_BYTES_REPORTED_MIN, CLIENT_SHARES, INPUT_STALL_BYTES, LARGE_RESULT_BYTES,
+    MULTI_QUEUE_BYTES_MAX, OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, SPARE_MAPPINGS_BYTES_MAX,
+    TICK_MS,
 };
+use crate::mail::reply_memory::{Charge, NodeTotal, ReplyClass};
 
 /// One size class for each power of two. The last has all larger sizes too.
 const SIZE_CLASSES: usize = 32;
@@ -24,15 +25,24 @@ pub(crate) struct ClientBudget {
     bytes_max: usize,
     shards: usize,
     node: Arc<ClientUsage>,
+    /// That of `node`, which every run of requests reads.
+    node_total: NodeTotal,
     /// This shard's part of the node's totals.
     reported_bytes: usize,
+    reported_replies: UnreadReplies,
     reported_by_class: [usize; SIZE_CLASSES],
 }
 
 /// What the clients of all shards use, as last reported.
 #[derive(Debug, Default)]
 pub(crate) struct ClientUsage {
-    bytes: CachePadded<AtomicUsize>,
+    bytes: NodeTotal,
+    /// The part that is replies: in transit, and while memory is tight also those that are unread.
+    reply_bytes: NodeTotal,
+    /// The sum of each shard's [`UnreadReplies::largest_bytes`].
+    largest_reply_bytes: AtomicUsize,
+    /// Until when it counts that a read has waited for memory.
+    waiting_until_ms: AtomicU64,
     /// The memory of the clients in each size class, as of each shard's last tick. Memory of no single
     /// client is in the first class.
     by_class: [AtomicUsize; SIZE_CLASSES],
@@ -40,6 +50,14 @@ pub(crate) struct ClientUsage {
     pub(crate) swept_bytes: Arc<AtomicUsize>,
     /// Connections closed because of `client-output-buffer-limit`.
     pub(crate) output_limit_disconnections: AtomicU64,
+}
+
+/// The replies that one shard has produced or received, and has not sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct UnreadReplies {
+    pub(crate) bytes: usize,
+    /// The most of one client that awaits no further reply.
+    pub(crate) largest_bytes: usize,
 }
 
 /// How much a connection may buffer before it must wait.
@@ -56,8 +74,15 @@ pub(crate) struct Allowance {
 impl ClientBudget {
     /// A budget without a limit.
     pub(crate) fn new(node: Arc<ClientUsage>, shards: usize) -> Self {
-        let reported_by_class = [0; SIZE_CLASSES];
-        Self { bytes_max: usize::MAX, shards, node, reported_bytes: 0, reported_by_class }
+        Self {
+            bytes_max: usize::MAX,
+            shards,
+            node_total: node.bytes.clone(),
+            node,
+            reported_bytes: 0,
+            reported_replies: UnreadReplies::default(),
+            reported_by_class: [0; SIZE_CLASSES],
+        }
     }
 
     pub(crate) fn set_limit(&mut self, bytes: u64) {
@@ -68,13 +93,13 @@ impl ClientBudget {
     #[inline]
     pub(crate) fn report_if_changed(&mut self, own_bytes: usize) {
         if own_bytes.abs_diff(self.reported_bytes) >= CLIENT_BYTES_REPORTED_MIN {
-            replace_part(&self.node.bytes, &mut self.reported_bytes, own_bytes);
+            replace_part(&self.node_total, &mut self.reported_bytes, own_bytes);
         }
     }
 
     /// Reports the memory of this shard's clients, in total and for each.
     pub(crate) fn report(&mut self, own_bytes: usize, clients: impl Iterator<Item = usize>) {
-        replace_part(&self.node.bytes, &mut self.reported_bytes, own_bytes);
+        replace_part(&self.node_total, &mut self.reported_bytes, own_bytes);
         let mut by_class = [0; SIZE_CLASSES];
         clients.for_each(|bytes| by_class[class_of(bytes)] += bytes);
         by_class[0] += own_bytes.saturating_sub(by_class.iter().sum());
@@ -86,7 +111,7 @@ impl ClientBudget {
     /// The memory of the node's clients, of which this shard's use `own_bytes`.
     #[inline]
     fn node_bytes(&self, own_bytes: usize) -> usize {
-        self.node.bytes.load(Relaxed) - self.reported_bytes + own_bytes
+        self.node_total.load(Relaxed) - self.reported_bytes + own_bytes
     }
 
     /// By how much the node's clients exceed the limit.
@@ -137,7 +162,7 @@ impl ClientBudget {
     /// The size to which a shard's table of subscriptions or watched keys may grow from
     /// `table_bytes`. No client may take more of it than it leaves free.
     pub(crate) fn table_bytes_max(&self, table_bytes: usize) -> usize {
-        let bytes = table_bytes + self.spare_bytes(self.node.bytes.load(Relaxed));
+        let bytes = table_bytes + self.spare_bytes(self.node_total.load(Relaxed));
         bytes.clamp(self.tracked_bytes_max(), self.spare_bytes(0))
     }
 
@@ -158,12 +183,81 @@ impl ClientBudget {
 
     /// The memory that the node may keep for the next large requests: a part of what its clients leave.
     pub(crate) fn spare_mappings_bytes_max(&self) -> usize {
-        self.spare_bytes(self.node.bytes.load(Relaxed)).min(SPARE_MAPPINGS_BYTES_MAX)
+        self.spare_bytes(self.node_total.load(Relaxed)).min(SPARE_MAPPINGS_BYTES_MAX)
     }
 
-    /// What one shard's reads may reserve for results that have not been made yet.
-    pub(crate) fn reserved_bytes_max(&self) -> usize {
-        (self.bytes_max / 4 / self.shards).clamp(1, RESULTS_RESERVED_BYTES_MAX)
+    /// Reports this shard's unread replies.
+    pub(crate) fn report_replies(&mut self, replies: UnreadReplies) {
+        let (node, reported) = (&self.node, &mut self.reported_replies);
+        replace_part(&node.reply_bytes, &mut reported.bytes, replies.bytes);
+        replace_part(&node.largest_reply_bytes, &mut reported.largest_bytes, replies.largest_bytes);
+    }
+
+    /// Counts a reply that belongs to no shard at the moment.
+    pub(crate) fn charge(&self, bytes: usize) -> Box<Charge> {
+        Box::new(Charge::new([self.node_total.clone(), self.node.reply_bytes.clone()], bytes))
+    }
+
+    #[inline]
+    pub(crate) fn charge_if_large(&self, bytes: usize) -> Option<Box<Charge>> {
+        (bytes >= LARGE_RESULT_BYTES).then(|| self.charge(bytes))
+    }
+
+    pub(crate) fn class_of_reply(&self, bytes: usize) -> ReplyClass {
+        match bytes {
+            ..SMALL_REPLY_BYTES => ReplyClass::Small,
+            SMALL_REPLY_BYTES..LARGE_RESULT_BYTES => ReplyClass::Medium,
+            _ if bytes < self.bytes_max / 4 => ReplyClass::Large,
+            _ => ReplyClass::Huge,
+        }
+    }
+
+    /// The largest reply that may be produced now, after `fresh_bytes` that are not counted yet.
+    ///
+    /// Large replies leave the last eighth of the limit to the others. Replies may always take a quarter
+    /// of it, because the waiting requests themselves may fill the rest. Each shard's largest
+    /// reply delays only those that are as large, or one long download would stall all clients.
+    pub(crate) fn largest_reply(&self, own_bytes: usize, fresh_bytes: usize) -> ReplyClass {
+        let reply_bytes = self.node.reply_bytes.load(Relaxed) + fresh_bytes;
+        self.largest_reply_at(self.node_bytes(own_bytes) + fresh_bytes, reply_bytes, 0)
+    }
+
+    /// The largest reply that other nodes may produce for this one. They stop earlier, because more is
+    /// on its way.
+    pub(crate) fn largest_remote_reply(&self, own_bytes: usize) -> ReplyClass {
+        let reply_bytes = self.node.reply_bytes.load(Relaxed);
+        self.largest_reply_at(self.node_bytes(own_bytes), reply_bytes, self.bytes_max / 8)
+    }
+
+    fn largest_reply_at(
+        &self,
+        bytes: usize,
+        reply_bytes: usize,
+        margin_bytes: usize,
+    ) -> ReplyClass {
+        // Output enters `bytes` only at the next poll.
+        let (bytes, eighth) = (bytes.max(reply_bytes) + margin_bytes, self.bytes_max / 8);
+        let other_bytes = reply_bytes.saturating_sub(self.node.largest_reply_bytes.load(Relaxed));
+        if bytes < 7 * eighth || reply_bytes <= 2 * eighth {
+            ReplyClass::Huge
+        } else if other_bytes < 2 * eighth {
+            ReplyClass::Large
+        } else if bytes < self.bytes_max || other_bytes < 3 * eighth {
+            ReplyClass::Medium
+        } else {
+            ReplyClass::Small
+        }
+    }
+
+    /// Notes that a read waits for the memory of other clients' replies.
+    pub(crate) fn record_waiting_read(&self, now_ms: u64) {
+        self.node.waiting_until_ms.store(now_ms + TICK_MS, Relaxed);
+    }
+
+    /// How much memory this shard should take from slow readers, for the reads that wait on any shard.
+    pub(crate) fn wanted_bytes(&self, now_ms: u64) -> usize {
+        let is_wanted = now_ms < self.node.waiting_until_ms.load(Relaxed);
+        if is_wanted { self.bytes_max / 2 / self.shards } else { 0 }
     }
 
     /// The maximum size of a MULTI queue.
@@ -228,6 +322,34 @@ mod tests {
             other.report_if_changed(used * MIB);
             assert_eq!(budget.allowance(0, 16).unsent_bytes, allowed, "at {used} MiB");
         }
+    }
+
+    #[test]
+    fn replies_of_all_shards_decide_which_reads_start() {
+        let [budget, mut other] = two_of(8);
+        for (used, replies, largest, class) in [
+            (50, 50, 1, ReplyClass::Huge),
+            (58, 58, 1, ReplyClass::Medium),
+            (64, 64, 1, ReplyClass::Small),
+            (100, 10, 1, ReplyClass::Huge),
+            (200, 200, 195, ReplyClass::Large),
+        ] {
+            other.report_if_changed(used * MIB);
+            other.report_replies(UnreadReplies {
+                bytes: replies * MIB,
+                largest_bytes: largest * MIB,
+            });
+            assert_eq!(budget.largest_reply(0, 0), class, "{used} {replies} {largest}");
+        }
+    }
+
+    #[test]
+    fn a_reply_in_transit_counts_until_it_arrives() {
+        let [budget, other] = two_of(2);
+        let charge = other.charge(64 * MIB);
+        assert_eq!(budget.largest_reply(0, 0), ReplyClass::Small);
+        drop(charge);
+        assert_eq!(budget.largest_reply(0, 0), ReplyClass::Huge);
     }
 
     #[test]

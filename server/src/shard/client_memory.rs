@@ -7,16 +7,20 @@
 //!   request. Beyond its [`Allowance`], its next command waits and reading from it stops.
 //! - Above the limit, large requests are received one at a time, and the node's heaviest clients
 //!   are disconnected if they make no progress.
+//! - Near the limit, reads with long replies wait (`results.rs`). Meanwhile clients that read
+//!   slowly are disconnected too.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_net::ConnId;
 
-use crate::limits::{ADMITTED_MS_MAX, OUTPUT_STALL_BYTES};
+use crate::limits::{
+    ADMITTED_MS_MAX, CONNECTIONS_COUNTED_PER_MS, LARGE_RESULT_BYTES, OUTPUT_STALL_BYTES,
+};
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::client_budget::Allowance;
+use crate::shard::client_budget::{Allowance, UnreadReplies};
 
 /// Memory accounting for one shard's clients.
 #[derive(Debug, Default)]
@@ -27,6 +31,8 @@ pub(crate) struct ClientMemory {
     pub(crate) bytes: usize,
     /// The one large request that is being received while the others wait.
     admitted: Option<Admitted>,
+    /// When the unread replies are counted again, unless many are produced before.
+    recount_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,9 +56,13 @@ pub(super) fn input_bytes_max(session: &Session, allowance: Allowance) -> usize 
 /// A long message is freed only with its last subscriber, so each of them answers for all of it.
 fn memory_of(session: &Session, pinned_bytes: usize, wire: &impl Wire) -> usize {
     let pinned_bytes = if session.topics().is_some() { usize::MAX } else { pinned_bytes };
+    output_of(session, pinned_bytes, wire) + session.memory_bytes()
+}
+
+/// The part of that memory which the client frees by reading.
+fn output_of(session: &Session, pinned_bytes: usize, wire: &impl Wire) -> usize {
     let copied = wire.buffered_bytes(session.conn());
-    let replaced = (wire.unsent_bytes(session.conn()) - copied).min(pinned_bytes);
-    copied + replaced + session.memory_bytes()
+    copied + (wire.unsent_bytes(session.conn()) - copied).min(pinned_bytes)
 }
 
 impl Shard {
@@ -102,6 +112,36 @@ impl Shard {
         // Output for a slow node counts as one more client, so that no other is blamed for it.
         let clients = clients.chain([self.env.links.lanes_bytes + self.env.streams.memory_bytes()]);
         self.env.client_budget.report(self.client_memory.bytes, clients);
+    }
+
+    /// Lets the other shards know of this one's unread replies, if memory is tight. Returns whether it is.
+    ///
+    /// Only replies that leave without a further read count, or reads would wait for themselves.
+    pub(super) fn report_replies(&mut self, wire: &impl Wire) -> bool {
+        let (now_ms, produced_bytes) = (self.env.ctx.now_ms, self.env.budget.produced_bytes());
+        if !self.env.client_budget.allowance(self.client_bytes(wire) + produced_bytes, 1).is_tight {
+            self.env.client_budget.report_replies(UnreadReplies::default());
+            self.client_memory.recount_ms = 0;
+            return false;
+        }
+        let interval_ms = (self.worker.clients().count / CONNECTIONS_COUNTED_PER_MS) as u64;
+        if now_ms < self.client_memory.recount_ms && produced_bytes < LARGE_RESULT_BYTES {
+            return true;
+        }
+        self.client_memory.recount_ms = now_ms + interval_ms;
+        let mut pinned_bytes = self.store.engine().pinned_bytes() as usize;
+        let bytes = self.env.links.all.iter().map(|link| link.lane.reply_bytes()).sum();
+        let mut replies = UnreadReplies { bytes, largest_bytes: 0 };
+        for session in self.worker.sessions() {
+            let bytes = output_of(session, pinned_bytes, wire);
+            pinned_bytes -= bytes - wire.buffered_bytes(session.conn());
+            replies.bytes += bytes;
+            if session.replies().is_empty() {
+                replies.largest_bytes = replies.largest_bytes.max(bytes);
+            }
+        }
+        self.env.client_budget.report_replies(replies);
+        true
     }
 
     /// Recounts a session's memory.
@@ -210,7 +250,7 @@ impl Shard {
     }
 
     /// When memory is low, frees the buffers of idle connections. When it is exhausted, closes the
-    /// stuck connections that are to blame, heaviest first.
+    /// stuck connections that are to blame, and while reads wait for it, slow readers; heaviest first.
     pub(crate) fn shed(&mut self, wire: &mut impl Wire) {
         let allowance = self.allowance(wire);
         if !allowance.is_tight {
@@ -218,19 +258,26 @@ impl Shard {
         }
         self.worker.sessions().for_each(|session| wire.trim(session.conn()));
         let (budget, own_bytes) = (&self.env.client_budget, self.client_bytes(wire));
-        let mut excess = budget.excess_bytes(own_bytes);
+        let now_ms = self.env.ctx.now_ms;
+        let wanted_bytes = budget.wanted_bytes(now_ms);
+        let mut excess = budget.excess_bytes(own_bytes).max(wanted_bytes);
         if excess == 0 {
             return;
         }
         let pinned_bytes = self.store.engine().pinned_bytes() as usize;
+        let is_to_blame = |session: &Session, bytes| {
+            session.is_stuck(now_ms) && budget.may_close(bytes, own_bytes)
+                || wanted_bytes > 0
+                    && session.reads_slowly(now_ms)
+                    && output_of(session, pinned_bytes, wire) > allowance.unparsed_bytes
+        };
         let mut slow: Vec<(usize, ConnId)> = self
             .worker
             .sessions()
-            .filter(|session| session.is_stuck(self.env.ctx.now_ms) && !session.profile().no_evict)
-            .map(|session| (memory_of(session, pinned_bytes, wire), session.conn()))
-            .filter(|(bytes, _)| {
-                *bytes > allowance.unparsed_bytes && budget.may_close(*bytes, own_bytes)
-            })
+            .filter(|session| !session.profile().no_evict)
+            .map(|session| (memory_of(session, pinned_bytes, wire), session))
+            .filter(|(bytes, it)| *bytes > allowance.unparsed_bytes && is_to_blame(it, *bytes))
+            .map(|(bytes, session)| (bytes, session.conn()))
             .collect();
         slow.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (bytes, conn) in slow {

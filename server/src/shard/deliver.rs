@@ -435,9 +435,10 @@ impl Shard {
                 self.claim(from, blocked, (ticket, is_servable), wire)
             }
             Message::Release { blocked, reply } => self.worker.release(blocked, reply),
-            Message::LongReply { conn, reply_index, reply } => {
+            Message::LongReply { conn, reply_index, reply, charge } => {
                 self.env.metrics.cross_shard_commands += u64::from(from != self.env.id);
                 self.take_long_reply(conn, reply_index, reply, wire);
+                drop(charge);
             }
             Message::Accesses(words) => self.store.repeat_accesses(&words),
             Message::Fsync { core, id } => self.store.fsync_for(&mut self.env, from, (core, id)),

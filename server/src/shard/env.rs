@@ -11,6 +11,7 @@ use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
 use velodrome_metrics::hot_keys::Moment;
 use velodrome_metrics::slow_log::Thresholds;
+use velodrome_net::ConnId;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::planner::CONTACT_MS_MAX;
@@ -37,7 +38,7 @@ use crate::shard::client_budget::ClientBudget;
 use crate::shard::node_state::NodeState;
 use crate::tracking::{Invalidation, ReaderLimits};
 
-/// How many maximum-size results may be unsent on one connection or to other nodes.
+/// How many maximum-size results may be unsent on one connection.
 const UNSENT_RESULTS_MAX: usize = 4;
 
 /// A shard's view of its node, its clock and budgets, and its messages to other shards and nodes.
@@ -153,15 +154,26 @@ impl Env {
         if reply.uncertain {
             return self.answer(to, ticket, proto, |out| out.error(reply.uncertain_error));
         }
-        let batch = &mut self.mail.outbox[to];
         if let Ticket::Reply { conn, reply_index } = ticket
             && !values.is_empty()
         {
             let reply = Reply { bytes: bytes.into_vec(), values };
-            return batch.push_message(Message::LongReply { conn, reply_index, reply });
+            return self.send_long_reply(to, (conn, reply_index), reply);
         }
+        let batch = &mut self.mail.outbox[to];
         batch.reply_bytes.extend_from_slice(&bytes);
         batch.push_reply(ticket, tail);
+    }
+
+    /// Sends a reply to a shard of this node without copying it.
+    pub(crate) fn send_long_reply(
+        &mut self,
+        to: u16,
+        (conn, reply_index): (ConnId, u32),
+        reply: Reply,
+    ) {
+        let charge = self.client_budget.charge(reply.bytes.len());
+        self.send(to, Message::LongReply { conn, reply_index, reply, charge });
     }
 
     /// Uses the shared replication log.
@@ -263,6 +275,7 @@ impl Env {
     /// Sets the node-wide client memory limit, and with it the limit on one command's result.
     pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
         self.client_budget.set_limit(bytes);
+        self.budget.set_produced_max(self.client_budget.turn_output_bytes_max());
         let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
         self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
     }
@@ -335,6 +348,7 @@ impl Env {
             if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
                 let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
                 self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);
+                batch.charge = Some(self.client_budget.charge(batch.reply_bytes.len()));
             }
             self.mail.pool.attach_returns(batch, to);
             batch.queued_ns = self.metrics.poll_times.latest.since_ns;

@@ -15,8 +15,7 @@ use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
-    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, LARGE_RESULT_BYTES, REQUESTS_PER_SHARD_MAX,
-    VALUE_LEN_MIN,
+    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, REQUESTS_PER_SHARD_MAX, VALUE_LEN_MIN,
 };
 use crate::mail::waiting::{Reason, Waited};
 use crate::session::Session;
@@ -186,7 +185,6 @@ impl Shard {
         if self.served_other_shard {
             self.env.budget.begin_slice(wire.now_ns());
         }
-        self.env.budget.set_produced_max(self.env.client_budget.turn_output_bytes_max());
         while budget > 0 && !self.env.budget.is_exhausted() && self.has_window() {
             arguments.clear();
             requests.clear();
@@ -408,7 +406,7 @@ impl Shard {
         self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
         // CLIENT COST reports the time on each key's own shard.
         let resumes_loans = session.options().reports_cost && self.loans.suspend();
-        let (mut commands, produced_before) = (0, self.env.budget.produced_bytes());
+        let mut commands = 0;
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
             let is_over_budget = index > 0 && self.env.budget.run_exhausted();
@@ -431,10 +429,6 @@ impl Shard {
             self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(last) = requests[..commands].last() {
-            let reply_bytes = self.env.budget.produced_bytes() - produced_before;
-            if reply_bytes >= commands * LARGE_RESULT_BYTES {
-                self.env.budget.record_reply(reply_bytes / commands);
-            }
             input.framing.set(last.framing);
             session.inbound_mut().waited = Waited::default();
             session.profile_mut().activity.total.commands += commands as u64;
@@ -599,9 +593,13 @@ impl Shard {
 
     /// Whether receives should be throttled: either memory is low, or a large request is or
     /// recently was being assembled, which copies everything received.
-    pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
+    /// Low memory also makes reads ask before they run.
+    pub(crate) fn receives_little(&mut self, wire: &impl Wire) -> bool {
+        if self.allowance(wire).is_tight {
+            self.results.is_checked = true;
+            return true;
+        }
         self.env.ctx.now_ms < self.worker.clients().large_request_until_ms
-            || self.allowance(wire).is_tight
     }
 
     /// Cleans up after a closed connection.

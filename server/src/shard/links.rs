@@ -18,6 +18,7 @@ use crate::limits::{
 use crate::mail::Delivery;
 use crate::mail::batch::{Message, MessageBatch};
 use crate::mail::records::Records;
+use crate::mail::reply_memory::ReplyClass;
 use crate::mail::waiting::Reason;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -51,6 +52,8 @@ impl Shard {
             busy_until_ms: 0,
             callers: Callers::default(),
             is_full: false,
+            peer_accepts: ReplyClass::Huge,
+            own_accepts: ReplyClass::Huge,
             corked_turns: 0,
         });
         self.env.links.count_peers();
@@ -134,6 +137,9 @@ impl Shard {
                 self.take_chunk(link, batch)?;
             } else if len > 0 {
                 self.take_frame(link, cores, batch, is_chunked)?;
+            } else if let Some(class) = ReplyClass::of_code(cores.0) {
+                self.env.links.get_mut(link.0)?.peer_accepts = class;
+                self.results.is_checked = true;
             }
             at += HEADER_LEN + len;
         }
@@ -358,6 +364,7 @@ impl Shard {
         let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
         peer.iter().flat_map(|it| self.env.links.to(*it)).for_each(|link| wire.abort(link.conn));
         self.env.mail.discard_from(addresses);
+        self.discard_locked_reads(addresses);
         peer.into_iter().for_each(|peer| self.env.streams.of(peer).needs_repetition = true);
         self.worker.lose_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);

@@ -82,7 +82,7 @@ impl Shard {
         self.flush_records();
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
-        self.review_items();
+        self.age_results();
         self.worker.resume(&mut self.env, |_| true);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);

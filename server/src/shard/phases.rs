@@ -34,11 +34,14 @@ impl Shard {
         self.store.begin_turn(now_ms);
         self.env.coalescing.begin_turn();
         self.restrict();
-        self.review_replies();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
         if self.env.log.is_aof_due() {
             self.send_durable_replies(wire);
+        }
+        if self.results.is_checked {
+            self.resume_reads(wire);
+            self.run_locked_reads(wire);
         }
         if self.env.has_undelivered() {
             self.deliver_waiting(wire);

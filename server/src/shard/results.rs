@@ -1,189 +1,460 @@
-//! Admission for reads whose results may be large.
+//! Keeps replies within `client-memory-max`, on the node that produces them.
 //!
-//! A result counts as client memory only once it is made, and a coordinator or another node makes it
-//! later. So such a read reserves the size that it expects until its reply has arrived. Further ones wait
-//! while too much is reserved, or while results like theirs exceed `client-memory-max`. A read of one
-//! key does not wait for far larger results, because one long `MGET` would then stall all clients.
+//! A reply counts from when it is produced until it has left the node. While memory is short, a read
+//! looks at its keys first, and waits if its [`ReplyClass`] is too large. Other requests go on. A read
+//! of another node's client also waits while the link is behind, or while that node is short of memory.
+//!
+//! | read | waits |
+//! |---|---|
+//! | of this shard's client, or a transaction from another node | in the table of waiting requests |
+//! | a forwarded command | with the locks of its keys, which keep its place in its pipeline |
+//!
+//! A transaction produces its reply in a later turn, so only a few may be under way: those with large
+//! replies up to a number of bytes, and the others up to a window that grows while their replies
+//! are short. Clients that keep the memory by reading slowly are closed (`client_memory.rs`).
 
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use smallvec::SmallVec;
+use velodrome_commands as commands;
+use velodrome_commands::limits::SMALL_REPLY_BYTES;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Command, Spec, flags};
+use velodrome_protocol::command::{Command, SearchCommand, Spec};
 use velodrome_protocol::resp::Args;
 
+use crate::cluster::links::Link;
 use crate::limits::{
-    LARGE_RESULT_BYTES, RESULT_BYTES_PER_KEY, RESULT_ERROR_FACTOR, RESULT_RESERVATION_MS_MAX,
-    RESULTS_RESUMED_MAX,
+    LARGE_RESULT_BYTES, MEASURED_KEYS_MAX, REPLY_POLL_MS, RESULT_RESERVATION_MS_MAX,
+    RESULTS_RESUMED_MAX, RESULTS_WINDOW_MIN,
 };
-use crate::mail::batch::makes_calls;
+use crate::mail::batch::TransactionId;
+use crate::mail::reply_memory::{ReplyClass, ReplyNeed};
 use crate::mail::waiting::Reason;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::transaction::job::{Work, keys_of};
+use crate::transaction::participant::LockedRequest;
+use crate::transaction::table::State;
 
-/// The result of a transaction that reads this many keys is expected to be large.
-const MANY_KEYS: usize = LARGE_RESULT_BYTES / *RESULT_BYTES_PER_KEY.start();
+/// Stands for the length of a reply that is known only once its command has run.
+const UNKNOWN_BYTES: usize = SMALL_REPLY_BYTES;
 
-/// The results that one shard's clients await.
-#[derive(Debug, Default)]
+/// The reads of one shard that wait for memory, or have yet to produce their replies.
+#[derive(Debug)]
 pub(crate) struct Results {
+    /// Memory may be short, so reads must ask before they run. Otherwise the output budget of a turn
+    /// is limit enough.
+    pub(crate) is_checked: bool,
+    /// Forwarded commands that have their locks, oldest first. No queue is empty.
+    locked: BTreeMap<ReplyNeed, VecDeque<LockedRequest>>,
     reservations: Vec<Reservation>,
-    reserved_bytes: usize,
-    /// Recent replies or the stored values are so large that even a read of one key is admitted here.
-    pub(crate) are_large: bool,
-    has_large_items: bool,
+    /// The sum of those for large replies.
+    large_bytes: usize,
+    /// How many others there are, for replies of medium or unknown length, and how many there may be.
+    medium_count: usize,
+    window: usize,
 }
 
+/// A read that has started, and has not produced its reply.
 #[derive(Debug)]
 struct Reservation {
-    conn: ConnId,
-    reply_index: u32,
+    producer: Producer,
     bytes: usize,
     until_ms: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Producer {
+    Transaction(TransactionId),
+    /// Another shard of this node runs a script, and cannot delay it.
+    Shard {
+        conn: ConnId,
+        reply_index: u32,
+    },
+}
+
+/// The reads that one shard could start at some moment.
+struct Capacity {
+    /// The largest class for which the node has memory.
+    node: ReplyClass,
+    /// The addresses of other nodes, each with the largest class that its link takes.
+    links: SmallVec<(Range<u16>, ReplyClass), 8>,
+    may_reserve_medium: bool,
+    may_reserve_large: bool,
+}
+
+impl Default for Results {
+    fn default() -> Self {
+        Self {
+            is_checked: false,
+            locked: BTreeMap::new(),
+            reservations: Vec::new(),
+            large_bytes: 0,
+            medium_count: 0,
+            window: RESULTS_WINDOW_MIN,
+        }
+    }
+}
+
 impl Results {
-    /// What is reserved for results of at most this size.
-    fn reserved_up_to(&self, bytes_max: usize) -> usize {
-        self.reservations.iter().map(|it| it.bytes).filter(|bytes| *bytes <= bytes_max).sum()
+    /// Whether a read that may become a transaction must ask before it runs.
+    #[inline]
+    pub(crate) fn checks_transactions(&self) -> bool {
+        self.is_checked || self.limits_transactions()
+    }
+
+    /// Makes a forwarded command wait, which has its locks.
+    pub(crate) fn push_locked(&mut self, need: ReplyNeed, read: LockedRequest) {
+        self.locked.entry(need).or_default().push_back(read);
+    }
+
+    #[inline]
+    fn limits_transactions(&self) -> bool {
+        self.medium_count >= self.window || self.large_bytes > 0
+    }
+
+    fn reserve(&mut self, reservation: Reservation) {
+        self.count(reservation.bytes);
+        self.reservations.push(reservation);
+    }
+
+    /// Keeps the reservations that are still needed. Returns how many places in the window that frees.
+    fn retain(&mut self, is_needed: impl FnMut(&Reservation) -> bool) -> usize {
+        let (mut reservations, before) =
+            (std::mem::take(&mut self.reservations), self.medium_count);
+        reservations.retain(is_needed);
+        (self.large_bytes, self.medium_count) = (0, 0);
+        reservations.iter().for_each(|it| self.count(it.bytes));
+        self.reservations = reservations;
+        before - self.medium_count
+    }
+
+    fn count(&mut self, bytes: usize) {
+        if bytes < LARGE_RESULT_BYTES {
+            self.medium_count += 1;
+        } else {
+            self.large_bytes = self.large_bytes.saturating_add(bytes);
+        }
+    }
+}
+
+impl Capacity {
+    fn admits(&self, need: ReplyNeed) -> bool {
+        let link = self.links.iter().find(|(addresses, _)| addresses.contains(&need.to));
+        let may_reserve = match need.class {
+            ReplyClass::Small => true,
+            ReplyClass::Medium => self.may_reserve_medium,
+            ReplyClass::Large | ReplyClass::Huge => self.may_reserve_large,
+        };
+        need.class <= self.node
+            && link.is_none_or(|(_, class)| need.class <= *class)
+            && (may_reserve || !need.is_delayed)
     }
 }
 
 impl Shard {
-    /// Whether a request may make its result now. If not, it is parked.
-    #[inline]
-    pub(crate) fn admit_result(
-        &mut self,
-        session: &mut Session,
-        (spec, args): (&Spec, Args<'_>),
-        has_one_key: bool,
-        wire: &impl Wire,
-    ) -> bool {
-        let may_be_large = spec.flags.contains(flags::READONLY)
-            || makes_calls(spec)
-                && (self.results.are_large || keys_read(session, spec, args) >= MANY_KEYS);
-        !may_be_large || self.reserve_result(session, (spec, args), has_one_key, wire)
+    /// About how much memory the reply to a command takes on its way to shard `to`. Keys in stores that
+    /// this shard does not have at the moment make it unknown.
+    pub(crate) fn reply_len(&self, to: u16, db: u8, spec: &Spec, command: &Command<'_>) -> usize {
+        match command {
+            Command::Keys { .. } | Command::KeyTree(_) => {
+                return (self.env.client_budget.turn_output_bytes_max() / 2)
+                    .max(LARGE_RESULT_BYTES);
+            }
+            Command::Eval { .. }
+            | Command::Scan(_)
+            | Command::Search(SearchCommand::Search { .. }) => {
+                return UNKNOWN_BYTES;
+            }
+            _ if !commands::returns_data(spec, command) => return 0,
+            _ => {}
+        }
+        let (mut keys, mut measured, mut bytes) = (0, 0, 0_usize);
+        for key in keys_of(command) {
+            keys += 1;
+            if keys <= MEASURED_KEYS_MAX
+                && let Some(store) = self.acquired_store(self.env.routes.shard_of_key(db, key))
+            {
+                // A shared value takes memory once its key is overwritten, and a link copies it.
+                let (engine, now_ms) = (store.engine(), self.env.ctx.now_ms);
+                let shares_values = self.env.routes.is_local(to) && engine.pinned_bytes() == 0;
+                let len = commands::reply_len(engine, command, (db, key), now_ms, shares_values);
+                (measured, bytes) = (measured + 1, bytes.saturating_add(len));
+            }
+        }
+        match measured == keys {
+            true => bytes,
+            false => (bytes / measured.max(1)).saturating_mul(keys).max(UNKNOWN_BYTES),
+        }
     }
 
+    /// The same for the commands of an `EXEC`.
+    pub(crate) fn exec_reply_len<'a>(
+        &self,
+        to: u16,
+        db: u8,
+        calls: impl Iterator<Item = (&'static Spec, Args<'a>)>,
+    ) -> usize {
+        let len_of = |(spec, args): (&Spec, Args<'_>)| match spec.decode(args) {
+            // The later commands read another database.
+            Ok(Command::Select { .. }) => UNKNOWN_BYTES,
+            Ok(command) => self.reply_len(to, db, spec, &command),
+            Err(_) => 0,
+        };
+        calls.map(len_of).fold(0, usize::saturating_add)
+    }
+
+    /// Parks a client's command if its reply must wait for memory, and returns whether it does.
     #[inline(never)]
-    fn reserve_result(
+    pub(crate) fn parks_read(
         &mut self,
         session: &mut Session,
-        (spec, args): (&Spec, Args<'_>),
-        has_one_key: bool,
+        (spec, command): (&Spec, &Command<'_>),
+        is_delayed: bool,
         wire: &impl Wire,
     ) -> bool {
-        // Transactions and other commands on one key mostly return a small part of each key.
-        let items_bytes = if makes_calls(spec) {
-            keys_read(session, spec, args) * *RESULT_BYTES_PER_KEY.start()
-        } else if !has_one_key || spec.name == "get" {
-            (args.len() - 1) * self.item_bytes(session.db())
-        } else {
-            0
-        };
-        let bytes = items_bytes.max(self.env.budget.mean_reply_bytes());
-        let is_plain = has_one_key && !makes_calls(spec);
-        if bytes < LARGE_RESULT_BYTES {
-            return true;
-        } else if !self.has_memory_for_result((bytes, is_plain), Some(session), wire) {
-            self.park(session, Reason::ResultMemory(bytes.try_into().unwrap_or(u32::MAX)));
+        let (own_bytes, fresh_bytes) = (self.client_bytes(wire), self.env.budget.produced_bytes());
+        if !is_delayed
+            && self.env.client_budget.largest_reply(own_bytes, fresh_bytes) == ReplyClass::Huge
+        {
             return false;
         }
-        let (conn, reply_index) = (session.conn(), session.replies().next_index());
-        let until_ms = self.env.ctx.now_ms + RESULT_RESERVATION_MS_MAX;
-        self.results.reservations.push(Reservation { conn, reply_index, bytes, until_ms });
-        self.results.reserved_bytes += bytes;
+        let len = self.reply_len(self.env.id, session.db(), spec, command);
+        self.parks_reply(session, len, is_delayed, wire)
+    }
+
+    /// The same for a reply of about `len` bytes.
+    pub(crate) fn parks_reply(
+        &mut self,
+        session: &mut Session,
+        len: usize,
+        is_delayed: bool,
+        wire: &impl Wire,
+    ) -> bool {
+        let Some(need) = self.unmet_need(self.env.id, (len, is_delayed), Some(session), wire)
+        else {
+            return false;
+        };
+        self.park(session, Reason::ReplyMemory(need));
         true
     }
 
-    /// Follows the sizes of recent replies. Call it at the start of each turn.
-    #[inline]
-    pub(super) fn review_replies(&mut self) {
-        self.results.are_large = self.results.has_large_items
-            || self.env.budget.mean_reply_bytes() >= LARGE_RESULT_BYTES;
-    }
-
-    /// Follows the sizes of the stored values, and forgets old replies. Call it at each tick.
-    pub(super) fn review_items(&mut self) {
-        let engine = self.store.engine();
-        self.results.has_large_items =
-            engine.stored_bytes() >= engine.stats().items.max(1) * LARGE_RESULT_BYTES as u64;
-        self.env.budget.age_replies();
-        self.release_answered(None);
-    }
-
-    /// Resumes the oldest reads that wait for memory, if there is some.
-    #[inline]
-    pub(crate) fn resume_results(&mut self, wire: &impl Wire) {
-        let expected = |it| if let Reason::ResultMemory(bytes) = it { Some(bytes) } else { None };
-        let oldest = self.env.mail.waiting.reasons().find_map(expected);
-        if oldest
-            .is_some_and(|bytes| self.has_memory_for_result((bytes as usize, false), None, wire))
-        {
-            let mut left = 0..RESULTS_RESUMED_MAX;
-            self.worker.resume(&mut self.env, |it| expected(it).is_some() && left.next().is_some());
-        }
-    }
-
-    /// The expected size of a value. This shard's items stand for those of all shards and nodes.
-    fn item_bytes(&self, db: u8) -> usize {
-        let engine = self.store.engine();
-        let mean = (engine.database_bytes(db) / engine.len(db).max(1)) as usize;
-        mean.clamp(*RESULT_BYTES_PER_KEY.start(), *RESULT_BYTES_PER_KEY.end())
-    }
-
-    fn has_memory_for_result(
+    /// What a read with a reply of about `len` bytes for shard `to` must wait for, if anything.
+    /// `current` is its connection, if that is this shard's.
+    pub(crate) fn unmet_need(
         &mut self,
-        (bytes, has_one_key): (usize, bool),
+        to: u16,
+        (len, is_delayed): (usize, bool),
         current: Option<&Session>,
         wire: &impl Wire,
-    ) -> bool {
-        let reserved_bytes_max = self.env.client_budget.reserved_bytes_max();
-        if self.results.reserved_bytes >= reserved_bytes_max {
-            self.release_answered(current);
+    ) -> Option<ReplyNeed> {
+        let need = ReplyNeed { to, class: self.env.client_budget.class_of_reply(len), is_delayed };
+        if need.class == ReplyClass::Small {
+            return None;
         }
-        let bytes_max = bytes * RESULT_ERROR_FACTOR;
-        (self.results.reserved_bytes < reserved_bytes_max
-            || has_one_key && self.results.reserved_up_to(bytes_max) < reserved_bytes_max)
-            && (!self.env.client_budget.blames(bytes_max, self.client_bytes(wire))
-                // The waiting requests themselves may fill the limit, and only running them frees that.
-                || self.result_bytes(wire) < reserved_bytes_max)
-    }
-
-    /// The memory of this shard's results: expected, being assembled, or unread.
-    fn result_bytes(&self, wire: &impl Wire) -> usize {
-        self.results.reserved_bytes
-            + self.worker.transactions().reply_bytes()
-            + wire.all_buffered_bytes()
-            + self.store.engine().pinned_bytes() as usize
-    }
-
-    /// The `current` connection, whose request is being admitted, is not in the worker's table.
-    fn release_answered(&mut self, current: Option<&Session>) {
-        let Results { reservations, reserved_bytes, .. } = &mut self.results;
-        reservations.retain(|it| {
-            let own = current.filter(|session| session.conn() == it.conn);
-            let session = own.or_else(|| self.worker.session(it.conn).map(|session| &*session));
-            // After a result that was made at once, the next request gets the same index.
-            self.env.ctx.now_ms < it.until_ms
-                && session.is_some_and(|session| {
-                    session.replies().awaits(it.reply_index) && !session.is_blocking()
-                })
-        });
-        *reserved_bytes = reservations.iter().map(|it| it.bytes).sum();
-    }
-}
-
-/// About how many keys an `EXEC` or a script may read. A script with few arguments is not decoded for that.
-#[inline]
-fn keys_read(session: &Session, spec: &Spec, args: Args<'_>) -> usize {
-    match session.queued() {
-        Some(queued) if queued.flags.contains(flags::READONLY) => {
-            queued.commands.len().max(queued.slots().count())
+        if is_delayed && self.results.limits_transactions() {
+            self.release_produced(current);
         }
-        None if args.len() > MANY_KEYS
-            && let Ok(Command::Eval { keys, .. }) = spec.decode(args) =>
+        if !self.results.locked.contains_key(&need)
+            && self.capacity(self.env.budget.produced_bytes(), wire).admits(need)
         {
-            keys.len()
+            return None;
         }
-        _ => 0,
+        self.results.is_checked = true;
+        Some(need)
+    }
+
+    /// The same for a forwarded command on this shard's keys.
+    pub(crate) fn unmet_need_of(
+        &mut self,
+        (from, db): (u16, u8),
+        (spec, command): (&Spec, &Command<'_>),
+        wire: &impl Wire,
+    ) -> Option<ReplyNeed> {
+        if !self.results.checks_transactions() {
+            return None;
+        }
+        let len = self.reply_len(from, db, spec, command);
+        let is_long = commands::is_long(self.store.engine(), command, db, self.env.ctx.now_ms);
+        self.unmet_need(from, (len, is_long), None, wire)
+    }
+
+    /// Whether a forwarded command may have to wait, so that the shard of its keys must decide.
+    #[inline(never)]
+    pub(crate) fn may_lack_memory(
+        &self,
+        to: u16,
+        (spec, command): (&Spec, &Command<'_>),
+        wire: &impl Wire,
+    ) -> bool {
+        let need = ReplyNeed { to, class: ReplyClass::Huge, is_delayed: false };
+        commands::returns_data(spec, command)
+            && !(self.results.locked.is_empty()
+                && self.capacity(self.env.budget.produced_bytes(), wire).admits(need))
+    }
+
+    /// Takes a reservation for a transaction that has not ended with its first poll.
+    pub(crate) fn reserve_for_transaction(&mut self, id: TransactionId) {
+        let transaction = self.worker.transaction(id);
+        if transaction.has_committed || transaction.state() == State::Parked {
+            return;
+        }
+        let job = transaction.job.clone();
+        let (to, db) = (job.client_shard, job.caller.db);
+        let bytes = match (&job.work, job.command()) {
+            (Work::Exec { queued, .. }, _) => self.exec_reply_len(to, db, queued.calls()),
+            (_, Some((spec, command))) => self.reply_len(to, db, spec, &command),
+            (_, None) => 0,
+        };
+        if bytes >= SMALL_REPLY_BYTES {
+            self.reserve(Producer::Transaction(id), bytes);
+        }
+    }
+
+    /// Takes a reservation for a client's script that is about to go to another shard.
+    pub(crate) fn reserve_for_script(&mut self, session: &Session) {
+        let (conn, reply_index) = (session.conn(), session.replies().next_index());
+        self.reserve(Producer::Shard { conn, reply_index }, UNKNOWN_BYTES);
+    }
+
+    fn reserve(&mut self, producer: Producer, bytes: usize) {
+        let until_ms = self.env.ctx.now_ms + RESULT_RESERVATION_MS_MAX;
+        self.results.reserve(Reservation { producer, bytes, until_ms });
+    }
+
+    /// Ends the reservations of the reads that have their replies, or wait for something else for
+    /// long. The `current` connection, whose request is being admitted, is not in the worker's table.
+    fn release_produced(&mut self, current: Option<&Session>) {
+        let (worker, now_ms) = (&mut self.worker, self.env.ctx.now_ms);
+        let released = self.results.retain(|it| match it.producer {
+            Producer::Transaction(id) => worker.transactions_mut().get(id).is_some_and(|running| {
+                !(running.has_committed
+                    || matches!(running.state(), State::Parked | State::Delayed))
+                    && (now_ms < it.until_ms || running.state() == State::Queued)
+            }),
+            Producer::Shard { conn, reply_index } => {
+                let own = current.filter(|session| session.conn() == conn);
+                let session = own.or_else(|| worker.session(conn).map(|session| &*session));
+                now_ms < it.until_ms && session.is_some_and(|it| it.replies().awaits(reply_index))
+            }
+        });
+        let awaits_window = |it: ReplyNeed| it.is_delayed && it.class == ReplyClass::Medium;
+        if released > 0 && self.results.is_checked && self.waiting_needs().any(awaits_window) {
+            self.results.window += released;
+        }
+        self.results.window = self.results.window.min(self.window_max());
+    }
+
+    /// How many replies like the latest ones fit into the output budget of a turn.
+    fn window_max(&self) -> usize {
+        let mean_bytes = self.env.budget.mean_reply_bytes();
+        let bytes = if mean_bytes < LARGE_RESULT_BYTES { SMALL_REPLY_BYTES } else { mean_bytes };
+        (self.env.client_budget.turn_output_bytes_max() / bytes).max(1)
+    }
+
+    /// Lets the oldest parked reads try again that could start now.
+    #[cold]
+    pub(super) fn resume_reads(&mut self, wire: &impl Wire) {
+        self.release_produced(None);
+        let (capacity, mut left) = (self.capacity(0, wire), 0..RESULTS_RESUMED_MAX);
+        self.worker.resume(&mut self.env, |reason| {
+            matches!(reason, Reason::ReplyMemory(need) if capacity.admits(need))
+                && left.next().is_some()
+        });
+    }
+
+    /// Takes the oldest forwarded command that could start now. It still has its locks.
+    pub(crate) fn next_locked_read(&mut self, wire: &impl Wire) -> Option<LockedRequest> {
+        let capacity = self.capacity(self.env.budget.produced_bytes(), wire);
+        let due = self.results.locked.iter_mut().filter(|(need, _)| capacity.admits(**need));
+        let (&need, queue) = due.min_by_key(|(_, queue)| queue[0].position)?;
+        let next = queue.pop_front();
+        if queue.is_empty() {
+            self.results.locked.remove(&need);
+        }
+        next
+    }
+
+    /// Drops the commands that have come from these shards, whose clients get an error.
+    pub(super) fn discard_locked_reads(&mut self, addresses: &Range<u16>) {
+        let lost = self.results.locked.extract_if(.., |need, _| addresses.contains(&need.to));
+        for read in lost.flat_map(|(_, queue)| queue) {
+            self.store.participants().release(read.position);
+        }
+    }
+
+    /// Decides whether the next turn checks its reads, and returns when it is due for them. Call it
+    /// once a turn has sent its replies.
+    #[inline]
+    pub(crate) fn review_replies(&mut self, wire: &mut impl Wire) -> Option<u64> {
+        if self.results.is_checked || self.env.budget.produced_bytes() >= LARGE_RESULT_BYTES {
+            self.review_reply_memory(wire)
+        } else {
+            None
+        }
+    }
+
+    #[inline(never)]
+    fn review_reply_memory(&mut self, wire: &mut impl Wire) -> Option<u64> {
+        let (now_ms, is_tight) = (self.env.ctx.now_ms, self.report_replies(wire));
+        self.release_produced(None);
+        let capacity = self.capacity(0, wire);
+        let accepted = self.env.client_budget.largest_remote_reply(self.client_bytes(wire));
+        self.env.links.all.iter_mut().for_each(|link| link.limit_replies(accepted, wire));
+        let has_waiters = self.waiting_needs().next().is_some();
+        // This node cannot see which of its clients' reads wait on other nodes.
+        let may_wait_elsewhere = accepted < ReplyClass::Large
+            && !capacity.links.is_empty()
+            && self.env.mail.remote_outstanding > 0;
+        if may_wait_elsewhere || self.waiting_needs().any(|it| it.class > capacity.node) {
+            self.env.client_budget.record_waiting_read(now_ms);
+        }
+        let is_behind = capacity.links.iter().any(|(_, class)| *class < ReplyClass::Huge);
+        let is_short = accepted < ReplyClass::Huge;
+        self.results.is_checked = is_tight || is_short || is_behind || has_waiters;
+        if self.waiting_needs().any(|it| capacity.admits(it)) {
+            self.resume_reads(wire);
+            Some(now_ms)
+        } else {
+            // No event says that another shard's clients have read their replies.
+            (has_waiters || is_short).then_some(now_ms + REPLY_POLL_MS)
+        }
+    }
+
+    /// Shrinks a window that is not used, and forgets the lengths of old replies. Call it at each tick.
+    pub(super) fn age_results(&mut self) {
+        self.env.budget.age_replies();
+        self.release_produced(None);
+        let is_used = 2 * self.results.medium_count >= self.results.window;
+        let window = if is_used { self.results.window } else { self.results.window / 2 };
+        self.results.window = window.max(RESULTS_WINDOW_MIN).min(self.window_max());
+    }
+
+    fn waiting_needs(&self) -> impl Iterator<Item = ReplyNeed> {
+        let need_of = |it| if let Reason::ReplyMemory(need) = it { Some(need) } else { None };
+        self.results
+            .locked
+            .keys()
+            .copied()
+            .chain(self.env.mail.waiting.reasons().filter_map(need_of))
+    }
+
+    /// What could start after this turn has produced `fresh_bytes`, which no other count has yet.
+    fn capacity(&self, fresh_bytes: usize, wire: &impl Wire) -> Capacity {
+        let budget = &self.env.client_budget;
+        let window_bytes = budget.turn_output_bytes_max().max(LARGE_RESULT_BYTES);
+        let limit_of = |link: &Link| {
+            let class = link.largest_reply(fresh_bytes, window_bytes, wire);
+            Some((self.env.routes.peer_of(link.peer)?.addresses.clone(), class))
+        };
+        Capacity {
+            node: budget.largest_reply(self.client_bytes(wire), fresh_bytes),
+            // Replies leave over the newest link to their node.
+            links: self.env.links.all.iter().rev().filter_map(limit_of).collect(),
+            may_reserve_medium: self.results.medium_count < self.results.window,
+            may_reserve_large: self.results.large_bytes < window_bytes,
+        }
     }
 }

@@ -163,10 +163,7 @@ fn a_get_does_not_wait_for_the_memory_that_a_long_mget_has_reserved() {
     fixture.harness.shard().env.set_client_memory_max(16 << 20);
     fixture.ask(0, "SETRANGE k 100 v");
     let mget = format!("MGET{}", " k".repeat(30_000));
-    // After this reply, the shard expects a large one to every read.
-    fixture.ask(0, &mget);
     fixture.begin(&mget);
-    assert!(fixture.harness.shard().results.are_large);
     assert_eq!(fixture.ask(1, "GET other"), "$-1\r\n");
     assert!(!fixture.has_reply(0), "the MGET has ended first");
     assert!(fixture.wait(0).starts_with("*30000\r\n"));

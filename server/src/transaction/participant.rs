@@ -70,6 +70,15 @@ pub(crate) enum LockWaiter {
     Search(TransactionId),
 }
 
+/// A [`LockWaiter::Request`] that has got its locks.
+#[derive(Debug)]
+pub(crate) struct LockedRequest {
+    pub(crate) position: Position,
+    pub(crate) from: u16,
+    pub(crate) request: Request,
+    pub(crate) args: ArgumentBuffer,
+}
+
 /// One transaction on one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Participant {

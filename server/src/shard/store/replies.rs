@@ -134,7 +134,8 @@ impl Store {
         let replies = &mut env.mail.outbox[to].reply_bytes;
         let bytes = SmallVec::from(&replies[start..]);
         replies.truncate(start);
-        let reply = DeferredReply { bytes, tail, ..DeferredReply::new(to, request) };
+        let charge = env.client_budget.charge_if_large(bytes.len());
+        let reply = DeferredReply { bytes, tail, charge, ..DeferredReply::new(to, request) };
         self.defer(env, receipt, &request.caller, reply);
     }
 

@@ -28,7 +28,6 @@ use crate::mail::groups::GroupSet;
 use crate::mail::records::Timing;
 use crate::mail::step::{Ending, OpResult, Order, StepResults, TransactionStep};
 use crate::request::record::{Outcome, is_about_node};
-use crate::request::reply::LINK_FLOODED;
 use crate::session::Session;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
@@ -84,6 +83,7 @@ impl Shard {
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
             session.wait_for_transaction(id, self.worker.transaction(id).blocking.is_some());
             self.env.metrics.runs_elsewhere = true;
+            self.reserve_for_transaction(id);
             self.continue_pipeline(session);
             return Outcome::Pending;
         };
@@ -124,7 +124,11 @@ impl Shard {
         let (id, start) = self.create(job, recipient, start);
         match self.drive(id, start, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
-            None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
+            None if matches!(recipient, Recipient::Nobody) => {}
+            None => {
+                self.env.metrics.runs_elsewhere = true;
+                self.reserve_for_transaction(id);
+            }
         }
     }
 
@@ -829,15 +833,10 @@ impl Shard {
             && let Ticket::Reply { conn, reply_index } = request.ticket
             && !is_forwarded(conn)
         {
-            return self.env.send(to, Message::LongReply { conn, reply_index, reply });
+            return self.env.send_long_reply(to, (conn, reply_index), reply);
         }
         self.flatten_reply(&mut reply, request.caller.proto, only_reads);
-        let is_refused =
-            is_long && !is_local && only_reads && self.env.is_flood(self.env.links.lanes_bytes);
-        self.env.answer(to, request.ticket, request.caller.proto, |out| match is_refused {
-            true => out.error(LINK_FLOODED),
-            false => out.encoded(&reply.bytes),
-        });
+        self.env.answer(to, request.ticket, request.caller.proto, |out| out.encoded(&reply.bytes));
         self.keep_reply(reply);
     }
 }

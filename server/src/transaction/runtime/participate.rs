@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use velodrome_commands::returns_data;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Position;
@@ -13,7 +14,10 @@ use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionS
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::gate::StorePermit;
-use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
+use crate::transaction::job::locks_of;
+use crate::transaction::participant::{
+    CROWDED, LockWaiter, LockedRequest, Participant, PendingStep, State,
+};
 use crate::transaction::runtime::operations::Progress;
 use crate::transaction::runtime::remote::report_end;
 use crate::transaction::table::Start;
@@ -125,28 +129,61 @@ impl Shard {
                     self.continue_step(id, wire);
                 }
                 LockWaiter::Request { from, request, args } => {
-                    self.store.participants().release(position);
-                    if self.env.routes.is_local(from) {
-                        self.env.node_state.lock_waiters.sub(from, 1);
-                    }
                     let spec = Spec::of(args.all()).expect("it was decoded before it waited");
                     let command = spec.decode(args.all()).expect("it was decoded before it waited");
-                    self.env.metrics.command_times.cost_client = request.caller.cost_client();
-                    self.run_timed(from, &request, spec, args.all(), wire, |shard, wire| {
-                        let (call, args) = ((spec, &command), args.all());
-                        if shard.store.is_replicated()
-                            && shard.transact_request((from, position), &request, call, args, wire)
-                        {
-                            return;
-                        }
-                        shard.serve_unlocked(from, &request, call, args);
-                        if shard.store.consumers().waiters.is_touched() {
-                            shard.serve_touched(Start::At(position), wire);
-                        }
-                    });
+                    let need =
+                        self.unmet_need_of((from, request.caller.db), (spec, &command), wire);
+                    let read = LockedRequest { position, from, request, args };
+                    match need {
+                        Some(need) => self.results.push_locked(need, read),
+                        None => self.run_locked(&read, wire),
+                    }
                 }
             }
         }
+    }
+
+    /// Runs the reads that have waited for memory with their locks. They take half of the turn's output
+    /// at most, and a time slice of their own, so that other requests go on.
+    #[cold]
+    pub(crate) fn run_locked_reads(&mut self, wire: &mut impl Wire) {
+        let bytes_max = self.env.client_budget.turn_output_bytes_max() / 2;
+        while let Some(read) = self.next_locked_read(wire) {
+            self.run_locked(&read, wire);
+            self.env.budget.check_time(wire.now_ns());
+            if self.env.budget.slice_expired() || self.env.budget.produced_bytes() >= bytes_max {
+                return self.env.budget.begin_slice(wire.now_ns());
+            }
+        }
+    }
+
+    /// Releases the locks of a request, and runs it before anything else can take them.
+    fn run_locked(&mut self, locked: &LockedRequest, wire: &mut impl Wire) {
+        let LockedRequest { position, from, ref request, ref args } = *locked;
+        self.store.participants().release(position);
+        if self.env.routes.is_local(from) {
+            self.env.node_state.lock_waiters.sub(from, 1);
+        }
+        let args = args.all();
+        let spec = Spec::of(args).expect("it was decoded before it waited");
+        let command = spec.decode(args).expect("it was decoded before it waited");
+        // On a standalone node, a transaction must not lose its position to a write that waits.
+        let may_transact = self.store.is_replicated()
+            || returns_data(spec, &command) && {
+                let wanted = locks_of(spec, &command, self.env.routes.slots(request.caller.db));
+                self.store.participants().locks.is_free(&wanted, position)
+            };
+        self.env.metrics.command_times.cost_client = request.caller.cost_client();
+        self.run_timed(from, request, spec, args, wire, |shard, wire| {
+            let call = (spec, &command);
+            if may_transact && shard.transact_request((from, position), request, call, args, wire) {
+                return;
+            }
+            shard.serve_unlocked(from, request, call, args);
+            if shard.store.consumers().waiters.is_touched() {
+                shard.serve_touched(Start::At(position), wire);
+            }
+        });
     }
 
     /// Continues a step that has paused, unless its transaction has ended meanwhile.
