@@ -187,9 +187,9 @@ pub(crate) fn parse_announce(text: &str) -> Result<Option<Address>, String> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum MovingAddress {
     /// To another node, if they have connected to this one's advertised address.
-    #[default]
     Auto,
-    /// Nowhere.
+    /// Nowhere. It is the default, because a node cannot know how its clients have found it.
+    #[default]
     Off,
     /// To a proxy in front of all nodes.
     Proxy(Address),
@@ -200,7 +200,7 @@ impl MovingAddress {
         match text.trim().to_ascii_lowercase().as_str() {
             "auto" => Ok(Self::Auto),
             "off" | "no" | "none" | "false" => Ok(Self::Off),
-            _ => Ok(parse_announce(text)?.map_or(Self::Auto, Self::Proxy)),
+            _ => Ok(parse_announce(text)?.map_or(Self::Off, Self::Proxy)),
         }
     }
 

@@ -378,7 +378,7 @@ impl Default for Config {
             on_uncertain: OnUncertain::Close,
             zone: None,
             announce: None,
-            moving_address: MovingAddress::Auto,
+            moving_address: MovingAddress::Off,
             cluster_mode: ClusterMode::Forward,
             cluster_client_port: None,
             port_per_core: false,

@@ -674,9 +674,9 @@ const CLUSTER: [Setting; 22] = [
     Setting::new(
         "moving-address",
         "HOST[:PORT]",
-        "Address of the proxy or Service in front of the nodes, where a stopping node sends the clients \
-         that ask for maintenance notifications. auto sends them to another node if they have \
-         connected to this one's own IP address without TLS; off sends them nowhere",
+        "Address of the proxy or Service in front of the nodes, where a stopping node sends redis-py \
+         and ioredis with a maintenance notification. auto sends redis-py to another node, which \
+         it must be able to reach; off closes all connections between commands",
         field!(moving_address, MovingAddress::parse, |it: MovingAddress| it.show()),
     ),
     Setting::new(
