@@ -41,6 +41,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else { return Ok(None) };
     let chain = chain("tls-cert-file", certificate)?;
     let expires_s = expires_s(&chain[0], certificate)?;
+    let leaf = chain[0].clone();
     let key = private_key("tls-key-file", key)?;
     let authorities = files.ca_certificates.as_deref();
     let authorities =
@@ -85,7 +86,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     clients.send_tls13_tickets = 1;
     let mut http = clients.clone();
     http.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Some(Identity { clients: Arc::new(clients), http: Arc::new(http), peers, expires_s }))
+    Ok(Some(Identity { clients: Arc::new(clients), http: Arc::new(http), peers, expires_s, leaf }))
 }
 
 /// A certificate's expiry as Unix time in seconds. Clients reject it from then on.

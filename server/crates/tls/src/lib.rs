@@ -13,6 +13,9 @@ mod rejections;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use rustls::{ServerConfig, ServerConnection};
 use velodrome_config::{Config, TlsFiles};
 
@@ -33,6 +36,8 @@ pub struct Identity {
     peers: Option<PeerConfig>,
     /// The certificate's expiry as Unix time in seconds.
     expires_s: u64,
+    /// The node's own certificate, without the rest of its chain.
+    leaf: CertificateDer<'static>,
 }
 
 /// The certificates in use, which can change at any time.
@@ -74,6 +79,15 @@ impl Certificates {
     /// The certificate's expiry as Unix time in seconds; `None` without a certificate.
     pub fn expires_s(&self) -> Option<u64> {
         self.lock().identity.as_ref().map(|identity| identity.expires_s)
+    }
+
+    /// Whether the certificate is valid for a host name or IP address.
+    pub fn has_name(&self, host: &str) -> bool {
+        let (Ok(identity), Ok(name)) = (self.identity(), ServerName::try_from(host)) else {
+            return false;
+        };
+        let parsed = ParsedCertificate::try_from(&identity.leaf);
+        parsed.and_then(|it| verify_server_name(&it, &name)).is_ok()
     }
 
     /// Creates the TLS session for a client connection.
