@@ -12,6 +12,7 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::mail::batch::Caller;
 use crate::session::description::{flags, redirect, user_of, write_line};
+use crate::session::notice::Notice;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::tracking;
@@ -67,7 +68,9 @@ fn configure(session: &mut Session, command: &ClientCommand<'_>) -> Result<(), S
         }
         ClientCommand::Reply { mode: Mode::On } => session.options_mut().reply_mode = ReplyMode::On,
         ClientCommand::NoEvict { on } => session.profile_mut().no_evict = on,
-        ClientCommand::MaintenanceNotices(wanted) => session.profile_mut().wants_notice = wanted,
+        ClientCommand::MaintenanceNotices(wanted) => {
+            session.profile_mut().notice = wanted.map_or(Notice::Unwanted, Notice::Wanted);
+        }
         ClientCommand::NoTouch { on } => session.options_mut().no_touch = on,
         ClientCommand::Cost { on } => session.options_mut().reports_cost = on,
         ClientCommand::Consistency { level } => {

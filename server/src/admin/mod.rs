@@ -129,7 +129,10 @@ pub(crate) fn run_on_connection(
             shard.worker.start_monitoring(&mut shard.env, session);
             out.ok();
         }
-        Command::Shutdown(shutdown) if shutdown.abort => out.error("ERR No shutdown in progress."),
+        Command::Shutdown(shutdown) if shutdown.abort => match shard.env.node_state.is_stopping() {
+            true => out.error("ERR The shutdown is in progress, and cannot be aborted."),
+            false => out.error("ERR No shutdown in progress."),
+        },
         Command::Shutdown(Shutdown { save: Some(true), .. }) if !shard.env.log.has_files() => {
             out.error(no_snapshots_error(shard));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use velodrome_acl::new_secret;
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::Config;
+use velodrome_config::{Address, Config, MovingAddress};
 use velodrome_control::default_name;
 use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
@@ -14,6 +14,7 @@ use velodrome_process::capacity;
 use velodrome_process::clock::Clock;
 use velodrome_ring::NodeId;
 use velodrome_ring::colocation::Colocation;
+use velodrome_tls::Certificates;
 use velodrome_tuning::{Host, Plan};
 
 use crate::durability::aof::Aof;
@@ -72,6 +73,7 @@ impl NodeContext {
             node_state.polling_cpus.clone_from(&plan.shard_cpus);
         }
         node_state.certificates.configure(&config)?;
+        check_moving_address(&config, &node_state.certificates);
         node_state.run_id = new_secret(RUN_ID_LEN)?;
         node_state.node_id = crate::cluster::long_id(node);
         (node_state.node, node_state.name) = (node, node_id);
@@ -150,4 +152,17 @@ fn member_name(config: &Config) -> Option<String> {
 
 pub(super) fn random_u64() -> Result<u64, String> {
     getrandom::u64().map_err(|error| format!("no random numbers: {error}"))
+}
+
+/// Warns if TLS clients would reject the node's certificate at `--moving-address`.
+fn check_moving_address(config: &Config, certificates: &Certificates) {
+    if let MovingAddress::Proxy(Address { host, .. }) = &config.moving_address
+        && config.tls_port != 0
+        && !certificates.has_name(host)
+    {
+        tracing::warn!(
+            "moving-address: the certificate in tls-cert-file is not valid for {host}, so a stopping \
+             node closes TLS clients without a notice: add that name to the certificate"
+        );
+    }
 }

@@ -13,7 +13,7 @@ use crate::shard::drain::Stage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Hands over the node's primaries, moves its clients, and closes the connections of those that stay.
+/// Hands over the node's primaries, lets some clients move, and closes the other connections.
 pub(super) fn run(context: &NodeContext, control: &Control, http: Option<Http>) {
     let NodeContext { node_state, mailboxes, clock, .. } = context;
     let (drain, connections) = (&node_state.drain, &node_state.connections);

@@ -253,7 +253,7 @@ impl Node {
             Some(control) => {
                 tracing::info!(
                     signal,
-                    "stopping: failing over to other nodes, and moving the clients"
+                    "stopping: failing over to other nodes, and draining the clients"
                 );
                 drain::run(&self.context, control, self.http.take());
             }

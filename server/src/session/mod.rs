@@ -5,6 +5,7 @@
 
 pub(crate) mod description;
 pub(crate) mod input;
+pub(crate) mod notice;
 pub(crate) mod output;
 pub(crate) mod parser;
 mod progress;
@@ -36,6 +37,7 @@ use crate::mail::batch::{Caller, Scope};
 use crate::mail::client::{Client, Identity};
 use crate::pubsub::Topics;
 use crate::session::input::Inbound;
+use crate::session::notice::Notice;
 use crate::session::parser::Parser;
 use crate::session::replies::ReplyQueue;
 use crate::session::sent_reads::SentReads;
@@ -194,10 +196,15 @@ pub(crate) struct Profile {
     /// The user names in its TLS certificate; `None` until its first bytes arrive.
     pub(crate) certificate_names: Option<Vec<String>>,
     pub(crate) no_evict: bool,
-    /// CLIENT MAINT_NOTIFICATIONS, until the notice is sent.
-    pub(crate) wants_notice: Option<velodrome_protocol::command::EndpointType>,
-    /// It has been told to move.
-    pub(crate) is_notified: bool,
+    /// Its next request must be preceded by the login with its certificate, or by a notice. Both
+    /// share this flag, because it is read whenever bytes arrive.
+    pub(crate) needs_preparation: bool,
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub(crate) notice: Notice,
+    /// It has sent WATCH.
+    pub(crate) has_watched: bool,
+    /// It has sent a blocking command, whether or not that had to wait.
+    pub(crate) has_blocked: bool,
     /// CLIENT CAPA REDIRECT. It is only reported: a node forwards requests instead.
     pub(crate) follows_redirects: bool,
     /// Whether the client is in cluster mode; `None` until a request reveals it.
@@ -301,7 +308,8 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates a session, which is unauthenticated until `log_in`.
-    pub(crate) fn new(conn: ConnId, id: u64, profile: Profile) -> Self {
+    pub(crate) fn new(conn: ConnId, id: u64, mut profile: Profile) -> Self {
+        profile.needs_preparation = profile.is_encrypted;
         let (parser, proto) = match profile.is_memcached {
             true => (Parser::Memcached(Default::default()), Proto::Memcached(Default::default())),
             false => (Parser::default(), Proto::Resp2),
@@ -438,6 +446,7 @@ impl Session {
 
     /// Records the shards and slots of watched keys.
     pub(crate) fn watch(&mut self, places: Vec<(u16, u16)>) {
+        self.profile.has_watched = true;
         self.watching.extend(places);
         self.watching.sort_unstable();
         self.watching.dedup();

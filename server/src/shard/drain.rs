@@ -13,7 +13,7 @@ const LAST_REPLIES_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Clients that have asked for it are told to move. All are served.
+    /// Some clients are told to move. All are served.
     Notifying,
     /// No connection is accepted, and each is closed between two commands.
     Closing,
@@ -40,6 +40,10 @@ impl Drain {
     /// Answers a load balancer: whether the drain has begun.
     pub(crate) fn probe(&self) -> bool {
         self.is_probed.store(true, Relaxed);
+        self.has_begun()
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
         self.began.get().is_some()
     }
 

@@ -458,7 +458,12 @@ impl NodeState {
         let reading = MetricsReading::take(&self.gauges, memory_bytes_max, at_ms);
         let user_us =
             self.user_ns.lock().iter().map(|(user, ns)| (user.to_string(), ns / 1000)).collect();
-        MetricsReading { user_us, is_draining: self.drain.time_left().is_some(), ..reading }
+        MetricsReading { user_us, is_draining: self.drain.has_begun(), ..reading }
+    }
+
+    /// Whether the node drains, or writes its last snapshot.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.drain.has_begun() || self.snapshots.as_ref().is_some_and(|it| it.is_final())
     }
 
     pub(crate) fn shard_count(&self) -> usize {

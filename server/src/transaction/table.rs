@@ -152,8 +152,18 @@ pub(crate) struct Blocking {
     pub(crate) unaware_turns: Vec<(u16, u64)>,
     /// No shard would tell it of a ready key, so it tries again at every tick.
     pub(crate) must_poll: bool,
-    /// Its wait is over, with an error or with a null reply, unless it is being served.
-    pub(crate) end: Option<Option<String>>,
+    /// Its wait is over, unless it is being served.
+    pub(crate) end: Option<WaitEnd>,
+}
+
+/// How a blocking command ends that has not been served.
+#[derive(Debug)]
+pub(crate) enum WaitEnd {
+    /// With a null reply.
+    Timeout,
+    Error(String),
+    /// Without a reply. Its connection closes, and has run no later command.
+    Close,
 }
 
 /// Whether a transaction may serve a blocked client.

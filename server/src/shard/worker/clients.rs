@@ -13,7 +13,7 @@ use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::mail::waiting::{Reason, Waiter};
 use crate::session::input::Inbound;
-use crate::session::output::{flush_replies, send_pushes};
+use crate::session::output::send_pushes;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Profile, SentinelUse, Session};
 use crate::shard::env::Env;
@@ -103,18 +103,6 @@ impl Worker {
         assert!(before.is_none(), "the driver reused the index of an open connection");
         self.sessions.count += 1;
         self.sessions.accepted += 1;
-    }
-
-    /// Stops running commands, because the node is draining.
-    pub(crate) fn stop(&mut self, wire: &mut impl Wire) {
-        for conn in self.conns(|_| true) {
-            if let Some(mut session) = self.take_session(conn) {
-                session.close();
-                flush_replies(&mut session, wire);
-                session.transaction().into_iter().for_each(|id| self.end_wait(id, None));
-                self.put_session(session);
-            }
-        }
     }
 
     pub(crate) fn sessions(&self) -> impl Iterator<Item = &Session> {

@@ -11,6 +11,7 @@
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
 //! | `subscriber_counts`, `barriers` | what other nodes must know of those clients, and the replies that wait until they do |
 //! | `sentinel` | clients that must move to a new master |
+//! | `drain`, `moving` | the clients of a node that stops |
 
 pub(crate) mod backlog;
 pub(crate) mod barriers;
@@ -20,6 +21,7 @@ pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 pub(crate) mod memcached_login;
 pub(crate) mod monitors;
+mod moving;
 mod pubsub;
 mod scripts;
 mod sentinel;

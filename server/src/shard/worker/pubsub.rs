@@ -14,7 +14,7 @@ use crate::pubsub::streams::MessageRun;
 use crate::pubsub::{Loss, MessageOrigin, Publication, Subscriptions, Topics};
 use crate::sentinel::events::is_reserved;
 use crate::session::Session;
-use crate::session::output::{flush_replies, push};
+use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::publishing::Broadcast;
@@ -346,9 +346,7 @@ impl Worker {
         for conn in &conns {
             let Some(mut session) = self.take_session(*conn) else { continue };
             self.forget_subscriptions(env, &mut session);
-            session.close();
-            flush_replies(&mut session, wire);
-            session.transaction().into_iter().for_each(|id| self.end_wait(id, None));
+            self.dismiss(&mut session, wire);
             self.put_session(session);
         }
         if !conns.is_empty() {

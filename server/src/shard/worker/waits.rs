@@ -7,12 +7,13 @@ use velodrome_transactions::Reply;
 use crate::limits::TICK_MS;
 use crate::mail::batch::TransactionId;
 use crate::session::Session;
+use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::transaction::exchange::Wake;
 use crate::transaction::job::Work;
-use crate::transaction::table::{Claim, Recipient, State, Transaction};
+use crate::transaction::table::{Claim, Recipient, State, Transaction, WaitEnd};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -68,9 +69,29 @@ impl Worker {
         if transaction.awaits_replicas() {
             transaction.exchange.get().end_wait(error);
         } else if let Some(blocking) = &mut transaction.blocking {
-            blocking.end.get_or_insert(error);
+            blocking.end.get_or_insert(error.map_or(WaitEnd::Timeout, WaitEnd::Error));
             self.wake_if_due(id);
         }
+    }
+
+    /// Closes a connection after the replies to the commands that have run. A command that still
+    /// waits gets none, because the reply of a timeout would be untrue. A client that is being served
+    /// gets its element.
+    pub(super) fn dismiss(&mut self, session: &mut Session, wire: &mut impl Wire) {
+        session.close();
+        if let Some(id) = session.transaction()
+            && let Some(transaction) = self.transactions.get(id)
+        {
+            if let Some(blocking) = &mut transaction.blocking {
+                blocking.end.get_or_insert(WaitEnd::Close);
+            } else if transaction.awaits_replicas()
+                && let Recipient::Client { reply_index: Some(index), .. } = transaction.recipient
+            {
+                session.replies_mut().lose(index);
+            }
+            self.end_wait(id, None);
+        }
+        flush_replies(session, wire);
     }
 
     /// Lets a parked transaction go on if it has a reason to, and no other is serving its client.
@@ -87,8 +108,9 @@ impl Worker {
         {
             exchange.wake =
                 Some(Wake::Reply(Reply::of(transaction.job.caller.proto, |out| match end {
-                    Some(error) => out.error(error),
-                    None => out.null_array(),
+                    WaitEnd::Timeout => out.null_array(),
+                    WaitEnd::Error(error) => out.error(error),
+                    WaitEnd::Close => {}
                 })));
         }
         blocking.claim = Claim::Busy;
