@@ -60,9 +60,11 @@ impl Shard {
         let Call { spec, ref command, args, .. } = *call;
         let slots = self.env.routes.slots(session.db());
         if call.is_script() || self.may_unblock(session.proto(), call, slots) {
+            session.profile_mut().has_blocked |= command.block_ms().is_some();
             return Plan::Transaction;
         }
         if command.block_ms().is_some() {
+            session.profile_mut().has_blocked = true;
             return self.plan_pop(session, call);
         }
         match command.route() {

@@ -26,6 +26,7 @@ use crate::session::received::{PartialRequest, Received};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::client_memory::input_bytes_max;
+use crate::shard::env::Env;
 use crate::shard::loans::AcquiredStores;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
@@ -63,6 +64,16 @@ fn is_full(requests: &[ParsedRequest], requests_max: usize) -> bool {
         || requests.last().is_some_and(|request| request.spans.end >= ARGUMENTS_PER_BATCH_MAX)
 }
 
+/// Does what must precede a connection's next request.
+#[cold]
+fn prepare(env: &Env, session: &mut Session, wire: &mut impl Wire) {
+    session.profile_mut().needs_preparation = false;
+    if session.profile().is_encrypted && session.profile().certificate_names.is_none() {
+        log_in_by_certificate(env, session, wire);
+    }
+    session.send_due_notice(wire);
+}
+
 impl Shard {
     /// Accepts what a connection sent. [`Shard::serve`] runs it in this turn.
     pub(crate) fn receive(
@@ -75,8 +86,8 @@ impl Shard {
         let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
         self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
-        if session.profile().is_encrypted && session.profile().certificate_names.is_none() {
-            log_in_by_certificate(&self.env, session, wire);
+        if session.profile().needs_preparation {
+            prepare(&self.env, session, wire);
         }
         session.profile_mut().activity.total.input_bytes += chunk.len() as u64;
         if !session.replies().is_empty() {
