@@ -337,10 +337,11 @@ await check(
     const { url } = (await json(page, "/cluster/overview")).nodes.find(({ name }) => name === "node-1");
     await open(page, "");
     await see(page, "The primary is node-1.");
-    // A node waits for the clients that it has told to leave.
+    // A node with clients waits a second for whatever has probed it.
+    await page.request.get(`${url}/serving`);
     const { respPort } = await (await page.request.get(`${url}/node`)).json();
     const client = connect(respPort, "127.0.0.1");
-    client.write("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none\r\n");
+    client.write("PING\r\n");
     await once(client, "data");
     process.kill(Number(process.argv[3]), "SIGTERM");
     await row(page, /^node-1 draining/);

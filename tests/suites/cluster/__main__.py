@@ -29,6 +29,7 @@ from cluster import (
     one_primary,
     operating,
     replicas,
+    restart_table,
     restarts,
     roles,
     round_trips,
@@ -380,7 +381,7 @@ ISOLATED_CHECKS = {
     "long JSON commands and searches": everywhere(long_work.run),
     **{f"growth: {name}": check for name, check in growth.CHECKS.items()},
     **{f"one server: {name}": check for name, check in messages.CHECKS.items()},
-    **{f"drain: {name}": check for name, check in restarts.CHECKS.items()},
+    **{f"drain: {name}": check for name, check in (restarts.CHECKS | restart_table.CHECKS).items()},
     **{f"cutover: {name}": check for name, check in cutover.CHECKS.items()},
     **{f"sharing: {name}": check for name, check in sharing.CHECKS.items()},
     "several databases": databases.behave_like_valkey,
@@ -438,6 +439,7 @@ ALTERNATIVES = [
     ["one primary: ioredis' Cluster", "one primary: replica reads of ioredis"],
     ["kept databases: jobs on one shard", "kept databases: jobs on eight shards"],
     ["spared: primaries together", "spared: primaries spread"],
+    ["drain: table with off", "drain: table with auto"],
     [name for name in ISOLATED_CHECKS if name.startswith("replicas: hot keys")],
 ]
 

@@ -1,42 +1,59 @@
-"""What clients see when a node of a cluster stops. RESTARTS sets the number of restarts under load."""
+"""What a node sends to its clients when it stops. `restart_table.py` tests what the libraries make of it."""
 
 import contextlib
 import json
-import os
 import pathlib
-import re
-import shutil
 import signal
+import ssl
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from types import SimpleNamespace
+from typing import Any
 
 from cluster.job_queues import CLIENTS
-from cluster.operating import http_get
-from harness import Skipped, equal, eventually
-from node import Cluster, Node, ServerProcess, free_port
+from harness import equal, eventually
+from node import Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient, encode, parsed
 
-RESTARTS = int(os.environ.get("RESTARTS", "3"))
-REDIS_LIBRARIES = ["redis-py", "node-redis", "ioredis"]
-EXAMPLE = pathlib.Path(__file__).parents[3] / "deploy" / "haproxy" / "haproxy.cfg"
-# Those of programs/counting.py.
-MEMCACHED_CONNECTIONS = 4
+BLOCKING_COMMANDS = [
+    "BLPOP a 0",
+    "BRPOP a b 600",
+    "BLMOVE a b LEFT LEFT 0",
+    "BRPOPLPUSH a b 0",
+    "BLMPOP 0 1 a LEFT",
+    "BZPOPMIN a 0",
+    "BZPOPMAX a 0",
+    "BZMPOP 0 1 a MIN",
+    "XREAD BLOCK 0 STREAMS a $",
+    "XREADGROUP GROUP group me BLOCK 0 STREAMS stream >",
+]
+# After each of these, a connection gets no notice.
+STATES = [
+    ["SUBSCRIBE news"],
+    ["SELECT 3"],
+    ["MULTI"],
+    ["WATCH key"],
+    ["WATCH key", "UNWATCH"],
+    ["CLIENT TRACKING ON"],
+    ["BLPOP none 0.001"],
+    ["RPUSH full 1", "BLPOP full 0"],
+    ["RPUSH full 1", "BLMOVE full taken LEFT LEFT 0"],
+    ["READONLY"],
+    ["CLIENT MAINT_NOTIFICATIONS OFF"],
+]
 
 
 @contextlib.contextmanager
 def counting(cluster: Cluster, urls: Mapping[str, str], errors_max: Mapping[str, int]) -> Iterator[None]:
     """Runs a client of each library meanwhile, and then checks its errors and its counter."""
-    if shutil.which("node") is None:
-        raise Skipped("node is not installed")
     clients = {}
     try:
         for library, url in urls.items():
-            is_node = library in ("node-redis", "ioredis")
-            program = ["node", CLIENTS / "counting.mjs"] if is_node else [sys.executable, CLIENTS / "counting.py"]
-            command = [*map(str, program), library, url, library]
+            command = [sys.executable, str(CLIENTS / "counting.py"), library, url, library]
             clients[library] = it = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             assert it.stdout and it.stdout.readline() == "ready\n", library
         yield
@@ -53,56 +70,19 @@ def counting(cluster: Cluster, urls: Mapping[str, str], errors_max: Mapping[str,
         equal(int(cluster[-1].client().get(library)), seen["acknowledged"], library)
 
 
-def restart_in_turn(cluster: Cluster) -> None:
-    for turn in range(RESTARTS):
-        node = cluster[turn % len(cluster.nodes)]
-        node.restart()
-        cluster.wait_until_healthy()
-        eventually(lambda it=node: http_get(it, "/ready")[0] == 200, 60, "the node is ready")
-        # A load balancer takes a moment to use it again.
-        time.sleep(1)
-
-
-def clients_of_one_node_move(velodrome: str) -> None:
-    with Cluster(velodrome, shards=1, http=True, has_equal_ports=True) as cluster:
-        url = f"redis://{cluster[0].host}:{cluster[0].port}"
-        with counting(cluster, dict.fromkeys(REDIS_LIBRARIES, url), {}):
-            restart_in_turn(cluster)
-
-
-def clients_of_a_leaving_node_move(velodrome: str) -> None:
-    with Cluster(velodrome, 4, shards=1, has_equal_ports=True) as cluster:
-        address = f"{cluster[0].host}:{cluster[0].port}"
-        with counting(cluster, dict.fromkeys(REDIS_LIBRARIES, f"redis://{address}"), {}):
-            command = [velodrome, "cluster", "leave", "node-1", "--connect", address]
-            subprocess.run(command, check=True, capture_output=True, timeout=120)
-            equal(cluster[0].process.wait_for_exit(60), 0)
-
-
-def clients_of_haproxy_move(velodrome: str) -> None:
-    proxy = {6379: free_port(), 11211: free_port(), 8080: free_port()}
-    flags = [f"--moving-address=127.0.0.1:{proxy[6379]}"]
-    with Cluster(velodrome, shards=1, http=True, has_equal_ports=True, flags=lambda _: flags) as cluster:
-        ports = {6379: cluster[0].port, 11211: cluster[0].memcached_port, 8080: cluster[0].http_port}
-        text = re.sub(
-            r"(bind :|port |10\.0\.0\.(\d):)(\d+)",
-            lambda it: {"bind :": f"bind 127.0.0.1:{proxy[int(it[3])]}", "port ": f"port {ports[8080]}"}.get(
-                it[1], f"127.0.0.{it[2]}:{ports[int(it[3])]}"
-            ),
-            EXAMPLE.read_text(),
+@contextlib.contextmanager
+def sign(*names: str) -> Iterator[tuple[pathlib.Path, pathlib.Path]]:
+    """A self-signed certificate for these names, and its key."""
+    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
+        certificate, key = (pathlib.Path(directory, name) for name in ("node.pem", "node.key"))
+        alternatives = "subjectAltName=" + ",".join(f"DNS:{name}" for name in names)
+        subprocess.run(
+            ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
+            + ["-subj", "/CN=test", "-addext", alternatives, "-keyout", str(key), "-out", str(certificate)],
+            check=True,
+            capture_output=True,
         )
-        config = cluster[0].directory / "haproxy.cfg"
-        config.write_text(text)
-        haproxy = ServerProcess(["haproxy", "-db", "-n", "256", "-f", config], config.with_suffix(".log"))
-        try:
-            http_url = f"http://127.0.0.1:{proxy[8080]}"
-            haproxy.wait_until_ready(lambda: is_served(http_url))
-            urls = dict.fromkeys(REDIS_LIBRARIES, f"redis://127.0.0.1:{proxy[6379]}")
-            urls |= {"HTTP": http_url, "pymemcache": f"memcached://127.0.0.1:{proxy[11211]}"}
-            with counting(cluster, urls, {"pymemcache": MEMCACHED_CONNECTIONS * RESTARTS}):
-                restart_in_turn(cluster)
-        finally:
-            haproxy.kill()
+        yield certificate, key
 
 
 def is_served(url: str) -> bool:
@@ -113,14 +93,32 @@ def is_served(url: str) -> bool:
         return False
 
 
-def asking(node: Node, endpoint_type: str, library: str = "other") -> RawClient:
-    client = RawClient(node, 3)
-    equal(client.call("CLIENT", "SETINFO", "LIB-NAME", library), b"+OK\r\n")
-    equal(client.call("CLIENT", "MAINT_NOTIFICATIONS", "ON", "moving-endpoint-type", endpoint_type), b"+OK\r\n")
+def clients_of_a_leaving_node_move(velodrome: str) -> None:
+    with Cluster(velodrome, 4, shards=1, has_equal_ports=True, flags=lambda _: ["--moving-address=auto"]) as cluster:
+        address = f"{cluster[0].host}:{cluster[0].port}"
+        with counting(cluster, {"redis-py": f"redis://{address}"}, {}):
+            command = [velodrome, "cluster", "leave", "node-1", "--connect", address]
+            subprocess.run(command, check=True, capture_output=True, timeout=120)
+            equal(cluster[0].process.wait_for_exit(60), 0)
+
+
+def asking(
+    node: Node, library: str, commands: Sequence[str] = (), endpoint_type: str = "internal-ip", tls_port: int = 0
+) -> RawClient:
+    """A connection that has asked for notices, and has then sent these commands."""
+    client = RawClient(SimpleNamespace(host=node.host, port=tls_port or node.port))
+    if tls_port:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        client.socket = context.wrap_socket(client.socket)
+    handshake = ["HELLO 3", f"CLIENT SETINFO LIB-NAME {library}"]
+    handshake += [f"CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type {endpoint_type}"]
+    for command in [*handshake, *commands]:
+        assert not client.call(*command.split()).startswith(b"-"), command
     return client
 
 
-def rest_of(client: RawClient) -> list[object]:
+def rest_of(client: RawClient) -> list[Any]:
     """What arrives until the node closes the connection."""
     replies = []
     with contextlib.suppress(OSError, AssertionError):
@@ -129,54 +127,109 @@ def rest_of(client: RawClient) -> list[object]:
     return replies
 
 
-def only_certain_addresses_are_sent(velodrome: str) -> None:
-    flags = [[], ["--moving-address=off"], ["--moving-address=cache.example"]]
-    with Cluster(velodrome, shards=1, flags=lambda index: flags[index]) as cluster:
-        others = {f"{node.host}:{node.port}".encode() for node in cluster.nodes[1:]}
-        proxy = {b"cache.example:%d" % cluster[2].port}
-        # redis-py would keep its port, on which no other node listens.
-        for node, usual, of_redis_py in zip(cluster.nodes, [others, set(), proxy], [set(), set(), proxy], strict=True):
-            expected: list[tuple[RawClient, Collection[bytes | None]]] = [
-                (asking(node, "internal-ip"), usual),
-                (asking(node, "external-fqdn", "redis-py"), of_redis_py),
-                (asking(node, "none"), {None}),
-                (RawClient(node, 3), set()),
-            ]
+def addresses_sent(node: Node, busy: Mapping[str, RawClient], idle: Mapping[str, RawClient]) -> dict[str, bytes | None]:
+    """Stops the node, and returns the address for each client that gets a notice."""
+    addresses = {}
+
+    def has_stopped() -> bool:
+        for name, client in busy.items():
+            with contextlib.suppress(OSError, AssertionError):
+                if (reply := client.call("PING")).startswith(b">"):
+                    addresses[name] = parsed(reply)[3]
+                    client.socket.close()
+        return not node.process.is_running()
+
+    node.process.send_signal(signal.SIGTERM)
+    eventually(has_stopped, 20, "the node stops")
+    for name, client in idle.items():
+        if notices := rest_of(client):
+            addresses[name] = notices[0][3]
+    for client in [*busy.values(), *idle.values()]:
+        client.socket.close()
+    return addresses
+
+
+def only_harmless_notices_are_sent(velodrome: str) -> None:
+    settings = [[], ["--moving-address=auto"], ["--moving-address=cache.test"], ["--moving-address=other.test"]]
+    tls_port = free_port()
+    with contextlib.ExitStack() as stack:
+        certificate, key = stack.enter_context(sign("cache.test"))
+        tls = [f"--tls-port={tls_port}", f"--tls-cert-file={certificate}", f"--tls-key-file={key}"]
+        cluster = stack.enter_context(Cluster(velodrome, 4, has_equal_ports=True, flags=lambda at: tls + settings[at]))
+        port = cluster[0].port
+        others = [f"{it.host}:{port}".encode() for it in cluster.nodes if it is not cluster[1]]
+        plain = ["redis-py", "redis-py(django_v1)", "ioredis", "idle ioredis"]
+        expected: list[Mapping[str, Sequence[bytes | None]]] = [
+            {},
+            {"redis-py": others, "redis-py(django_v1)": others, "none": [None]},
+            {name: [b"cache.test:%d" % port] for name in plain}
+            | {"none": [None], "TLS": [b"cache.test:%d" % tls_port]},
+            {name: [b"other.test:%d" % port] for name in plain} | {"none": [None]},
+        ]
+        for node, addresses in zip(cluster.nodes, expected, strict=True):
+            equal("is not valid for" in node.process.log(), node is cluster[3], "the warning about the certificate")
+            libraries = ["redis-py", "redis-py(django_v1)", "ioredis", "node-redis", "go-redis(,go1.26)", "other"]
+            busy = {it: asking(node, it) for it in libraries}
+            busy |= {f"{it} after {state}": asking(node, it, state) for it in plain[::2] for state in STATES}
+            busy["none"] = asking(node, "redis-py", endpoint_type="none")
+            busy["TLS"] = asking(node, "redis-py", tls_port=tls_port)
+            sent = addresses_sent(node, busy, {f"idle {it}": asking(node, it) for it in ("redis-py", "ioredis")})
+            equal(sorted(sent), sorted(addresses), node.host)
+            assert all(sent[name] in addresses[name] for name in sent), sent
             node.restart()
-            for client, addresses in expected:
-                with client:
-                    notices = rest_of(client)
-                equal(len(notices), int(bool(addresses)), notices)
-                assert all(isinstance(it, list) and it[0] == b"MOVING" and it[3] in addresses for it in notices), (
-                    notices
-                )
             cluster.wait_until_healthy()
+
+
+def waits_get_no_reply(node: Node, waits: Sequence[str]) -> None:
+    with contextlib.ExitStack() as stack:
+        node.client().xgroup_create("stream", "group", mkstream=True)
+        clients = {(it, version): stack.enter_context(RawClient(node, version)) for it in waits for version in (2, 3)}
+        for (wait, _), client in clients.items():
+            client.send(encode("ECHO", "before") + encode(*wait.split()) + encode("ECHO", "after"))
+            equal(parsed(client.reply()), b"before")
+        blocked = 2 * len(BLOCKING_COMMANDS)
+        eventually(lambda: node.client().info("clients")["blocked_clients"] == blocked, 20, "all wait")
+        equal(node.process.terminate(), 0)
+        for (wait, version), client in clients.items():
+            equal(rest_of(client), [], f"{wait} over RESP{version}")
+
+
+def a_stop_ends_waits_without_a_reply(velodrome: str) -> None:
+    for shards, flags in ((1, []), (4, []), (2, ["--appendonly=yes"])):
+        with Node(NodeConfig(velodrome, shards), flags) as node:
+            waits_get_no_reply(node, BLOCKING_COMMANDS)
+    with Cluster(velodrome, primaries="spread") as cluster:
+        # The second replica would never confirm.
+        cluster[2].process.kill()
+        eventually(lambda: cluster.status()["nodes"][2]["state"] != "up", 20, "the node is down")
+        eventually(lambda: not cluster.status()["groups_unserved"], 20, "the failover")
+        waits_get_no_reply(cluster[0], [*BLOCKING_COMMANDS, "WAIT 2 0"])
 
 
 def blocked_clients_lose_no_job(velodrome: str) -> None:
     with Cluster(velodrome, http=True) as cluster, contextlib.ExitStack() as stack:
-        workers = [stack.enter_context(asking(cluster[0], "internal-ip")) for _ in range(20)]
-        workers += [stack.enter_context(RawClient(cluster[0], 3)) for _ in range(20)]
+        workers = [stack.enter_context(RawClient(cluster[0], 3)) for _ in range(60)]
         for worker in workers:
             worker.send(encode("BLPOP", "jobs", 0))
-        producer = cluster[1].client()
+        producer, operator = cluster[1].client(), stack.enter_context(RawClient(cluster[0]))
         eventually(lambda: cluster[0].client().info("clients")["blocked_clients"] == len(workers), 20, "all wait")
+        equal(operator.call("SHUTDOWN", "ABORT"), b"-ERR No shutdown in progress.\r\n")
+        assert is_served(cluster[0].http_url)
         cluster[0].process.send_signal(signal.SIGTERM)
         eventually(lambda: not is_served(cluster[0].http_url), 20, "/serving fails")
+        equal(operator.call("SHUTDOWN", "ABORT"), b"-ERR The shutdown is in progress, and cannot be aborted.\r\n")
         for job in range(len(workers)):
             producer.rpush("jobs", job)
-            time.sleep(0.04)
+            # This spreads the jobs over the drain.
+            time.sleep(0.03)
         equal(cluster[0].process.wait_for_exit(), 0)
-        answers = [[it for it in rest_of(worker) if not it or it[0] != b"MOVING"] for worker in workers]  # type: ignore[index]
-        equal([len(it) for it in answers], [1] * len(workers), "every request has its reply")
-        taken = [it[1] for [it] in answers if isinstance(it, list)]
+        taken = [job for worker in workers for _, job in rest_of(worker)]
         equal(sorted(map(int, taken + producer.lrange("jobs", 0, -1))), list(range(len(workers))))
 
 
 CHECKS = {
-    "clients of one node": clients_of_one_node_move,
     "clients of a leaving node": clients_of_a_leaving_node_move,
-    "clients of HAProxy": clients_of_haproxy_move,
-    "addresses in notices": only_certain_addresses_are_sent,
+    "notices": only_harmless_notices_are_sent,
+    "waits end without a reply": a_stop_ends_waits_without_a_reply,
     "blocked clients": blocked_clients_lose_no_job,
 }

@@ -59,7 +59,7 @@ def main() -> None:
                 redis.RedisError,
                 pymemcache.MemcacheError,
             ) as error:
-                errors.append(repr(error))
+                errors.append(f"{type(error).__name__}: {error}")
 
     threads = [threading.Thread(target=work, args=[make()]) for _ in range(THREADS)]
     for thread in threads:
