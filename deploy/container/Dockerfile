@@ -20,8 +20,7 @@ COPY --from=files --chown=65532:65532 /empty /data
 COPY --from=files --chown=65532:65532 /empty /home/nonroot
 USER 65532:65532
 WORKDIR /home/nonroot
-# Clients behind a published port cannot reach the address of another container.
-ENV PATH=/usr/local/bin VELODROME_BIND=* VELODROME_DATA_DIR=/data VELODROME_MOVING_ADDRESS=off
+ENV PATH=/usr/local/bin VELODROME_BIND=* VELODROME_DATA_DIR=/data
 VOLUME /data
 # Redis, memcached, HTTP, Redis Cluster clients, node-to-node traffic, gossip.
 EXPOSE 6379 11211 8080 16379 7946/tcp 7946/udp

@@ -45,6 +45,7 @@ persistence:
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. All ports except HTTP then require TLS.
+  # Give the certificate the name of the Service, NAME.NAMESPACE.svc, or a stopping pod cannot move its clients there.
   # In a running release, the peer port keeps its mode until all nodes are stopped.
   existingSecret: ""
   # Whether clients must present a certificate. The HTTP port then serves only probes and metrics.
