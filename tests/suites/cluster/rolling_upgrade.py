@@ -18,6 +18,7 @@ import tomllib
 import redis
 
 from cluster import passwords
+from cluster.downgrade import check_downgrade
 from cluster.failover import Writer, check_counters
 from cluster.settings import check_during_upgrade
 from cluster.upgrade_load import Client, Load
@@ -191,6 +192,7 @@ def main():
     tally.run("spread primaries", with_spread_primaries, velodrome)
     tally.run("one primary", with_one_primary, velodrome)
     tally.run("password rotation", passwords.rotate, velodrome, release_binary(PREVIOUS))
+    tally.run("earlier releases on these files", check_downgrade, velodrome)
     tally.close()
 
 

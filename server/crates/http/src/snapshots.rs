@@ -205,7 +205,7 @@ async fn write_all(app: &AppState, directory: &Path, name: &str) -> Result<PathB
     })
     .await?;
     let written = async {
-        let mut writer = FrameWriter { run, next: 1, records: Vec::new() };
+        let mut writer = FrameWriter { run, next: 1, records: aof::format_record() };
         for db in 0..app.config.databases {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
