@@ -350,7 +350,7 @@ fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
         let problem = format!(
             "{used} of {limit} are used and eviction is disabled: writes will be rejected."
         );
-        let fix = "CONFIG SET maxmemory-policy allkeys-lru, or raise maxmemory.";
+        let fix = "CONFIG SET maxmemory-policy auto, or raise maxmemory.";
         finding(Severity::Severe, problem, fix).explaining("memory")
     })
 }
