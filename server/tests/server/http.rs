@@ -717,6 +717,13 @@ fn a_changed_setting_is_listed_as_it_was_set() {
 }
 
 #[test]
+fn writing_back_a_hidden_secret_changes_nothing() {
+    let http = HttpNode::start(&[]);
+    assert_eq!(http.request("PATCH", "/settings", r#"{"requirepass":"(hidden)"}"#).status, 200);
+    assert_eq!(send_command(&mut http.node.connect(), "PING"), "+PONG");
+}
+
+#[test]
 fn a_write_without_its_replicas_is_unavailable() {
     let http = HttpNode::start(&["--min-replicas-to-write=1"]);
     assert_eq!(http.request("PUT", "/cache/k", r#"{"value":"v"}"#).status, 503);

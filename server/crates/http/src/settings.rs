@@ -17,6 +17,9 @@ use crate::body::{JsonBody, QueryParams};
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 
+/// Stands for the value of a secret. Writing it back leaves the secret as it is.
+const HIDDEN: &str = "(hidden)";
+
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(show_settings, change_settings)).routes(routes!(preview))
 }
@@ -51,7 +54,7 @@ async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
         let (value, hidden) = ((setting.show)(&current), setting.kind.is_secret());
         Setting {
             name: setting.name,
-            value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
+            value: if hidden && !value.is_empty() { HIDDEN.to_owned() } else { value },
             default: (setting.show)(&unset),
             help: setting.help,
             group,
@@ -88,6 +91,7 @@ async fn change_settings(
     QueryParams(nodes): QueryParams<Nodes>,
     JsonBody(mut changes): JsonBody<Changes>,
 ) -> Result<Json<Settings>, Problem> {
+    changes.retain(|_, value| *value != HIDDEN);
     if !changes.is_empty() {
         app.gateway.call(&config_set(&pairs_of(&changes)?)).await?;
     }
