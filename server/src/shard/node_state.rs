@@ -273,7 +273,7 @@ impl NodeState {
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             if is_wanted("requirepass") {
                 let next = Config::load_from_process().map_err(|error| error.to_string());
-                next.and_then(|next| self.users.get().check_saved(&config, &next)).map_err(
+                next.and_then(|next| self.users.get().require_saved(&config, &next)).map_err(
                     |reason| format!("Rewriting config file: the settings are saved, but {reason}"),
                 )?;
             }

@@ -18,7 +18,7 @@ impl Users {
     ///
     /// # Errors
     /// Names the users that would differ, and says how to save them.
-    pub fn check_saved(&self, config: &Config, next: &Loaded) -> Result<(), String> {
+    pub fn require_saved(&self, config: &Config, next: &Loaded) -> Result<(), String> {
         // The Raft log has them.
         if config.is_clustered() && config.data_dir.is_some() {
             return Ok(());
@@ -75,7 +75,7 @@ mod tests {
             let args = format!("velodrome --requirepass=old --peers=a,b {flags}");
             let args = args.split_whitespace().map(Into::into);
             let next = Config::load(args, Default::default(), &|_| Ok(String::new())).unwrap();
-            Users::with_password(Some("new")).check_saved(&next.config, &next)
+            Users::with_password(Some("new")).require_saved(&next.config, &next)
         };
         assert_eq!(check("--data-dir=/d"), Ok(()));
         let error = check("").unwrap_err();
