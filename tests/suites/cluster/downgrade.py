@@ -10,7 +10,7 @@ import tempfile
 from harness import equal
 from node import Node, NodeConfig, ServerProcess, free_port
 from releases import OUTDATED, PREVIOUS, release_binary
-from resp import Connection, Reply
+from resp import Connection, Frame, as_list, as_map
 
 # Each data type, in its short and in its long form. {n} counts the repetitions.
 WRITES = (
@@ -43,10 +43,20 @@ def write_data(node: Node) -> None:
                 connection.require("RENAME", "{tag}new", f"{key}:renamed")
 
 
-def read_data(node: Node) -> dict[str, Reply]:
+def read_value(connection: Connection, key: str) -> object:
+    """The order of a large hash or set differs from one process to the next."""
+    kind = connection.require("TYPE", key)
+    if kind == Frame(b"+", b"hash"):
+        return as_map(connection.require("HGETALL", key)), connection.require("HEXPIRETIME", key, "FIELDS", 1, "field1")
+    if kind == Frame(b"+", b"set"):
+        return set(as_list(connection.require("SMEMBERS", key)))
+    return connection.require("DUMP", key), connection.require("EXPIRETIME", key)
+
+
+def read_data(node: Node) -> dict[str, object]:
     keys = [f"{{tag}}{number}:{count}" for number in range(len(WRITES)) for count in REPETITIONS]
     with Connection(node.port) as connection:
-        data = {key + end: connection.require("DUMP", key + end) for key in keys for end in ("", ":renamed")}
+        data = {key + end: read_value(connection, key + end) for key in keys for end in ("", ":renamed")}
         return data | {"count": connection.require("DBSIZE")}
 
 
