@@ -25,11 +25,19 @@ class Clients:
 
     def __init__(self, ports: Sequence[int], stack: contextlib.ExitStack) -> None:
         self._ports, self._stack, self._count = ports, stack, 0
+        self._addresses: set[object] = set()
 
     def new(self, protocol: int = 2) -> Connection:
         port = self._ports[self._count % len(self._ports)]
         self._count += 1
-        return self._stack.enter_context(Connection(port, protocol))
+        for _ in range(10):
+            client = Connection(port, protocol)
+            # Linux may give connections to different nodes the same address, and `ADDR` would then match both.
+            if (address := client.socket.getsockname()) not in self._addresses:
+                self._addresses.add(address)
+                return self._stack.enter_context(client)
+            client.close()
+        raise AssertionError("every new connection has the address of an earlier one")
 
     def named(self, name: str) -> tuple[Connection, int]:
         client = self.new()
