@@ -120,6 +120,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
         let name = file_name(*first, AOF);
         let file = disk.open(&name)?;
         let mut reader = Reader::new(disk, &file)?;
+        reader.next_file = files.get(index + 1).copied();
         let header =
             reader.header()?.filter(|header| header.first_frame == *first && next == *first);
         run_id = header.map(|header| header.run_id);
@@ -276,13 +277,23 @@ struct Reader<'a, D: Disk> {
     len: u64,
     /// Everything before this offset has been parsed.
     offset: u64,
+    /// The first frame of the next file. A write that failed on a full disk may have left this frame
+    /// here too, before it was repeated there.
+    next_file: Option<u64>,
     /// The buffers of chunks that have been dropped.
     buffers: (Sender<Vec<u8>>, Receiver<Vec<u8>>),
 }
 
 impl<'a, D: Disk> Reader<'a, D> {
     fn new(disk: &'a D, file: &'a D::File) -> io::Result<Self> {
-        Ok(Self { disk, file, len: disk.len(file)?, offset: 0, buffers: channel() })
+        Ok(Self {
+            disk,
+            file,
+            len: disk.len(file)?,
+            offset: 0,
+            next_file: None,
+            buffers: channel(),
+        })
     }
 
     fn header(&mut self) -> io::Result<Option<FileHeader>> {
@@ -314,7 +325,9 @@ impl<'a, D: Disk> Reader<'a, D> {
             let (mut at, mut frames) = (0, Vec::new());
             let needed = loop {
                 match FrameRead::read(run_id, &bytes[at..]) {
-                    FrameRead::Frame(frame) if frame.number == *next => {
+                    FrameRead::Frame(frame)
+                        if frame.number == *next && self.next_file != Some(*next) =>
+                    {
                         let start = at + FRAME_HEADER_LEN;
                         if *next >= from {
                             frames.push(start..start + frame.records.len());
