@@ -440,7 +440,7 @@ const _: () = assert!(velodrome_commands::limits::SMALL_REPLY_BYTES < LARGE_RESU
 /// The keys of a command that are looked up for the size of its reply. They stand for the others.
 pub(crate) const MEASURED_KEYS_MAX: usize = KEYS_PER_OP_MAX;
 /// Transactions of one shard with replies of unknown size that may be under way at first.
-pub(crate) const RESULTS_WINDOW_MIN: usize = 16;
+pub(crate) const RESULTS_WINDOW_MIN: usize = 32;
 /// A transaction that waits or runs for longer no longer holds up the next ones.
 pub(crate) const RESULT_RESERVATION_MS_MAX: u64 = 1_000;
 /// How often a shard looks at the node's client memory while that is short.

@@ -340,10 +340,8 @@ impl Shard {
                 now_ms < it.until_ms && session.is_some_and(|it| it.replies().awaits(reply_index))
             }
         });
-        let awaits_window = |it: ReplyNeed| it.is_delayed && it.class == ReplyClass::Medium;
-        if released > 0 && self.results.is_checked && self.waiting_needs().any(awaits_window) {
-            self.results.window += released;
-        }
+        // The window grows before it is reached, because a parked pipeline takes further batches.
+        self.results.window += released;
         self.results.window = self.results.window.min(self.window_max());
     }
 
