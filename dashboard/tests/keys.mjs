@@ -128,6 +128,7 @@ await check("keys of other databases can be read and changed", async (page) => {
   await click(page, "Edit");
   await page.getByRole("textbox", { name: "Value" }).fill("changed");
   await click(page, "Save");
+  await page.getByRole("textbox", { name: "Value" }).waitFor({ state: "detached" });
   await see(page, "changed");
   const { reply } = await (await run("GET", `${FOLDER}third`)).json();
   if (reply.value !== "changed") throw new Error(`Database 3 has ${JSON.stringify(reply)}.`);
