@@ -5,6 +5,7 @@
 
 mod loan;
 mod order;
+mod ring;
 mod shard_set;
 mod turns;
 
@@ -15,5 +16,6 @@ pub use loan::{LoanCell, Returned, Unavailable};
 #[cfg(test)]
 use loom::sync::atomic;
 pub use order::{BatchNumber, Counter};
+pub use ring::{Record, Reservation, Ring};
 pub use shard_set::{AtomicShardSet, ShardSet};
 pub use turns::TurnCounter;
