@@ -158,10 +158,8 @@ pub(crate) const MULTI_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Buffer capacity that a recycled message batch keeps.
 pub(crate) const BATCH_CAPACITY_KEPT_BYTES: usize = 64 << 10;
 
-/// Empty message batches that a shard keeps for its own use, per shard of the node.
-pub(crate) const FREE_BATCHES_PER_SHARD_MAX: usize = 2;
-/// Empty message batches that may wait to be returned to each other shard.
-pub(crate) const RETURN_BATCHES_MAX: usize = 4;
+/// Empty message batches that a shard keeps for reuse.
+pub(crate) const EMPTY_BATCHES_MAX: usize = 128;
 
 /// How often a request waits for busy stores before it goes by message: this, and once for each
 /// shard.
@@ -194,14 +192,17 @@ pub(crate) const TRANSACTION_CORK_US_MAX: u64 = 5_000;
 /// How long a shard spins for its own store before its thread parks.
 pub(crate) const RECLAIM_SPIN_NS_MAX: u64 = 3_000;
 
-/// Message batches that may wait in the mailbox between two shards, per direction.
-pub(crate) const BATCHES_PER_MAILBOX_MAX: usize = 64;
+/// The cache lines of a shard's inbox: 128 KiB.
+pub(crate) const INBOX_LINES: usize = 2048;
+/// A batch with more arguments and replies than this travels by pointer, which then costs less than
+/// copying them twice.
+pub(crate) const FLAT_BATCH_BYTES_MAX: usize = 2048;
 
 /// After a batch with this many reply bytes, further requests from its receiver wait while that
 /// shard lags.
 pub(crate) const LARGE_BATCH_BYTES_MIN: usize = 1 << 20;
-/// A shard lags while this many batches from one sender are waiting for it.
-pub(crate) const LAGGING_BATCHES_MIN: usize = 4;
+/// A shard lags while this many such batches from one sender are waiting for it.
+pub(crate) const LAGGING_BATCHES_MIN: u16 = 4;
 /// A lagging shard's requests wait at most this long per large batch, so that shards waiting in a
 /// cycle still make progress.
 pub(crate) const LAGGING_WAIT_NS_MAX: u64 = 50_000_000;

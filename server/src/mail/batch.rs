@@ -1,8 +1,7 @@
 //! The message batch: all requests, replies and messages that one shard sends to another in a turn.
 //!
-//! One batch per turn and receiver amortises the cost of crossing cores. The receiver returns empty
-//! batches along with its own, so their buffers are reused. Entries are processed in insertion
-//! order.
+//! One batch per turn and receiver amortises the cost of crossing cores. Entries are processed in
+//! insertion order.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -21,7 +20,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::replication::Promise;
 use velodrome_transactions::Reply;
 
-use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
+use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, LARGE_BATCH_BYTES_MIN};
 use crate::mail::client::{Client, Introduction};
 use crate::mail::distributed::{CommitRequest, LockShards, Read, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
@@ -541,10 +540,6 @@ pub(crate) struct MessageBatch {
     #[serde(skip)]
     pub(crate) thresholds: Option<Thresholds>,
     pub(crate) reply_spans: Vec<ReplySpan>,
-    /// Empty batches being returned to the receiver. Without them, a shard that sends more than it
-    /// receives would run out.
-    #[serde(skip)]
-    pub(crate) recycled: Vec<MessageBatch>,
     /// How many elements of `requests` have been taken.
     #[serde(skip)]
     requests_taken: usize,
@@ -570,6 +565,12 @@ impl MessageBatch {
     #[inline]
     pub(crate) fn concerns_store(&self) -> bool {
         self.has_store_message || !self.requests.is_empty()
+    }
+
+    /// Whether its replies are so long that their receiver must not fall behind with them.
+    #[inline]
+    pub(crate) fn is_large(&self) -> bool {
+        self.reply_bytes.len() >= LARGE_BATCH_BYTES_MIN
     }
 
     /// Whether it has only requests that hold no locks, so that a delay affects their own clients alone.

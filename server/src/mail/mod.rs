@@ -5,14 +5,15 @@ pub(crate) mod batch;
 pub(crate) mod client;
 pub(crate) mod deferred;
 pub(crate) mod distributed;
+pub(crate) mod endpoint;
 pub(crate) mod event;
+pub(crate) mod flat;
 pub(crate) mod groups;
 pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
 pub(crate) mod order;
 pub(crate) mod outbox;
 pub(crate) mod packed_exec;
-pub(crate) mod pool;
 pub(crate) mod records;
 #[cfg(test)]
 mod released;
@@ -29,10 +30,10 @@ use std::ops::Range;
 use velodrome_transactions::Position;
 
 use crate::allocator::mimalloc::RemoteFrees;
+use crate::limits::EMPTY_BATCHES_MAX;
 use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;
-use crate::mail::pool::BatchPool;
 use crate::mail::records::RemoteRecords;
 use crate::mail::waiting::Waiting;
 
@@ -52,8 +53,8 @@ pub(crate) struct Mail {
     /// is processed in the same turn.
     pub(crate) outbox: Outbox,
     /// Empty batches whose buffers are reused.
-    pub(crate) pool: BatchPool,
-    /// Reply buffers that are too large to pool and are freed by their receivers.
+    empty_batches: Vec<MessageBatch>,
+    /// Reply buffers that are too large to reuse and are freed by their receivers.
     pub(crate) remote_frees: RemoteFrees,
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
     /// may be delayed.
@@ -77,8 +78,21 @@ pub(crate) struct Mail {
 }
 
 impl Mail {
-    pub(crate) fn new(id: u16, shards: usize) -> Self {
-        Self { outbox: Outbox::new(shards), pool: BatchPool::new(id, shards), ..Self::default() }
+    pub(crate) fn new(shards: usize) -> Self {
+        Self { outbox: Outbox::new(shards), ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn take_empty_batch(&mut self) -> MessageBatch {
+        self.empty_batches.pop().unwrap_or_default()
+    }
+
+    /// Keeps the buffers of a batch that has been processed.
+    #[inline]
+    pub(crate) fn recycle(&mut self, batch: MessageBatch) {
+        if self.empty_batches.len() < EMPTY_BATCHES_MAX {
+            self.empty_batches.push_mut(batch).clear();
+        }
     }
 
     /// Delivers the restricted requests of other nodes again, before all later ones.

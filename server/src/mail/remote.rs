@@ -397,7 +397,7 @@ pub(crate) fn is_local_client(client: u64) -> bool {
 }
 
 /// A postcard flavour that appends whole slices to an existing buffer.
-struct AppendTo<'a>(&'a mut Vec<u8>);
+pub(super) struct AppendTo<'a>(pub(super) &'a mut Vec<u8>);
 
 impl Flavor for AppendTo<'_> {
     type Output = ();

@@ -30,9 +30,10 @@ use crate::limits::{
     SELF_DELIVERY_ROUNDS_MAX, TICK_MS,
 };
 use crate::mail::batch::{Message, Scope, Ticket};
+use crate::mail::endpoint::Endpoint;
 use crate::mail::event::ShardEvent;
 use crate::mail::listener_kind::ListenerKind;
-use crate::mail::mailbox::{Endpoint, Mailboxes};
+use crate::mail::mailbox::Mailboxes;
 use crate::node::compression_worker::CompressionWorker;
 use crate::node::pacing::{CpuSharing, Spin};
 use crate::node::replay::Replay;
@@ -142,7 +143,7 @@ impl Turn<Driver> {
             if lazy_free::free_step() || has_work {
                 self.wire.poll(Wait::Now)?;
             } else if !(may_spin && self.spin_for_work()?) {
-                self.wire.poll(Wait::Until(self.stop_at_ns))?;
+                self.sleep(has_siblings)?;
             }
             if has_siblings {
                 self.await_store();
@@ -163,6 +164,15 @@ impl Turn<Driver> {
             }
         }
         Ok(false)
+    }
+
+    /// Waits for an event or a batch.
+    #[inline]
+    fn sleep(&mut self, has_siblings: bool) -> io::Result<()> {
+        let may_sleep = !has_siblings || self.endpoint.announce_sleep();
+        self.wire.poll(if may_sleep { Wait::Until(self.stop_at_ns) } else { Wait::Now })?;
+        self.endpoint.announce_wake_up();
+        Ok(())
     }
 
     /// Takes the store back. A borrower has it for the rest of one turn at most.
@@ -271,6 +281,12 @@ impl<W: Wire> Turn<W> {
     #[cfg(test)]
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.endpoint
+    }
+
+    /// Sets whether the batches of the next turns wait for their number until the next send.
+    #[cfg(test)]
+    pub(crate) fn preempt_sends(&mut self, is_preempted: bool) {
+        self.endpoint.is_preempted = is_preempted;
     }
 
     /// Runs one iteration of the event loop, within its time and output budgets.

@@ -9,7 +9,7 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::{MONITOR_LEASE_MS, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
-use crate::mail::mailbox::Endpoint;
+use crate::mail::endpoint::Endpoint;
 use crate::mail::step::OpResult;
 use crate::mail::waiting::Reason;
 use crate::pubsub::receipts::Transit;
@@ -41,11 +41,8 @@ impl Shard {
         if self.env.has_undelivered() {
             return false;
         }
-        let is_flushed = endpoint.is_flushed();
-        let (horizon, deliveries) = endpoint.receive();
-        self.env.mail.order.set_horizon(horizon, is_flushed);
+        endpoint.receive(&mut self.env.mail);
         self.env.mail.horizon_ms = self.env.ctx.now_ms;
-        self.env.mail.undelivered.extend(deliveries);
         self.has_awaited_slots = !self.env.node_state.awaited_slots.is_empty();
         let has_arrived = self.env.has_undelivered();
         self.env.mail.undelivered.extend(self.env.mail.remote.drain(..));
@@ -72,7 +69,8 @@ impl Shard {
         self.release_messages(wire);
         let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
         ended.into_iter().for_each(|waiter| self.store.end_wait(&mut self.env, waiter));
-        if is_idle && let Some(batch) = self.env.take_batch(id) {
+        if is_idle && self.env.has_own_batch() {
+            let batch = self.env.take_batch(id);
             self.env.mail.undelivered.push_back(Delivery { from: id, position: None, batch });
             assert!(self.deliver_all(wire), "replies never wait for a later turn");
         }
@@ -86,8 +84,7 @@ impl Shard {
                 return false;
             }
             if self.env.routes.is_local(delivery.from) {
-                delivery.batch.clear();
-                self.env.mail.pool.recycle(delivery.from, delivery.batch);
+                self.env.mail.recycle(delivery.batch);
             }
         }
         true

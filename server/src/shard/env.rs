@@ -87,6 +87,13 @@ pub(crate) struct AllowedRoutes {
     pub(crate) direct: bool,
 }
 
+impl AsMut<Mail> for Env {
+    #[inline]
+    fn as_mut(&mut self) -> &mut Mail {
+        &mut self.mail
+    }
+}
+
 impl Env {
     pub(super) fn new(
         id: u16,
@@ -110,7 +117,7 @@ impl Env {
             budget: TurnBudget::default(),
             client_budget: ClientBudget::new(node_state.client_usage.clone(), shards),
             lock_waiters_max: LOCK_WAITERS_MAX,
-            mail: Mail::new(id, shards),
+            mail: Mail::new(shards),
             mailboxes,
             links: Links::default(),
             coalescing: Coalescing::default(),
@@ -341,19 +348,16 @@ impl Env {
         !self.mail.outbox[self.id].is_empty()
     }
 
-    /// Takes the outgoing batch for a shard, unless it is empty.
-    pub(crate) fn take_batch(&mut self, to: u16) -> Option<MessageBatch> {
-        let batch = &mut self.mail.outbox[to];
-        (!batch.is_empty()).then(|| {
-            if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
-                let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
-                self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);
-                batch.charge = Some(self.client_budget.charge(batch.reply_bytes.len()));
-            }
-            self.mail.pool.attach_returns(batch, to);
-            batch.queued_ns = self.metrics.poll_times.latest.since_ns;
-            std::mem::replace(batch, self.mail.pool.take())
-        })
+    /// Takes the outgoing batch for a shard.
+    pub(crate) fn take_batch(&mut self, to: u16) -> MessageBatch {
+        let empty = self.mail.take_empty_batch();
+        let mut batch = std::mem::replace(&mut self.mail.outbox[to], empty);
+        if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
+            let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+            self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);
+            batch.charge = Some(self.client_budget.charge(batch.reply_bytes.len()));
+        }
+        batch
     }
 
     /// The shards of this node and of all nodes to which there is a link.

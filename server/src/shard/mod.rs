@@ -57,9 +57,10 @@ use velodrome_net::ConnId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use crate::limits::{CLOSED_CLIENT_PAUSE_MS_MAX, LARGE_BATCH_BYTES_MIN};
+use crate::limits::CLOSED_CLIENT_PAUSE_MS_MAX;
 use crate::log::updates::Update;
-use crate::mail::mailbox::{Endpoint, Mailboxes};
+use crate::mail::endpoint::Endpoint;
+use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::session::Session;
 use crate::shard::client_memory::ClientMemory;
@@ -240,28 +241,23 @@ impl Shard {
         self.worker.session(conn).is_none_or(has_none) || self.answered_all(conn)
     }
 
-    /// Sends the batches for this node's shards, unless earlier ones still wait for room. Returns a
-    /// shard that is sent large replies.
-    pub(crate) fn post(
-        &mut self,
-        endpoint: &mut Endpoint,
-        mut wake: impl FnMut(u16),
-    ) -> Option<u16> {
+    /// Sends the batches for this node's shards, unless an inbox is full. Returns a shard that is sent
+    /// large replies.
+    #[inline]
+    pub(crate) fn post(&mut self, endpoint: &mut Endpoint, wake: impl FnMut(u16)) -> Option<u16> {
         self.store.publish_fullness(&self.env);
-        endpoint.flush(&mut wake);
-        if !endpoint.is_flushed() || !self.env.mail.outbox.has_local() {
+        if endpoint.is_flushed() && !self.env.mail.outbox.has_local() {
             return None;
         }
-        let receivers = self.env.mail.outbox.written();
-        let is_large = |to: &u16| {
-            *to != self.env.id
-                && self.env.mail.outbox[*to].reply_bytes.len() >= LARGE_BATCH_BYTES_MIN
+        let (queued_ns, mut large_to) = (self.env.metrics.poll_times.latest.since_ns, None);
+        let take = |env: &mut Env, to| {
+            let batch = env.take_batch(to);
+            if batch.is_large() && to != env.id {
+                large_to = Some(to);
+            }
+            batch
         };
-        let large_to = receivers.filter(is_large).last();
-        endpoint.send(receivers.filter_map(|to| Some((to, self.env.take_batch(to)?))));
-        self.env.mail.outbox.mark_taken();
-        self.env.mail.order.sent();
-        endpoint.flush(wake);
+        endpoint.send((&mut self.env, queued_ns), take, wake);
         large_to
     }
 }

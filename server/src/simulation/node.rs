@@ -47,8 +47,8 @@ pub(super) struct SimConfig {
     pub(super) route_swaps: u32,
     /// Probability per step, in units of 1/10,000, that a client half-closes its connection.
     pub(super) half_closes: u32,
-    /// Capacity of a mailbox, in message batches.
-    pub(super) mailbox_batches: usize,
+    /// Capacity of an inbox, in cache lines.
+    pub(super) inbox_lines: usize,
     /// Multiplier for unread output bytes. Above 1, slow readers hit backpressure sooner.
     pub(super) unread_weight: usize,
     /// Maximum number of waiters for slot locks on a shard.
@@ -76,7 +76,7 @@ impl Default for SimConfig {
             kills: 0,
             route_swaps: 0,
             half_closes: 0,
-            mailbox_batches: 2,
+            inbox_lines: 16,
             unread_weight: 1,
             waiters_max: 4096,
             step_ms_max: 20,
@@ -135,7 +135,7 @@ impl Shards {
         let mut node_state = NodeState::new(count, started_ms);
         node_state.memory_bytes_max = (sim_config.quota_bytes * count as u64).into();
         node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
-        let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.mailbox_batches));
+        let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.inbox_lines));
         if sim_config.has_aof || sim_config.has_snapshots {
             let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
             node_state.attach_files(aof, mailboxes.clone());
@@ -503,7 +503,10 @@ pub(super) fn turn_with_loans(turns: &mut [Turn<SimulatedWire>], at: usize, rng:
             turns[shard].lend_store();
         }
     }
+    let is_preempted = turns.len() > 1 && rng.random_ratio(1, 16);
+    turns[at].preempt_sends(is_preempted);
     turns[at].turn();
+    turns[at].preempt_sends(false);
     for turn in turns {
         assert!(turn.shard.reclaim_store(), "a loan ends with its turn");
         // A busy shard lends its store sooner or later, which wakes those that wait for it.

@@ -14,7 +14,8 @@ use velodrome_ring::NodeId;
 
 use super::wire::SimulatedWire;
 use crate::mail::batch::Scope;
-use crate::mail::mailbox::{Endpoint, Mailboxes};
+use crate::mail::endpoint::Endpoint;
+use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;

@@ -3,6 +3,7 @@
 //! In this crate's tests the atomics are loom's, so each test covers all interleavings of its
 //! threads, and the reorderings of weakly ordered CPUs such as ARM64.
 
+mod inbox;
 mod loan;
 mod order;
 mod ring;
@@ -12,10 +13,10 @@ mod turns;
 #[cfg(not(test))]
 use std::sync::atomic;
 
+pub use inbox::{Body, Inboxes, Letter, Port};
 pub use loan::{LoanCell, Returned, Unavailable};
 #[cfg(test)]
 use loom::sync::atomic;
-pub use order::{BatchNumber, Counter};
 pub use ring::{Record, Reservation, Ring};
 pub use shard_set::{AtomicShardSet, ShardSet};
 pub use turns::TurnCounter;

@@ -15,12 +15,13 @@ use crate::atomic::AtomicU64;
 use crate::atomic::Ordering::{AcqRel, Acquire, Release};
 
 const INCOMPLETE: u64 = 0;
-const COMPLETE: u64 = 1;
-const FIRST_NUMBER: u64 = 2;
+/// With the count of the sender's sends, so that a late receiver cannot number a later one.
+const COMPLETE: u64 = 1 << 63;
+const FIRST_NUMBER: u64 = 1;
 
 /// The node-wide counter.
 #[derive(Debug)]
-pub struct Counter(CachePadded<AtomicU64>);
+pub(crate) struct Counter(CachePadded<AtomicU64>);
 
 impl Default for Counter {
     fn default() -> Self {
@@ -31,85 +32,44 @@ impl Default for Counter {
 impl Counter {
     /// A number above all that were drawn before. The caller sees what their drawers had written.
     #[inline]
-    pub fn draw(&self) -> u64 {
+    pub(crate) fn draw(&self) -> u64 {
         self.0.fetch_add(1, AcqRel)
     }
 }
 
-/// The number of the batches that were sent together. It begins as `INCOMPLETE`.
+/// The number of the batches that one shard is sending, or has sent last.
 #[derive(Debug, Default)]
-pub struct BatchNumber(AtomicU64);
+pub(crate) struct BatchNumber(AtomicU64);
 
 impl BatchNumber {
-    /// Numbers the batches, all of which must be in their mailboxes.
+    /// Begins a send. The batches of the last one must have their number written into them.
     #[inline]
-    pub fn complete(&self, counter: &Counter) {
-        self.0.swap(COMPLETE, Release);
-        self.get(counter);
+    pub(crate) fn begin(&self) {
+        self.0.store(INCOMPLETE, Release);
     }
 
-    /// Whether all batches are in their mailboxes.
+    /// Numbers the batches, all of which must be in their inboxes. `send` differs for each call.
     #[inline]
-    pub fn is_complete(&self) -> bool {
-        self.0.load(Acquire) != INCOMPLETE
+    pub(crate) fn complete(&self, send: u64, counter: &Counter) -> u64 {
+        self.0.store(COMPLETE | send, Release);
+        self.draw_for(COMPLETE | send, counter)
     }
 
-    /// The number; `None` while the sender has not enqueued all batches.
+    /// The number; `None` while the sender has not enqueued all batches. If the sender has gone on
+    /// to its next send, the result is about that.
     #[inline]
-    pub fn get(&self, counter: &Counter) -> Option<u64> {
-        match self.0.load(Acquire) {
-            INCOMPLETE => None,
-            COMPLETE => {
-                let drawn = counter.draw();
-                let first = self.0.compare_exchange(COMPLETE, drawn, AcqRel, Acquire);
-                Some(first.map_or_else(|earlier| earlier, |_| drawn))
-            }
-            number => Some(number),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use loom::sync::Arc;
-    use loom::thread;
-
-    use super::*;
-    use crate::AtomicShardSet;
-
-    #[derive(Default)]
-    struct Node {
-        counter: Counter,
-        number: BatchNumber,
-        senders: [AtomicShardSet; 2],
+    pub(crate) fn get(&self, counter: &Counter) -> Option<u64> {
+        let state = match self.0.load(Acquire) {
+            state @ COMPLETE.. => self.draw_for(state, counter),
+            state => state,
+        };
+        (FIRST_NUMBER..COMPLETE).contains(&state).then_some(state)
     }
 
-    /// Returns the receiver's horizon, and the batch's number if it has found one.
-    fn receive(node: &Node, receiver: usize) -> (u64, Option<u64>) {
-        let horizon = node.counter.draw();
-        let has_batch = !node.senders[receiver].take().is_empty();
-        (horizon, has_batch.then(|| node.number.get(&node.counter)).flatten())
-    }
-
-    #[test]
-    fn every_receiver_finds_the_batches_below_its_horizon_under_one_number() {
-        let mut model = loom::model::Builder::new();
-        model.preemption_bound = Some(3);
-        model.check(|| {
-            let node = Arc::new(Node::default());
-            let receivers = [0, 1].map(|receiver| {
-                let node = node.clone();
-                thread::spawn(move || receive(&node, receiver))
-            });
-            node.senders.iter().for_each(|senders| senders.insert(2));
-            node.number.complete(&node.counter);
-            let number = node.number.get(&node.counter).expect("it is complete");
-            for receiver in receivers {
-                match receiver.join().unwrap() {
-                    (_, Some(found)) => assert_eq!(found, number),
-                    (horizon, None) => assert!(number > horizon),
-                }
-            }
-        });
+    /// Numbers a complete send, unless another thread has. Returns the new state.
+    #[inline]
+    fn draw_for(&self, state: u64, counter: &Counter) -> u64 {
+        let drawn = counter.draw();
+        self.0.compare_exchange(state, drawn, AcqRel, Acquire).err().unwrap_or(drawn)
     }
 }

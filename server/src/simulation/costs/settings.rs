@@ -51,7 +51,7 @@ impl Setting {
     pub(super) fn sim_config(self, shards: usize) -> SimConfig {
         SimConfig {
             shards,
-            mailbox_batches: 64,
+            inbox_lines: crate::limits::INBOX_LINES,
             quota_bytes: if self == Self::Full { FULL_QUOTA_BYTES } else { 32 << 20 },
             has_aof: matches!(self, Self::Aof(_)),
             ..SimConfig::default()
