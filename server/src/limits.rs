@@ -158,6 +158,10 @@ pub(crate) const MULTI_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Buffer capacity that a recycled message batch keeps.
 pub(crate) const BATCH_CAPACITY_KEPT_BYTES: usize = 64 << 10;
 
+/// The buffers of split commands that a shard keeps for reuse, and the most bytes in one that is kept.
+pub(crate) const IDLE_JOINS_MAX: usize = 128;
+pub(crate) const JOIN_CAPACITY_KEPT_BYTES: usize = 8 << 10;
+
 /// Empty message batches that a shard keeps for reuse.
 pub(crate) const EMPTY_BATCHES_MAX: usize = 128;
 

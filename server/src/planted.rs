@@ -11,6 +11,18 @@ pub(crate) enum Bug {
     PipelinedRestart,
     /// A borrower overtakes the batches that are in transit to the store.
     SkippedBatches,
+    /// A borrower overtakes a part of a split command that is in transit to the store.
+    OvertakenPart,
+    /// A part of a write does not queue for its slots.
+    UnqueuedPart,
+    /// A pipeline goes on behind a split read, which may be repeated.
+    PipelinedParts,
+    /// Each part of a split command goes by its own shard's clock.
+    SeparateClocks,
+    /// A write is split although the append-only log must get it whole.
+    LoggedParts,
+    /// A part of a read returns what no quorum has yet.
+    UnconfirmedPart,
     /// A script that continues with a coordinator does not enter the locks that it has.
     UnlockedContinuation,
     /// Each step reads the clock again.

@@ -177,6 +177,7 @@ impl BulkLane {
                     to.reply_bytes.extend_from_slice(bytes);
                     to.push_reply(ticket, tail);
                 }
+                BatchEntry::Part { .. } => unreachable!("parts stay within their node"),
                 BatchEntry::Message(message) => match *message {
                     Message::Replication(messages) => {
                         let (to_lane, inline): (Vec<_>, _) = messages.into_iter().partition(|it| {
@@ -221,7 +222,9 @@ impl BulkLane {
         args.len_bytes() >= self.chunk_bytes && requests.iter().any(|request| request.is_large)
             || may_be_large && reply_spans.iter().any(|span| is_large(span.end))
             || entries.iter().any(|entry| match entry {
-                BatchEntry::Requests(_) | BatchEntry::Replies { .. } => false,
+                BatchEntry::Requests(_) | BatchEntry::Replies { .. } | BatchEntry::Part { .. } => {
+                    false
+                }
                 BatchEntry::SingleReply { tail, .. } => {
                     let tail_len = tail.as_ref().map_or(0, |tail| tail.value.len());
                     may_be_large || reply_bytes.len() + tail_len >= self.chunk_bytes

@@ -25,12 +25,14 @@ use crate::mail::client::{Client, Introduction};
 use crate::mail::distributed::{CommitRequest, LockShards, Read, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
+use crate::mail::part::{PartId, PartMessage};
 use crate::mail::records::Records;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::reply_memory::Charge;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
 use crate::mail::waiting::Waited;
+use crate::planted::Bug;
 use crate::pubsub::counts::{CountChange, CountUpdate};
 use crate::pubsub::streams::MessageRun;
 use crate::pubsub::{Loss, Publication};
@@ -329,6 +331,9 @@ pub(crate) enum Message {
     /// Reply to [`Message::Step`].
     #[serde(skip)]
     StepResults(StepResults),
+    /// A large value among the results of a part, which follow.
+    #[serde(skip)]
+    PartValue { id: PartId, value: ZeroCopyValue },
     /// Ends a transaction on the receiver.
     #[serde(skip)]
     End { transaction: TransactionId, ending: Ending },
@@ -477,6 +482,9 @@ pub(crate) enum BatchEntry {
     SingleReply { ticket: Ticket, end: u32, tail: Option<ZeroCopyValue> },
     /// Boxed, because messages are large and comparatively rare.
     Message(Box<Message>),
+    /// Its commands or results end at offset `end` of `reply_bytes`. It never leaves the node.
+    #[serde(skip)]
+    Part { message: PartMessage, end: u32 },
 }
 
 impl Message {
@@ -485,6 +493,7 @@ impl Message {
         !matches!(
             self,
             Self::StepResults(_)
+                | Self::PartValue { .. }
                 | Self::Claim { .. }
                 | Self::Release { .. }
                 | Self::Publish { .. }
@@ -516,7 +525,7 @@ impl BatchEntry {
 pub(crate) struct MessageBatch {
     /// The arguments of the requests.
     pub(crate) args: ArgumentBuffer,
-    /// The encoded replies, back to back.
+    /// The encoded replies, and the bytes of parts, back to back.
     #[serde(with = "serde_bytes")]
     pub(crate) reply_bytes: Vec<u8>,
     /// How many bytes of `reply_bytes` have been processed.
@@ -578,7 +587,9 @@ impl MessageBatch {
         self.entries.iter().all(|entry| match entry {
             BatchEntry::Requests(_) => true,
             BatchEntry::Message(message) => matches!(**message, Message::Read(_)),
-            BatchEntry::Replies { .. } | BatchEntry::SingleReply { .. } => false,
+            BatchEntry::Replies { .. }
+            | BatchEntry::SingleReply { .. }
+            | BatchEntry::Part { .. } => false,
         })
     }
 
@@ -592,6 +603,13 @@ impl MessageBatch {
     pub(crate) fn push_message(&mut self, message: Message) {
         self.has_store_message |= message.concerns_store();
         self.entries.push_back(BatchEntry::Message(Box::new(message)));
+    }
+
+    /// Adds a message whose bytes were appended to `reply_bytes` since the previous reply or part.
+    #[inline]
+    pub(crate) fn push_part(&mut self, message: PartMessage) {
+        self.has_store_message |= message.concerns_store() && !Bug::OvertakenPart.is_planted();
+        self.entries.push_back(BatchEntry::Part { message, end: self.reply_bytes.len() as u32 });
     }
 
     /// Puts a message before all else in a batch for another node.

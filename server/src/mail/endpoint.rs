@@ -77,7 +77,7 @@ impl Endpoint {
     pub(crate) fn send<T: AsMut<Mail>>(
         &mut self,
         (sender, queued_ns): (&mut T, u64),
-        mut take: impl FnMut(&mut T, u16) -> MessageBatch,
+        mut take: impl FnMut(&mut T, u16) -> Box<MessageBatch>,
         mut wake: impl FnMut(u16),
     ) {
         if self.is_sending() {
@@ -98,7 +98,7 @@ impl Endpoint {
                 self.mailboxes.large_batches(self.id, to).fetch_add(1, Ordering::Relaxed);
             }
             let bytes = flat::encode(batch, &mut self.bytes).then_some(&self.bytes[..]);
-            self.port.push(to, batch.concerns_store(), bytes, || Box::new(take(sender, to)));
+            self.port.push(to, batch.concerns_store(), bytes, || take(sender, to));
             sender.as_mut().outbox[to].clear();
         }
         sender.as_mut().outbox.mark_taken();
@@ -111,27 +111,21 @@ impl Endpoint {
     /// Draws a horizon, and queues all batches that are numbered below it, in order.
     pub(crate) fn receive(&mut self, mail: &mut Mail) {
         let horizon = self.port.receive(|Letter { from, number, body }| {
-            let position = Some(Position::first_of(number));
             let batch = match body {
                 Body::Bytes(bytes) => {
-                    let batch = mail.take_empty_batch();
-                    let delivery =
-                        mail.undelivered.push_back_mut(Delivery { from, position, batch });
-                    flat::decode(bytes, &mut delivery.batch);
-                    &delivery.batch
+                    let mut batch = mail.take_empty_batch();
+                    flat::decode(bytes, &mut batch);
+                    batch
                 }
-                Body::Boxed(batch) => {
-                    &mail
-                        .undelivered
-                        .push_back_mut(Delivery { from, position, batch: *batch })
-                        .batch
-                }
+                Body::Boxed(batch) => batch,
             };
             if batch.is_large() {
                 self.mailboxes.large_batches(from, self.id).fetch_sub(1, Ordering::Relaxed);
             }
             #[cfg(test)]
-            self.received.add(batch);
+            self.received.add(&batch);
+            let position = Some(Position::first_of(number));
+            mail.undelivered.push_back(Delivery { from, position, batch });
         });
         mail.order.set_horizon(horizon, !self.is_sending());
     }
@@ -168,8 +162,10 @@ mod tests {
     impl Traffic {
         pub(super) fn add(&mut self, batch: &MessageBatch) {
             let is_message = |it: &&_| matches!(it, BatchEntry::Message(_));
+            let is_part = |it: &&_| matches!(it, BatchEntry::Part { message, .. } if message.concerns_store());
             self.batches += 1;
-            self.requests += batch.requests.len() as u64;
+            self.requests +=
+                (batch.requests.len() + batch.entries.iter().filter(is_part).count()) as u64;
             self.messages += batch.entries.iter().filter(is_message).count() as u64;
         }
     }
@@ -198,7 +194,7 @@ mod tests {
             for to in receivers {
                 self.mail.outbox[*to].push_message(Message::MemoryRequest);
             }
-            let take = |mail: &mut Mail, to| std::mem::take(&mut mail.outbox[to]);
+            let take = |mail: &mut Mail, to| Box::new(std::mem::take(&mut mail.outbox[to]));
             self.endpoint.send((&mut self.mail, 0), take, |shard| woken.push(shard));
             woken
         }

@@ -1,62 +1,72 @@
 //! A batch as the bytes that are copied into an inbox of this node.
 //!
 //! Under load most batches have one request or one reply. As bytes that is a cache line or two,
-//! whereas the batch itself and its buffers take about thirty. The bytes never leave the process, so
-//! the format may change freely.
+//! whereas the batch itself and its buffers take about thirty.
 
-use serde::{Deserialize, Serialize};
-use velodrome_net::ConnId;
 use velodrome_protocol::command::COMMANDS;
 
 use crate::limits::FLAT_BATCH_BYTES_MAX;
 use crate::mail::batch::{BatchEntry, ForwardedRequest, MessageBatch, ReplySpan, RequestRun};
-use crate::mail::remote::AppendTo;
+use crate::mail::codec::{Flat, flat_struct, put_bytes, take, take_bytes};
 
-/// The start of an entry, which says what follows.
-#[derive(Serialize, Deserialize)]
-enum Head {
-    /// For each request: a [`RequestHead`] and the arguments.
-    Requests(RequestRun),
-    /// For each reply: its index and its bytes.
-    Replies { conn: ConnId, count: u32 },
-}
+/// The first byte of an entry.
+const REQUESTS: u8 = 0;
+const REPLIES: u8 = 1;
+const PART: u8 = 2;
 
-#[derive(Serialize, Deserialize)]
+const _: () = assert!(FLAT_BATCH_BYTES_MAX <= u16::MAX as usize, "lengths take two bytes");
+
+/// What precedes the arguments of a request.
 struct RequestHead {
     /// The index in [`COMMANDS`].
     command: u16,
     reply_index: u32,
     slot: u16,
     offset: u32,
-    arg_count: u32,
+    arg_count: u16,
 }
 
+flat_struct!(RequestHead: command, reply_index, slot, offset, arg_count);
+flat_struct!(RequestRun: conn, caller, count);
+
 /// Writes a batch to `out`. Returns false if it is too long, or has what cannot be copied.
+#[inline]
 pub(super) fn encode(batch: &MessageBatch, out: &mut Vec<u8>) -> bool {
-    if !batch.clients.is_empty()
-        || batch.args.len_bytes() + batch.reply_bytes.len() > FLAT_BATCH_BYTES_MAX
-    {
+    let len = batch.args.len_bytes() + batch.args.all().len() + batch.reply_bytes.len();
+    if len > FLAT_BATCH_BYTES_MAX || !batch.clients.is_empty() {
         return false;
     }
     out.clear();
-    put(out, &batch.concerns_store().then_some(batch.queued_ns));
+    batch.concerns_store().then_some(batch.queued_ns).put(out);
     let (mut requests, mut spans, mut start) = (batch.requests.iter(), batch.reply_spans.iter(), 0);
+    let mut next_bytes = |end: u32| {
+        let start = std::mem::replace(&mut start, end as usize);
+        &batch.reply_bytes[start..end as usize]
+    };
     for entry in &batch.entries {
         match *entry {
-            BatchEntry::Requests(run) => {
-                put(out, &Head::Requests(run));
-                let mut requests = requests.by_ref().take(run.count as usize);
-                if !requests.all(|request| encode_request(batch, request, out)) {
-                    return false;
+            BatchEntry::Requests(ref run) => {
+                REQUESTS.put(out);
+                run.put(out);
+                for request in requests.by_ref().take(run.count as usize) {
+                    if !encode_request(batch, request, out) {
+                        return false;
+                    }
                 }
             }
             BatchEntry::Replies { conn, count } => {
-                put(out, &Head::Replies { conn, count });
-                for &ReplySpan { reply_index, end } in spans.by_ref().take(count as usize) {
-                    put(out, &reply_index);
-                    put_bytes(out, &batch.reply_bytes[start..end as usize]);
-                    start = end as usize;
+                REPLIES.put(out);
+                conn.put(out);
+                count.put(out);
+                for span in spans.by_ref().take(count as usize) {
+                    span.reply_index.put(out);
+                    put_bytes(out, next_bytes(span.end));
                 }
+            }
+            BatchEntry::Part { ref message, end } => {
+                PART.put(out);
+                message.put(out);
+                put_bytes(out, next_bytes(end));
             }
             BatchEntry::SingleReply { .. } | BatchEntry::Message(_) => return false,
         }
@@ -64,7 +74,7 @@ pub(super) fn encode(batch: &MessageBatch, out: &mut Vec<u8>) -> bool {
     true
 }
 
-#[inline]
+#[inline(always)]
 fn encode_request(batch: &MessageBatch, request: &ForwardedRequest, out: &mut Vec<u8>) -> bool {
     let ForwardedRequest { spec, reply_index, slot, offset, .. } = *request;
     // Subcommands are numbered after the commands.
@@ -72,42 +82,54 @@ fn encode_request(batch: &MessageBatch, request: &ForwardedRequest, out: &mut Ve
     let command = spec.map(|spec| spec.id).filter(is_command);
     let Some(command) = command.filter(|_| !request.is_large) else { return false };
     let args = batch.args.get(request.args);
-    put(out, &RequestHead { command, reply_index, slot, offset, arg_count: args.len() as u32 });
-    args.iter().for_each(|arg| put_bytes(out, arg));
+    RequestHead { command, reply_index, slot, offset, arg_count: args.len() as u16 }.put(out);
+    for arg in args.iter() {
+        put_bytes(out, arg);
+    }
     true
 }
 
 /// Fills an empty batch with what [`encode`] has written.
+#[inline]
 pub(super) fn decode(mut bytes: &[u8], batch: &mut MessageBatch) {
     let bytes = &mut bytes;
     batch.queued_ns = take::<Option<u64>>(bytes).unwrap_or_default();
     while !bytes.is_empty() {
-        let entry = match take(bytes) {
-            Head::Requests(run) => {
-                (0..run.count).for_each(|_| decode_request(bytes, batch));
-                BatchEntry::Requests(run)
+        match take(bytes) {
+            REQUESTS => {
+                let run: RequestRun = take(bytes);
+                for _ in 0..run.count {
+                    decode_request(bytes, batch);
+                }
+                batch.entries.push_back(BatchEntry::Requests(run));
             }
-            Head::Replies { conn, count } => {
+            REPLIES => {
+                let (conn, count) = (take(bytes), take(bytes));
                 for _ in 0..count {
                     let reply_index = take(bytes);
-                    batch.reply_bytes.extend_from_slice(take(bytes));
+                    batch.reply_bytes.extend_from_slice(take_bytes(bytes));
                     let end = batch.reply_bytes.len() as u32;
                     batch.reply_spans.push(ReplySpan { reply_index, end });
                 }
-                BatchEntry::Replies { conn, count }
+                batch.entries.push_back(BatchEntry::Replies { conn, count });
             }
-        };
-        batch.entries.push_back(entry);
+            PART => {
+                let message = take(bytes);
+                batch.reply_bytes.extend_from_slice(take_bytes(bytes));
+                batch.push_part(message);
+            }
+            tag => unreachable!("no entry begins with {tag}"),
+        }
     }
 }
 
-#[inline]
+#[inline(always)]
 fn decode_request(bytes: &mut &[u8], batch: &mut MessageBatch) {
     let RequestHead { command, reply_index, slot, offset, arg_count } = take(bytes);
     batch.requests.push(ForwardedRequest {
         spec: Some(&COMMANDS[usize::from(command)]),
         reply_index,
-        args: batch.args.push((0..arg_count).map(|_| take(bytes))),
+        args: batch.args.push((0..arg_count).map(|_| take_bytes(bytes))),
         slot,
         offset,
         is_large: false,
@@ -115,33 +137,15 @@ fn decode_request(bytes: &mut &[u8], batch: &mut MessageBatch) {
     });
 }
 
-/// Appends a value.
-#[inline]
-pub(crate) fn put(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
-    postcard::serialize_with_flavor(value, AppendTo(out)).expect("a vector takes all bytes");
-}
-
-/// Appends bytes, which [`take`] returns as a slice.
-#[inline]
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put(out, serde_bytes::Bytes::new(bytes));
-}
-
-/// Removes the first value.
-#[inline]
-pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> T {
-    let (value, rest) = postcard::take_from_bytes(bytes).expect("this node has written them");
-    *bytes = rest;
-    value
-}
-
 #[cfg(test)]
 mod tests {
+    use velodrome_net::ConnId;
     use velodrome_protocol::command::find_full;
     use velodrome_protocol::resp::{ArgumentRange, Proto};
 
     use super::*;
     use crate::mail::batch::{Caller, Message, Ticket};
+    use crate::mail::part::{PartId, PartKind, PartMessage, PartOutcome, PartRequest};
 
     fn push_request(batch: &mut MessageBatch, client: u64, words: &[&str]) {
         let request = ForwardedRequest {
@@ -153,7 +157,13 @@ mod tests {
             is_large: false,
             core: None,
         };
-        let caller = Caller { client, proto: Proto::Resp3, db: 9, ..Caller::default() };
+        let caller = Caller {
+            client,
+            proto: Proto::Resp3,
+            db: 9,
+            no_touch: client == 2,
+            ..Caller::default()
+        };
         batch.push_request(ConnId::new(7, client as u32), caller, request);
     }
 
@@ -163,13 +173,38 @@ mod tests {
     }
 
     #[test]
-    fn requests_and_replies_arrive_as_they_were() {
+    fn requests_replies_and_parts_arrive_as_they_were() {
         let mut batch = MessageBatch::default();
         push_request(&mut batch, 1, &["get", "a"]);
         push_request(&mut batch, 1, &["set", "", "value"]);
         push_reply(&mut batch, 5, "+OK\r\n");
         push_reply(&mut batch, 6, "");
         push_request(&mut batch, 2, &["del", "a", "b"]);
+        let (id, caller) = (PartId { join: 3, index: 4 }, Caller::default());
+        let (now_ms, valid_until_ms) = (5, Some(6));
+        for message in [
+            PartMessage::Run(PartRequest {
+                id,
+                offset: 7,
+                caller,
+                kind: PartKind::SoleWrite,
+                is_timed: true,
+            }),
+            PartMessage::Locked { id, now_ms },
+            PartMessage::Continue { id, now_ms },
+            PartMessage::Done(PartOutcome {
+                id,
+                now_ms,
+                valid_until_ms,
+                hits: 1,
+                misses: 2,
+                is_incomplete: true,
+            }),
+            PartMessage::Refused { id },
+        ] {
+            batch.reply_bytes.extend_from_slice(b"bytes");
+            batch.push_part(message);
+        }
         batch.queued_ns = 12345;
         let (mut bytes, mut decoded) = (Vec::new(), MessageBatch::default());
         assert!(encode(&batch, &mut bytes));

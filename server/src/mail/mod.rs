@@ -3,17 +3,19 @@
 
 pub(crate) mod batch;
 pub(crate) mod client;
+mod codec;
 pub(crate) mod deferred;
 pub(crate) mod distributed;
 pub(crate) mod endpoint;
 pub(crate) mod event;
-pub(crate) mod flat;
+mod flat;
 pub(crate) mod groups;
 pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
 pub(crate) mod order;
 pub(crate) mod outbox;
 pub(crate) mod packed_exec;
+pub(crate) mod part;
 pub(crate) mod records;
 #[cfg(test)]
 mod released;
@@ -43,7 +45,7 @@ pub(crate) struct Delivery {
     pub(crate) from: u16,
     /// Its place in the node's serial order; `None` if it comes from another node.
     pub(crate) position: Option<Position>,
-    pub(crate) batch: MessageBatch,
+    pub(crate) batch: Box<MessageBatch>,
 }
 
 /// One shard's messaging state.
@@ -53,7 +55,8 @@ pub(crate) struct Mail {
     /// is processed in the same turn.
     pub(crate) outbox: Outbox,
     /// Empty batches whose buffers are reused.
-    empty_batches: Vec<MessageBatch>,
+    #[expect(clippy::vec_box, reason = "deliveries take them by pointer")]
+    empty_batches: Vec<Box<MessageBatch>>,
     /// Reply buffers that are too large to reuse and are freed by their receivers.
     pub(crate) remote_frees: RemoteFrees,
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
@@ -83,13 +86,13 @@ impl Mail {
     }
 
     #[inline]
-    pub(crate) fn take_empty_batch(&mut self) -> MessageBatch {
+    pub(crate) fn take_empty_batch(&mut self) -> Box<MessageBatch> {
         self.empty_batches.pop().unwrap_or_default()
     }
 
     /// Keeps the buffers of a batch that has been processed.
     #[inline]
-    pub(crate) fn recycle(&mut self, batch: MessageBatch) {
+    pub(crate) fn recycle(&mut self, batch: Box<MessageBatch>) {
         if self.empty_batches.len() < EMPTY_BATCHES_MAX {
             self.empty_batches.push_mut(batch).clear();
         }

@@ -45,6 +45,7 @@ macro_rules! never_sent {
             | Message::Retired28(_)
             | Message::Step(_)
             | Message::StepResults(_)
+            | Message::PartValue { .. }
             | Message::End { .. }
             | Message::OnConnection { .. }
             | Message::Park(_)
@@ -161,6 +162,7 @@ impl MessageBatch {
                         let after = tail.as_ref().map_or(0, |tail| u32::from(tail.trailing_len));
                         advance_to(*end) && end.abs_diff(start) >= after
                     }
+                    BatchEntry::Part { .. } => false,
                     BatchEntry::Message(message) => {
                         validate_message(message, from, to)
                             && operations_of(message)
@@ -213,7 +215,7 @@ impl MessageBatch {
                 BatchEntry::SingleReply { tail, .. } => {
                     tail.iter_mut().map(Carrier::Reply).for_each(&mut visit)
                 }
-                BatchEntry::Requests(_) | BatchEntry::Replies { .. } => {}
+                BatchEntry::Requests(_) | BatchEntry::Replies { .. } | BatchEntry::Part { .. } => {}
             }
         }
     }
@@ -397,7 +399,7 @@ pub(crate) fn is_local_client(client: u64) -> bool {
 }
 
 /// A postcard flavour that appends whole slices to an existing buffer.
-pub(super) struct AppendTo<'a>(pub(super) &'a mut Vec<u8>);
+struct AppendTo<'a>(&'a mut Vec<u8>);
 
 impl Flavor for AppendTo<'_> {
     type Output = ();

@@ -113,14 +113,14 @@ impl Waiting {
     }
 
     /// Takes all of those, unless a restriction that `is_in_force` would only delay them again.
-    pub(super) fn take_restricted(&mut self, is_in_force: bool) -> Vec<(u16, MessageBatch)> {
+    pub(super) fn take_restricted(&mut self, is_in_force: bool) -> Vec<(u16, Box<MessageBatch>)> {
         if is_in_force && !self.have_moved {
             return Vec::new();
         }
         (self.restricted_conns, self.restricted_bytes, self.have_moved) = Default::default();
         let all = self.entries.extract_if(.., |it| restricted(it).is_some());
         let unpack = |(_, it)| {
-            if let Waiter::Forwarded(from, batch) = it { Some((from, *batch)) } else { None }
+            if let Waiter::Forwarded(from, batch) = it { Some((from, batch)) } else { None }
         };
         all.filter_map(unpack).collect()
     }

@@ -249,6 +249,7 @@ impl<W: Wire> Turn<W> {
         let is_drained = self.shard.worker.clients().count == 0
             && clients == 0
             && self.shard.worker.transactions().len() == 0
+            && self.shard.parts.join_count() == 0
             && self.shard.env.has_flushed_messages()
             && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {

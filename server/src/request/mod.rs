@@ -3,6 +3,7 @@
 //! ```text
 //!                   ┌─► step ───────────────────────────────────┐
 //! admit ─► plan ────┼─► forward ─► batch or link ─► serve ─► step ─► record ─► reply, at once or
+//!                   ├─► scatter ─► batches ─► part ─► step ─► join
 //!                   ├─► transaction: direct, then by message ─► step           deferred
 //!                   └─► connection ─────────────────────────────┘
 //! ```
@@ -13,6 +14,7 @@
 //! | `plan` | where it runs, by what the gate (`shard/gate.rs`) permits |
 //! | `step` | runs one command in its stores; the only caller of command code |
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
+//! | `scatter`, `part`, `join` | splits it by the shards of its keys; runs a part there; joins the results |
 //! | `fence` | sends a transaction whole to the node of its keys; runs it there |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
@@ -29,10 +31,13 @@ pub(crate) mod confirm;
 mod connection;
 mod fence;
 mod forward;
+mod join;
 mod multi;
+mod part;
 mod plan;
 pub(crate) mod record;
 pub(crate) mod reply;
+mod scatter;
 mod serve;
 pub(crate) mod step;
 mod sync;
@@ -191,6 +196,7 @@ impl Shard {
                 }
             }
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
+            Plan::Scatter => return self.scatter_keys(session, call, wire),
             Plan::Transaction => return self.transact(session, call, wire),
             Plan::Block => return self.block(session, call, wire),
             Plan::Multi => return self.run_multi_command(session, call, wire),

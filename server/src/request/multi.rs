@@ -159,8 +159,12 @@ impl Shard {
             *session.queued_mut() = Some(queued);
             return Outcome::Ran;
         }
-        queued.keeps_position =
-            self.pipelines_exec(session, &queued) && self.is_self_contained(&queued, session.db());
+        let is_self_contained = self.is_self_contained(&queued, session.db());
+        if is_self_contained && self.scatter_exec(session, call, &mut queued, wire) {
+            self.worker.clients_mut().keep_queue(queued);
+            return Outcome::Pending;
+        }
+        queued.keeps_position = is_self_contained && self.pipelines_exec(session, &queued);
         let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
@@ -213,7 +217,7 @@ impl Shard {
                 && !commands::is_bulk(&command)
         };
         queued.is_short()
-            && !(queued.has_multi_key && decoded(queued).any(moves_data))
+            && !(queued.has_multi_key && queued.decoded().map(|it| it.1).any(moves_data))
             && !(self.has_awaited_slots && queued.slots().any(|it| self.is_awaited_slot(it)))
     }
 
@@ -222,7 +226,7 @@ impl Shard {
     #[inline(never)]
     fn growth_bytes_max(&mut self, permit: Permit, queued: &MultiQueue, db: u8) -> Option<u64> {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
-        for command in decoded(queued).filter(commands::may_amplify) {
+        for command in queued.decoded().map(|it| it.1).filter(commands::may_amplify) {
             let shard = self.env.routes.shard_of_key(db, keys_of(&command).next()?);
             let engine = self.store_of(permit.store(shard)).engine();
             sum = sum.checked_add(commands::growth_bytes_max(engine, &command, db, now_ms)?)?;
@@ -233,7 +237,7 @@ impl Shard {
     /// Whether a queued command is long with the keys as they are, or may become so.
     #[inline(never)]
     fn has_long_command(&mut self, permit: Permit, queued: &MultiQueue, db: u8) -> bool {
-        decoded(queued).filter(commands::may_be_long).any(|command| {
+        queued.decoded().map(|it| it.1).filter(commands::may_be_long).any(|command| {
             let owners = keys_of(&command).map(|key| self.env.routes.shard_of_key(db, key));
             let stores = permit.narrowed(owners);
             queued.may_write() && commands::may_be_long_on_short_value(&command)
@@ -359,9 +363,4 @@ fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>, slots: Slots
     }
     queued.may_be_long |= command.is_some_and(commands::may_be_long);
     queued.may_amplify |= command.is_some_and(commands::may_amplify);
-}
-
-/// The commands of a transaction that needs no coordinator.
-fn decoded(queued: &MultiQueue) -> impl Iterator<Item = Command<'_>> {
-    queued.calls().map(|(spec, args)| spec.decode(args).expect("it was decoded when it was queued"))
 }

@@ -37,6 +37,8 @@ pub(super) enum Plan {
         shard: u16,
         slot: u16,
     },
+    /// In one part for each shard of its keys if it can be split, else as a transaction.
+    Scatter,
     Transaction,
     /// It is a pop whose keys are missing from the acquired stores, so its client is parked at once.
     Block,
@@ -159,7 +161,8 @@ impl Shard {
             {
                 Plan::Forward { shard, slot: slots.of(keys.key(0)) }
             }
-            _ => Plan::Transaction,
+            (_, Some(_)) => Plan::Transaction,
+            (_, None) => Plan::Scatter,
         }
     }
 

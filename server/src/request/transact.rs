@@ -144,7 +144,7 @@ impl Shard {
             return true;
         }
         self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
-        self.reserve_for_script(session);
+        self.reserve_for_other_shards(session);
         self.forward(session, home, first, call.spec, call.args);
         // It may restart at a later position, and must still precede the next request.
         if !is_pipelined && session.drain() {

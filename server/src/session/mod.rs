@@ -28,7 +28,7 @@ use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Flags, Spec, flags};
+use velodrome_protocol::command::{Command, Flags, Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
@@ -136,6 +136,14 @@ impl MultiQueue {
     #[inline]
     pub(crate) fn calls(&self) -> impl ExactSizeIterator<Item = (&'static Spec, Args<'_>)> {
         self.commands.iter().map(|(spec, range)| (*spec, self.args.get(*range)))
+    }
+
+    /// The commands of a transaction that needs no coordinator, all of which are valid.
+    #[inline]
+    pub(crate) fn decoded(&self) -> impl Iterator<Item = (&'static Spec, Command<'_>)> {
+        let decode =
+            |(spec, args): (&'static Spec, _)| (spec, spec.decode(args).expect("it is valid"));
+        self.calls().map(decode)
     }
 
     /// The MULTI queue's memory usage, without spare capacity, which is not resident if it is large.

@@ -10,6 +10,7 @@ use crate::limits::{MONITOR_LEASE_MS, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
 use crate::mail::endpoint::Endpoint;
+use crate::mail::part::PartMessage;
 use crate::mail::step::OpResult;
 use crate::mail::waiting::Reason;
 use crate::pubsub::receipts::Transit;
@@ -112,6 +113,15 @@ impl Shard {
                         self.answered(from, conn, batch, wire);
                     }
                 }
+                BatchEntry::Part { message: PartMessage::Run(_), .. }
+                    if self.env.budget.is_exhausted() =>
+                {
+                    return false;
+                }
+                &BatchEntry::Part { message, end } => {
+                    batch.entries.pop_front();
+                    self.take_part_message((from, base), &message, batch.next_reply(end), wire);
+                }
                 BatchEntry::Message(message) if matches!(**message, Message::Messages(_)) => {
                     if let Some(BatchEntry::Message(message)) = batch.entries.front_mut()
                         && let Message::Messages(run) = &mut **message
@@ -155,6 +165,28 @@ impl Shard {
         true
     }
 
+    /// Handles a message about a part of a split command, with its bytes.
+    #[inline]
+    fn take_part_message(
+        &mut self,
+        (from, base): (u16, Option<Position>),
+        message: &PartMessage,
+        bytes: &[u8],
+        wire: &mut impl Wire,
+    ) {
+        match *message {
+            PartMessage::Run(ref request) => {
+                let base = base.expect("it was sent with the other parts");
+                self.env.mail.order.move_to(base.plus(request.offset));
+                self.accept_part(from, request, bytes, wire);
+            }
+            PartMessage::Continue { id, now_ms } => self.continue_part(from, id, now_ms, wire),
+            PartMessage::Locked { .. } | PartMessage::Done(_) | PartMessage::Refused { .. } => {
+                self.take_part_answer(message, bytes, wire)
+            }
+        }
+    }
+
     /// Processes what other nodes have sent to other shards, as far as their stores can be borrowed
     /// for it. Their owners get the rest.
     #[inline(never)]
@@ -168,7 +200,7 @@ impl Shard {
                 self.deliver_in_loan(to, from, &mut batch);
             }
             if !batch.entries.is_empty() {
-                self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
+                self.env.send(to, Message::Remote { from, batch });
             }
         }
         self.env.mail.for_stores = deliveries;
@@ -262,7 +294,7 @@ impl Shard {
 
     /// Sends a connection's replies that are ready, and lets it go on.
     #[inline]
-    fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
+    pub(crate) fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
         let conn = session.conn();
         flush_replies(&mut session, wire);
         enforce_output_limit(&self.env, &session, wire);
@@ -352,6 +384,7 @@ impl Shard {
         match message {
             Message::Step(step) => self.accept_step(step, local_base(), wire),
             Message::StepResults(results) => self.take_step_results(from, results),
+            Message::PartValue { id, value } => self.take_part_value(id, value),
             Message::End { transaction, ending } => {
                 self.end_participant(self.own_store(), transaction, ending, wire)
             }
@@ -468,7 +501,7 @@ impl Shard {
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
                 self.env.mail.outbox.cover(from);
-                let delivery = Delivery { from, position: None, batch: *batch };
+                let delivery = Delivery { from, position: None, batch };
                 self.env.mail.undelivered.push_back(delivery);
             }
             Message::MemoryShortage { bytes } => {

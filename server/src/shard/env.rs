@@ -349,9 +349,9 @@ impl Env {
     }
 
     /// Takes the outgoing batch for a shard.
-    pub(crate) fn take_batch(&mut self, to: u16) -> MessageBatch {
-        let empty = self.mail.take_empty_batch();
-        let mut batch = std::mem::replace(&mut self.mail.outbox[to], empty);
+    pub(crate) fn take_batch(&mut self, to: u16) -> Box<MessageBatch> {
+        let mut batch = self.mail.take_empty_batch();
+        std::mem::swap(&mut self.mail.outbox[to], &mut batch);
         if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
             let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
             self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);

@@ -193,9 +193,12 @@ impl Shard {
             return Some(());
         }
         if to == self.env.id {
-            self.env.mail.remote.push(Delivery { from, position: None, batch });
+            self.env.mail.remote.push(Delivery { from, position: None, batch: Box::new(batch) });
         } else {
-            self.env.mail.for_stores.push((to, Delivery { from, position: None, batch }));
+            self.env
+                .mail
+                .for_stores
+                .push((to, Delivery { from, position: None, batch: Box::new(batch) }));
         }
         Some(())
     }

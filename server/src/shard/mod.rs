@@ -72,6 +72,7 @@ use crate::shard::parsed::BatchBuffers;
 use crate::shard::results::Results;
 use crate::shard::store::Store;
 use crate::shard::worker::Worker;
+use crate::transaction::parts::Parts;
 use crate::transaction::table::State;
 
 pub(crate) struct Shard {
@@ -81,6 +82,7 @@ pub(crate) struct Shard {
     pub(crate) worker: Worker,
     pub(crate) client_memory: ClientMemory,
     pub(crate) results: Results,
+    pub(crate) parts: Parts,
     pub(crate) batch_buffers: BatchBuffers,
     ttl_estimates: TtlEstimates,
     /// Commands must be checked before they run; see `Shard::restrict`.
@@ -110,6 +112,7 @@ impl Shard {
             env,
             client_memory: ClientMemory::default(),
             results: Results::default(),
+            parts: Parts::default(),
             batch_buffers: BatchBuffers::default(),
             ttl_estimates: TtlEstimates::default(),
             restricted: false,

@@ -68,7 +68,7 @@ struct Reservation {
 #[derive(Clone, Copy, Debug)]
 enum Producer {
     Transaction(TransactionId),
-    /// Another shard of this node runs a script, and cannot delay it.
+    /// Other shards of this node run a script or parts, and cannot delay them.
     Shard {
         conn: ConnId,
         reply_index: u32,
@@ -313,8 +313,8 @@ impl Shard {
         }
     }
 
-    /// Takes a reservation for a client's script that is about to go to another shard.
-    pub(crate) fn reserve_for_script(&mut self, session: &Session) {
+    /// Takes a reservation for a client's script or split command that is about to go to other shards.
+    pub(crate) fn reserve_for_other_shards(&mut self, session: &Session) {
         let (conn, reply_index) = (session.conn(), session.replies().next_index());
         self.reserve(Producer::Shard { conn, reply_index }, UNKNOWN_BYTES);
     }

@@ -10,6 +10,7 @@ impl Shard {
         let counts = [
             ("slot locks or waiters", usize::from(!self.store.participants().is_idle())),
             ("transactions", self.worker.transactions().len()),
+            ("split commands", self.parts.join_count() + self.parts.locked.len()),
             ("bytes of transactions' replies", self.worker.transactions().reply_bytes()),
             ("queues of blocked clients", usize::from(!self.store.consumers().waiters.is_empty())),
             ("awaited slots", usize::from(!self.env.node_state.awaited_slots.is_empty())),

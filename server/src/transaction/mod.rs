@@ -32,6 +32,7 @@
 //! | `wait` | coordinator | `WAIT` and `WAITAOF` |
 //! | `clients` | coordinator | `CLIENT` commands about the connections of all nodes |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
+//! | `parts` | both | commands that are split into parts, and need no coordinator |
 //! | `reply_size` | coordinator | the memory of results, and its limit |
 //! | `exchange`, `table` | coordinator | the futures, and what they share with the event loop |
 //! | `busy` | coordinator | the scripts because of which clients get `BUSY` |
@@ -50,6 +51,7 @@ pub(crate) mod coordinator;
 pub(crate) mod exchange;
 pub(crate) mod job;
 pub(crate) mod participant;
+pub(crate) mod parts;
 pub(crate) mod plan;
 mod primaries;
 pub(crate) mod relocation;

@@ -23,6 +23,7 @@ use crate::mail::replication::Change;
 use crate::mail::step::{DbKey, OpResult, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
 use crate::tracking::{Reader, ReaderLimits};
+use crate::transaction::parts::LockedPart;
 use crate::transaction::sweep::{Swap, Sweep, SweptBytes};
 
 /// The reply to a transaction whose locks another node has refused.
@@ -62,6 +63,8 @@ pub(crate) struct Participants {
 pub(crate) enum LockWaiter {
     /// A command that is not part of a transaction.
     Request { from: u16, request: Request, args: ArgumentBuffer },
+    /// A part of a split command.
+    Part(Box<LockedPart>),
     /// The next step of this transaction.
     Step(TransactionId),
     /// The snapshot, whose next slot has uncommitted changes.

@@ -171,7 +171,7 @@ impl Worker {
             match waiter {
                 Waiter::Session(conn) => self.resume_session(conn),
                 Waiter::Forwarded(from, batch) => {
-                    env.mail.remote.push(Delivery { from, position: None, batch: *batch });
+                    env.mail.remote.push(Delivery { from, position: None, batch });
                 }
             }
         }

@@ -112,7 +112,8 @@ fn a_read_waits_for_no_other_slot_of_its_group() {
 
 #[test]
 fn planted_early_replies_are_found() {
-    for bug in [Bug::UnconfirmedRead, Bug::UnconfirmedSlot, Bug::TwoDependencies] {
+    use Bug::{TwoDependencies, UnconfirmedPart, UnconfirmedRead, UnconfirmedSlot};
+    for bug in [UnconfirmedRead, UnconfirmedSlot, UnconfirmedPart, TwoDependencies] {
         PLANTED.set(Some(bug));
         let found = (0..4).find(|seed| catch_unwind(|| read_unconfirmed_value(*seed)).is_err());
         PLANTED.set(None);

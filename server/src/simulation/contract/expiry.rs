@@ -66,6 +66,21 @@ impl Fixture {
         }
     }
 
+    /// A request that needs no coordinator, and so is split if its stores cannot be borrowed.
+    fn short_request(&mut self, rng: &mut SmallRng) -> Request {
+        let counter = self.counters.pop().expect("a counter for each request");
+        let reads = (0..rng.random_range(2..5)).map(|_| self.read_command(rng));
+        let mut commands: Vec<_> =
+            reads.filter(|it| it != "TIME" && !it.starts_with("MGET")).collect();
+        commands.push(format!("GET {}", pick(&self.strings, rng)));
+        match rng.random_range(0..4) {
+            0 => return format!("MGET {}", self.strings.join(" ")).into(),
+            1 => {}
+            _ => commands.push(format!("INCR {counter}")),
+        }
+        Request::Exec(commands.into_iter().map(Request::from).collect())
+    }
+
     fn read_command(&self, rng: &mut SmallRng) -> String {
         match rng.random_range(0..6) {
             0 => "TIME".into(),
@@ -127,6 +142,9 @@ impl Observations {
         if self.existed.contains(&true) && self.existed.contains(&false) {
             return Some("only some keys had expired");
         }
+        if self.ttls_ms.iter().any(|ttl_ms| *ttl_ms != self.ttls_ms[0]) {
+            return Some("TTLs differ");
+        }
         let time_us = *self.times_us.first()?;
         if self.times_us.iter().any(|other_us| *other_us != time_us) {
             return Some("TIME advanced");
@@ -149,10 +167,19 @@ fn check(node: &Node, operation: &Operation, expiry_ms: u64) {
 
 #[test]
 pub(super) fn transaction_reads_the_clock_once() {
-    each_node("expiry", 200, |node| {
+    pass_expiry_time("expiry", 200, Fixture::request);
+}
+
+#[test]
+pub(super) fn the_parts_of_a_command_share_one_clock() {
+    pass_expiry_time("expiry between parts", 400, Fixture::short_request);
+}
+
+fn pass_expiry_time(name: &str, seeds: u64, request: fn(&mut Fixture, &mut SmallRng) -> Request) {
+    each_node(name, seeds, |node| {
         let mut fixture = Fixture::new(node);
         let connect = |_| {
-            let requests = (0..REQUESTS_PER_CLIENT).map(|_| fixture.request(&mut node.rng));
+            let requests = (0..REQUESTS_PER_CLIENT).map(|_| request(&mut fixture, &mut node.rng));
             let requests = requests.collect();
             let shard = fixture.placement.client_shard(&mut node.rng);
             node.connect(shard, requests, 1)

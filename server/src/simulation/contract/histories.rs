@@ -32,6 +32,8 @@ impl Workload {
     fn new(node: &mut Node, has_blocking: bool) -> Self {
         let placement = Placement::new(node);
         let mut rng = SmallRng::from_rng(&mut node.rng);
+        // With a TTL, the parts of a write keep their locks until they have agreed on the time.
+        node.query(&[format!("CONFIG SET default-ttl {}", pick(&[0, 0, 1_000_000], &mut rng))]);
         Self {
             keys: Keys::new(&placement, "", &mut rng),
             list_eighths: *pick(if has_blocking { &[6, 8, 8] } else { &[0, 3, 7] }, &mut rng),

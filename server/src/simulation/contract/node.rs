@@ -272,6 +272,7 @@ impl Node {
         let turn = &mut self.turns[shard];
         self.phases[shard] = match self.phases[shard] {
             Phase::Polling { .. } => {
+                turn.preempt_sends(self.rng.random_ratio(1, 16));
                 turn.receive();
                 Phase::Received
             }

@@ -39,6 +39,31 @@ fn a_pipelined_restart_is_found() {
 }
 
 #[test]
+fn a_borrower_between_two_parts_is_found() {
+    assert_found(Bug::OvertakenPart, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
+fn a_part_that_passes_a_lock_is_found() {
+    assert_found(Bug::UnqueuedPart, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
+fn a_pipeline_behind_a_repeated_read_is_found() {
+    assert_found(Bug::PipelinedParts, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
+fn parts_with_separate_clocks_are_found() {
+    assert_found(Bug::SeparateClocks, expiry::the_parts_of_a_command_share_one_clock);
+}
+
+#[test]
+fn parts_that_are_logged_separately_are_found() {
+    assert_found(Bug::LoggedParts, recovery::crash_leaves_all_of_a_transaction_or_none);
+}
+
+#[test]
 fn a_running_clock_is_found() {
     assert_found(Bug::RunningClock, expiry::transaction_reads_the_clock_once);
 }

@@ -226,11 +226,11 @@ impl Shard {
         };
         let needs = Needs::of(slots.iter().map(|slot| Access::Slot(*slot, mode)));
         let caller = Caller { db: written_database(command, db), ..origin.caller };
-        let mut permit = self.enter(
-            &caller,
-            needs.within(origin.reach).tentative(Dependency::default()).sized(size),
-        )?;
-        if matches!(command, Command::Watch { .. }) {
+        // `WATCH` has no undo log that would stamp its slots at commit.
+        let is_watch = matches!(command, Command::Watch { .. });
+        let needs = if is_watch { needs } else { needs.tentative(Dependency::default()) };
+        let mut permit = self.enter(&caller, needs.within(origin.reach).sized(size))?;
+        if is_watch {
             // `EXEC` finds out whether watched keys are current.
             permit.dependency = Dependency::default();
         }

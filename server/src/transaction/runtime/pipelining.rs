@@ -70,7 +70,7 @@ impl Shard {
         }
     }
 
-    fn may_run_ahead(&self, session: &Session) -> bool {
+    pub(crate) fn may_run_ahead(&self, session: &Session) -> bool {
         !self.env.routes.is_clustered()
             && !self.env.thresholds.is_monitored
             && session.replies().len() < PIPELINED_REPLIES_MAX

@@ -26,7 +26,11 @@ impl Shard {
     pub(super) fn serve_own_read(&mut self, id: TransactionId, read: Read, wire: &impl Wire) {
         let from = self.env.id;
         if self.env.has_undelivered() {
-            self.env.mail.remote.push(Delivery { from, position: None, batch: batch_of(read) });
+            self.env.mail.remote.push(Delivery {
+                from,
+                position: None,
+                batch: batch_of(read).into(),
+            });
         } else {
             self.serve_read(from, read, wire);
         }
