@@ -165,11 +165,9 @@ pub(crate) const JOIN_CAPACITY_KEPT_BYTES: usize = 8 << 10;
 /// Empty message batches that a shard keeps for reuse.
 pub(crate) const EMPTY_BATCHES_MAX: usize = 128;
 
-/// How often a request waits for busy stores before it goes by message: this, and once for each
-/// shard.
-pub(crate) const STORE_RETRIES_MAX: usize = 8;
-/// How long a short transaction waits for its slots to be unlocked before it queues for their
-/// locks.
+/// How long the scripts of a shard wait for busy stores, while none gets them, before they take locks.
+pub(crate) const STORE_PATIENCE_MS: u64 = 5;
+/// How long a script waits for its slots to be unlocked before it queues for their locks.
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
 /// The same in a cluster, where locks last for round trips, so that a hot key may never be free.
 pub(crate) const CLUSTER_LOCK_PATIENCE_MS: u64 = 2;
@@ -452,7 +450,7 @@ pub(crate) const RESULT_RESERVATION_MS_MAX: u64 = 1_000;
 pub(crate) const REPLY_POLL_MS: u64 = 2;
 /// A shard counts its unread replies at most once in a millisecond for this many connections.
 pub(crate) const CONNECTIONS_COUNTED_PER_MS: usize = 1000;
-/// A longer script or `EXEC` from another node never waits for reply memory, because it takes some itself.
+/// A longer script or `EXEC` never waits in a batch for stores or reply memory, because it would be copied.
 pub(crate) const PARKED_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Reads that wait for memory and are tried again in one turn.
 pub(crate) const RESULTS_RESUMED_MAX: usize = 16;

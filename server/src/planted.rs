@@ -9,6 +9,12 @@ pub(crate) enum Bug {
     Overtaking,
     /// A pipeline goes on behind a script that may restart.
     PipelinedRestart,
+    /// A pipeline goes on behind a script that may wait for stores in its home.
+    UndrainedScript,
+    /// A script borrows stores within its batch, and so overtakes the batches that follow.
+    LoanWithinBatch,
+    /// A script that has waited for stores runs during a `CLIENT PAUSE`.
+    UnpausedScript,
     /// A borrower overtakes the batches that are in transit to the store.
     SkippedBatches,
     /// A borrower overtakes a part of a split command that is in transit to the store.

@@ -387,6 +387,9 @@ pub(crate) enum Message {
     /// Wakes a shard that may be able to give memory to the sender.
     #[serde(skip)]
     MemoryRequest,
+    /// A script for the receiver's store queue, alone in a batch.
+    #[serde(skip)]
+    QueuedScript(Box<MessageBatch>),
 }
 
 /// A client request that is forwarded to the shard that owns its key.
@@ -506,6 +509,7 @@ impl Message {
                 | Self::Records(_)
                 | Self::Adopt { .. }
                 | Self::MemoryRequest
+                | Self::QueuedScript(_)
         )
     }
 }

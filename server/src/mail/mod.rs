@@ -24,6 +24,7 @@ pub(crate) mod replication;
 pub(crate) mod reply_memory;
 pub(crate) mod routes;
 pub(crate) mod step;
+pub(crate) mod store_queue;
 pub(crate) mod waiting;
 
 use std::collections::VecDeque;
@@ -37,6 +38,7 @@ use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;
 use crate::mail::records::RemoteRecords;
+use crate::mail::store_queue::StoreQueue;
 use crate::mail::waiting::Waiting;
 
 /// A batch that has been received.
@@ -69,6 +71,7 @@ pub(crate) struct Mail {
     /// Those that have arrived here for other shards of this node.
     pub(crate) for_stores: Vec<(u16, Delivery)>,
     pub(crate) waiting: Waiting,
+    pub(crate) store_queue: StoreQueue,
     pub(crate) records: RemoteRecords,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.
@@ -114,6 +117,7 @@ impl Mail {
         self.undelivered.retain(stays);
         self.remote.retain(stays);
         self.waiting.discard_from(addresses);
+        self.store_queue.discard_from(addresses);
         self.for_stores.retain(|(_, delivery)| stays(delivery));
     }
 

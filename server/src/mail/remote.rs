@@ -63,6 +63,7 @@ macro_rules! never_sent {
             | Message::QuotaRequest(_)
             | Message::QuotaGrant(_)
             | Message::MemoryRequest
+            | Message::QueuedScript(_)
     };
 }
 

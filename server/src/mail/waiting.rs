@@ -4,6 +4,7 @@
 //! the request with `Shard::park`, and call `Worker::resume` when the wait may be over. A resumed
 //! request is admitted again from the start, so resuming too often is harmless. Every tick resumes
 //! all. Replies that wait for an fsync or a quorum have run, and stay with their `Receipt`.
+//! Scripts that wait for stores have a queue of their own (`store_queue.rs`).
 
 use std::ops::Range;
 
@@ -16,9 +17,6 @@ use crate::mail::reply_memory::ReplyNeed;
 /// Why a request has not run yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// The store of this shard is busy, or has a conflicting lock. That shard's nudge ends the wait,
-    /// and `Shard::reason_to_wait` bounds it.
-    Store(u16),
     /// There is no memory for its reply. It ends as clients read theirs, or are closed because they
     /// do not (`shard/results.rs`).
     ReplyMemory(ReplyNeed),
@@ -36,11 +34,11 @@ pub(crate) enum Reason {
     Shards,
 }
 
-/// How long one request has waited for stores.
+/// How one request has waited for stores.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waited {
-    /// How often it has found one busy.
-    pub(crate) retries: u16,
+    /// It has been sent to the store queue, and so has no position.
+    pub(crate) has_queued: bool,
     /// When it first met a lock.
     pub(crate) since_ms: Option<u64>,
 }
@@ -68,7 +66,7 @@ pub(crate) struct Waiting {
 impl Reason {
     /// Whether the wait can be long, so that `INFO` and `CLIENT LIST` show the client as blocked.
     pub(crate) fn is_long(self) -> bool {
-        !matches!(self, Self::Store(_) | Self::ReplyMemory(_) | Self::Shards)
+        !matches!(self, Self::ReplyMemory(_) | Self::Shards)
     }
 }
 

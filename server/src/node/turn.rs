@@ -728,6 +728,7 @@ impl<W: Wire> Turn<W> {
         if quiescence.is_unanswered(id, round)
             && self.endpoint.is_flushed()
             && !self.shard.env.has_undelivered()
+            && self.shard.env.mail.store_queue.is_empty()
             && !self.shard.worker.transactions().has_writer()
         {
             self.shard.publish();

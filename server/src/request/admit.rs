@@ -17,6 +17,7 @@ use crate::limits::LARGE_WRITE_BYTES;
 use crate::mail::batch::{MessageBatch, Request};
 use crate::mail::packed_exec;
 use crate::mail::waiting::Reason;
+use crate::planted::Bug;
 use crate::request::connection::is_subscription;
 use crate::request::reply::rejection_of;
 use crate::request::serve::client_of;
@@ -303,7 +304,14 @@ impl Shard {
         let (routes, conn) = (&self.env.routes, request.reply_place().0);
         let verdict = if self.env.mail.waiting.is_restricted(from, conn) {
             Some(Verdict::Waits)
-        } else if routes.is_local(from) || !routes.is_local(routes.shard_of(request.slot)) {
+        } else if routes.is_local(from) {
+            // Its client's shard has admitted it, but a pause may have begun while it waited for stores.
+            let is_paused = batch.waited.has_queued
+                && !Bug::UnpausedScript.is_planted()
+                && self.worker.is_pausing(&self.env)
+                && self.is_paused_for(spec, spec.decode(args).ok().as_ref());
+            is_paused.then_some(Verdict::Waits)
+        } else if !routes.is_local(routes.shard_of(request.slot)) {
             None
         } else {
             let command = spec.decode(packed_exec::command_of(spec, args)).ok();

@@ -17,6 +17,7 @@
 //! | `scatter`, `part`, `join` | splits it by the shards of its keys; runs a part there; joins the results |
 //! | `fence` | sends a transaction whole to the node of its keys; runs it there |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
+//! | `home` | sends a script to the shard of its first key |
 //! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
 //! | `confirm` | what a reply waits for: the append-only log and replicas |
@@ -31,6 +32,7 @@ pub(crate) mod confirm;
 mod connection;
 mod fence;
 mod forward;
+mod home;
 mod join;
 mod multi;
 mod part;

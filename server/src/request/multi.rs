@@ -132,7 +132,7 @@ impl Shard {
                 self.worker.clients_mut().keep_queue(queued);
                 return Outcome::Ran;
             }
-            Err(obstacle) if self.postpone(session, obstacle) || session.wait_if_ahead() => {
+            Err(_) if session.wait_if_ahead() => {
                 *session.queued_mut() = Some(queued);
                 return Outcome::Ran;
             }

@@ -1,7 +1,7 @@
 //! Where a client's request runs.
 //!
-//! A short command runs as one step if the gate permits that (`shard/gate.rs`), at once or after a
-//! short wait. Otherwise the command is forwarded if one shard has all its keys, and is a transaction if not.
+//! A short command runs as one step if the gate permits that (`shard/gate.rs`). It never waits for a
+//! store. Otherwise the command is forwarded if one shard has all its keys, and is a transaction if not.
 
 use std::iter;
 
@@ -128,8 +128,10 @@ impl Shard {
                 }
                 Plan::Step(permit)
             }
-            Err(obstacle @ Obstacle::Busy(_)) if self.postpone(session, obstacle) => Plan::Wait,
-            // A request on one key has nothing to lose in the queue of a lock.
+            Err(Obstacle::Busy(_)) => {
+                self.loans.contention.count_foreign_keys(1);
+                Plan::Forward { shard, slot }
+            }
             Err(_) => Plan::Forward { shard, slot },
         }
     }
@@ -153,7 +155,6 @@ impl Shard {
         };
         match (entered, only) {
             (Ok(permit), _) => Plan::Step(permit),
-            (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
             _ if spans_groups => Plan::Transaction,
             (_, Some(shard))
                 if !(shard == self.env.id

@@ -15,7 +15,9 @@ use crate::mail::client::Client;
 use crate::mail::packed_exec;
 use crate::mail::records::{Counted, Name};
 use crate::mail::waiting::{Reason, Waiter};
+use crate::planted::Bug;
 use crate::request::confirm::Deferral;
+use crate::request::home::may_wait_for_stores;
 use crate::request::plan::exceeds_step;
 use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
@@ -118,11 +120,13 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) {
-        // Another node's request has no position before it runs, so loans may move that.
+        // A request of another node, or one that has waited for stores, has no position before it runs,
+        // so loans may move that.
         let is_remote = !self.env.routes.is_local(from);
-        let (start, reach) = match is_remote {
-            true => (Start::Now, Reach::Any),
-            false => (Start::At(self.env.mail.order.current()), Reach::Own),
+        let has_position = !(is_remote || batch.waited.has_queued);
+        let (start, reach) = match has_position && !Bug::LoanWithinBatch.is_planted() {
+            true => (Start::At(self.env.mail.order.current()), Reach::Own),
+            false => (Start::Now, Reach::Any),
         };
         let client = client_of(request, batch);
         if client.is_none() && makes_calls(call.spec) {
@@ -148,18 +152,22 @@ impl Shard {
             Ok((reply, None)) => self.return_reply(from, request, reply, only_reads),
             Err(Interrupted { obstacle, script }) => {
                 let mut waited = batch.waited;
-                let may_repeat = is_remote && script.as_ref().is_none_or(|it| it.may_repeat());
+                let may_queue = obstacle != Obstacle::Other
+                    && script.as_ref().is_none_or(|it| it.may_repeat())
+                    && may_wait_for_stores(call)
+                    && !(has_position && self.keeps_position(request.caller.db, &call.command));
                 let home = self.env.routes.shard_of(request.slot);
                 let has_other_home = request.slot != NO_SLOT
                     && home != self.env.id
                     && self.env.routes.is_local(home);
-                if may_repeat && let Some(reason) = self.reason_to_wait(obstacle, &mut waited) {
+                if is_remote && has_other_home && (script.is_none() || may_queue) {
                     script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
-                    let mut batch = Box::new(self.repack(sender, request, call.spec, call.args));
-                    batch.waited = waited;
-                    self.env.mail.waiting.push(reason, Waiter::Forwarded(from, batch));
-                } else if is_remote && script.is_none() && has_other_home {
                     self.pass_on(home, sender, request, call.spec, call.args);
+                } else if may_queue && let Some(awaited) = self.wait_out(obstacle, &mut waited) {
+                    script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
+                    let mut batch = self.repack(sender, request, call.spec, call.args);
+                    batch.waited = waited;
+                    self.env.mail.store_queue.push(awaited, from, batch);
                 } else {
                     let sender = (from, client.cloned());
                     self.coordinate_request(sender, request, call, (start, script), wire);

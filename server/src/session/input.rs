@@ -2,7 +2,6 @@
 
 use velodrome_metrics::waits::Backlog;
 
-use crate::mail::waiting::Waited;
 use crate::session::parser::Parser;
 use crate::session::received::Received;
 
@@ -34,7 +33,6 @@ pub(crate) struct Inbound {
     pub(crate) active_ms: u64,
     /// Its memory usage, as last counted by the shard.
     pub(crate) counted_bytes: usize,
-    pub(crate) waited: Waited,
     /// The deadline for the next command's keys to be served.
     pub(crate) waits_until_ms: Option<u64>,
 }

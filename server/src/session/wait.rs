@@ -50,10 +50,9 @@ impl Session {
     }
 
     /// Makes the next command wait for all earlier replies, because it could overtake their
-    /// requests. Returns false if it already waits for them, or for a store.
+    /// requests. Returns false if it already waits for them.
     pub(crate) fn drain(&mut self) -> bool {
-        !matches!(self.wait, Wait::Replies | Wait::Parked(Reason::Store(_)))
-            && !std::mem::replace(&mut self.is_draining, true)
+        self.wait != Wait::Replies && !std::mem::replace(&mut self.is_draining, true)
     }
 
     pub(crate) fn wait_for_replies(&mut self) {
@@ -72,23 +71,17 @@ impl Session {
         waits
     }
 
-    /// Also ends draining, and lets a command that waits for a store try again.
+    /// Also ends draining.
     #[inline]
     pub(crate) fn end_wait_for_replies(&mut self) {
         self.is_draining = false;
-        if matches!(self.wait, Wait::Replies | Wait::Parked(Reason::Store(_))) {
+        if self.wait == Wait::Replies {
             self.wait = Wait::None;
         }
     }
 
     pub(crate) fn park(&mut self, reason: Reason) {
         self.begin_wait(Wait::Parked(reason));
-        self.is_draining &= !self.awaits_store();
-    }
-
-    #[inline]
-    pub(crate) fn awaits_store(&self) -> bool {
-        matches!(self.wait, Wait::Parked(Reason::Store(_)))
     }
 
     pub(crate) fn is_delayed(&self) -> bool {

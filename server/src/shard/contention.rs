@@ -1,14 +1,19 @@
 //! Decides when shards stop borrowing each other's stores.
 //!
+//! A request that finds a store busy goes by message, and a store with messages in transit cannot be
+//! borrowed. So once most tries fail, the few loans that succeed only hold up their stores' owners.
+//!
 //! A turn with many pipelined commands needs nearly all stores for most of its time. Busy shards
 //! would then only take turns, although their batches are full enough to make forwarding cheap.
+//!
+//! The number of connections in a turn is no sign of either: two loaded shards seldom meet.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A turn counts if it has this many commands on single keys of other shards.
+/// One conflict spoils a turn that has this many commands on single keys of other shards.
 const FOREIGN_KEYS_MIN: u32 = 16;
-/// Borrowing stops once a shard has had this many more such turns with a conflict than without.
+/// Borrowing stops once a shard has had this many more bad turns than good ones.
 const SCORE_MAX: u32 = 6;
 /// It stops for twice as long as the last time, if that is only just over.
 const PAUSE_MS_MIN: u64 = 50;
@@ -27,6 +32,11 @@ impl BorrowingPause {
         now_ms < self.until_ms.load(Relaxed)
     }
 
+    #[cfg(test)]
+    pub(super) fn set_until(&self, until_ms: u64) {
+        self.until_ms.store(until_ms, Relaxed);
+    }
+
     /// Shards may race here, and then agree on about the same time.
     fn begin(&self, now_ms: u64) {
         if let Some(since_ms) = now_ms.checked_sub(self.until_ms.load(Relaxed)) {
@@ -38,9 +48,17 @@ impl BorrowingPause {
     }
 }
 
+/// How often one turn has tried to borrow a store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tries {
+    pub(super) granted: u32,
+    pub(super) busy: u32,
+}
+
 /// One shard's recent conflicts over stores.
 #[derive(Debug, Default)]
 pub(crate) struct Contention {
+    pub(super) tries: Tries,
     foreign_keys: u32,
     has_conflict: bool,
     score: u32,
@@ -48,9 +66,6 @@ pub(crate) struct Contention {
 
 impl Contention {
     /// Counts commands that could as well be forwarded.
-    ///
-    /// A script counts only while it waits for a store, because some are forwarded one at a time.
-    /// If scripts never counted, their predicted speed-up on 64 shards would be 7 instead of 50.
     #[inline]
     pub(crate) fn count_foreign_keys(&mut self, count: u32) {
         self.foreign_keys += count;
@@ -63,11 +78,14 @@ impl Contention {
 
     #[inline]
     pub(super) fn end_turn(&mut self, pause: &BorrowingPause, now_ms: u64) {
-        if std::mem::take(&mut self.foreign_keys) >= FOREIGN_KEYS_MIN {
-            self.score =
-                if self.has_conflict { self.score + 1 } else { self.score.saturating_sub(1) };
+        let Tries { granted, busy } = std::mem::take(&mut self.tries);
+        let is_pipelined = std::mem::take(&mut self.foreign_keys) >= FOREIGN_KEYS_MIN;
+        let has_conflict = std::mem::take(&mut self.has_conflict);
+        if busy > granted || is_pipelined && has_conflict {
+            self.score += 1;
+        } else if granted > 0 || is_pipelined {
+            self.score = self.score.saturating_sub(1);
         }
-        self.has_conflict = false;
         if self.score == SCORE_MAX {
             self.score = 0;
             pause.begin(now_ms);
@@ -103,6 +121,20 @@ mod tests {
         assert_eq!(pause_ms(pause, 1000, FOREIGN_KEYS_MIN - 1, |_| true), 0);
         assert_eq!(pause_ms(pause, 1000, FOREIGN_KEYS_MIN, |turn| turn % 2 == 0), 0);
         assert_eq!(pause_ms(pause, 1000, FOREIGN_KEYS_MIN, |turn| turn % 3 != 0), 50);
+    }
+
+    #[test]
+    fn turns_in_which_most_tries_fail_pause_borrowing() {
+        let pauses = |turns: &[(u32, u32)]| {
+            let (mut contention, pause) = (Contention::default(), BorrowingPause::default());
+            for &(granted, busy) in turns.iter().cycle().take(10 * SCORE_MAX as usize) {
+                contention.tries = Tries { granted, busy };
+                contention.end_turn(&pause, 1000);
+            }
+            pause.is_on(1000)
+        };
+        assert!(pauses(&[(2, 3)]) && pauses(&[(0, 1), (0, 0)]));
+        assert!(!pauses(&[(3, 3)]) && !pauses(&[(0, 9), (1, 0)]));
     }
 
     #[test]

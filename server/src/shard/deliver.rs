@@ -12,6 +12,7 @@ use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
 use crate::mail::endpoint::Endpoint;
 use crate::mail::part::PartMessage;
 use crate::mail::step::OpResult;
+use crate::mail::store_queue::Awaited;
 use crate::mail::waiting::Reason;
 use crate::pubsub::receipts::Transit;
 use crate::session::Session;
@@ -58,9 +59,31 @@ impl Shard {
         if !self.deliver_all(wire) {
             return;
         }
+        if self.env.mail.store_queue.is_due() {
+            self.run_store_queue(wire);
+        }
         self.env.mail.order.advance();
         // After the batches, because a push in them may have claimed a client before its timeout.
         self.worker.end_overdue_waits(self.env.mail.horizon_ms);
+    }
+
+    /// Runs the requests that wait for stores, until one cannot get them. Their loans move this shard's
+    /// position, so all batches below the horizon must have been delivered.
+    #[inline(never)]
+    fn run_store_queue(&mut self, wire: &mut impl Wire) {
+        let before = self.loans.ignore_pause();
+        while let Some((from, batch)) = self.env.mail.store_queue.begin_try() {
+            let mut delivery = Delivery { from, position: None, batch };
+            if !self.deliver_some(&mut delivery, wire) {
+                self.env.mail.store_queue.cancel_try((from, delivery.batch));
+                break;
+            }
+            self.env.budget.check_time(wire.now_ns());
+            if !self.env.mail.store_queue.end_try() {
+                break;
+            }
+        }
+        self.loans.heed_pause(before);
     }
 
     /// Sends the replies whose changes have become durable. Those for this shard's clients need no
@@ -368,7 +391,7 @@ impl Shard {
     pub(crate) fn awaits_other_shards(&self) -> bool {
         self.awaited() > 0
             || self.worker.transactions().are_under_way()
-            || self.env.mail.waiting.reasons().any(|it| matches!(it, Reason::Store(_)))
+            || !self.env.mail.store_queue.is_empty()
             || !self.store.consumers().transactions.is_idle()
     }
 
@@ -503,6 +526,9 @@ impl Shard {
                 self.env.mail.outbox.cover(from);
                 let delivery = Delivery { from, position: None, batch };
                 self.env.mail.undelivered.push_back(delivery);
+            }
+            Message::QueuedScript(batch) => {
+                self.env.mail.store_queue.push(Awaited::Head, from, *batch)
             }
             Message::MemoryShortage { bytes } => {
                 self.store.replica_is_short(&self.env, from, bytes)

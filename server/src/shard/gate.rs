@@ -9,9 +9,10 @@ use velodrome_ring::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::replication::ReadStatus;
-use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS};
 use crate::mail::batch::Caller;
 use crate::mail::groups::SHARED_LOG;
+use crate::mail::store_queue::Awaited;
 use crate::mail::waiting::{Reason, Waited, Waiter};
 use crate::planted::Bug;
 use crate::session::Session;
@@ -181,43 +182,32 @@ impl Shard {
         AcquiredStores { own: &mut self.store, loans: &mut self.loans, routes: &self.env.routes }
     }
 
-    /// Whether a request waits until an obstacle may be gone, and for what. If not, it goes by message.
+    /// What a request that may join the store queue waits for there. `None` if it goes on with locks.
     ///
-    /// Messages would be the next obstacle for other shards, and a coordinator's locks for other
-    /// transactions. Without this wait, a loaded node would never return to borrowing.
+    /// A coordinator's locks would be the next obstacle for the requests behind it. Without the wait
+    /// for their release, a busy job queue would never return to borrowing.
     #[cold]
-    pub(crate) fn reason_to_wait(
-        &mut self,
-        obstacle: Obstacle,
-        waited: &mut Waited,
-    ) -> Option<Reason> {
+    pub(crate) fn wait_out(&mut self, obstacle: Obstacle, waited: &mut Waited) -> Option<Awaited> {
         let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
         let patience_ms =
             if self.store.is_replicated() { CLUSTER_LOCK_PATIENCE_MS } else { LOCK_PATIENCE_MS };
-        let retries_max = STORE_RETRIES_MAX + self.env.node_state.shard_count();
+        let queue = &mut self.env.mail.store_queue;
+        waited.has_queued = true;
         match obstacle {
-            _ if !self.loans.may_borrow() => None,
-            Obstacle::Busy(shard) if usize::from(waited.retries) < retries_max => {
-                waited.retries += 1;
+            _ if !self.loans.may_head_borrow() => None,
+            Obstacle::Busy(_) | Obstacle::OutOfReach if !queue.is_trying() => Some(Awaited::Head),
+            Obstacle::Busy(shard) => queue.stall(now_ms).then(|| {
                 self.loans.await_store(&self.env, shard);
-                Some(Reason::Store(shard))
-            }
+                Awaited::Store(shard)
+            }),
             Obstacle::Locked(shard)
                 if now_ms < *waited.since_ms.get_or_insert(now_ms) + patience_ms =>
             {
-                waited.retries = 0;
                 self.store_of(StorePermit(shard)).watch_locks(id);
-                Some(Reason::Store(shard))
+                Some(Awaited::Lock(shard))
             }
-            Obstacle::Busy(_) | Obstacle::Locked(_) | Obstacle::Other => None,
+            Obstacle::Locked(_) | Obstacle::OutOfReach | Obstacle::Other => None,
         }
-    }
-
-    /// Parks a client's request if it waits for an obstacle, and returns whether it does.
-    #[cold]
-    pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
-        let reason = self.reason_to_wait(obstacle, &mut session.inbound_mut().waited);
-        reason.map(|reason| self.park(session, reason)).is_some()
     }
 
     /// Makes a client's request wait in the table, to be admitted again later.
@@ -228,8 +218,10 @@ impl Shard {
 
     #[inline]
     fn borrow_within(&mut self, reach: Reach, shard: u16) -> Result<(), Obstacle> {
-        if reach == Reach::Own || self.restricted {
+        if self.restricted {
             return Err(Obstacle::Other);
+        } else if reach == Reach::Own {
+            return Err(Obstacle::OutOfReach);
         }
         let store = self.borrow(shard)?;
         let is_awaited = reach == Reach::Unawaited && !store.consumers().waiters.is_empty();

@@ -17,7 +17,7 @@ use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS, REQUESTS_PER_SHARD_MAX, VALUE_LEN_MIN,
 };
-use crate::mail::waiting::{Reason, Waited};
+use crate::mail::waiting::Reason;
 use crate::session::Session;
 use crate::session::input::Inbound;
 use crate::session::output::cork_while_waiting;
@@ -434,14 +434,8 @@ impl Shard {
         if resumes_loans {
             self.loans.allow(true, self.env.ctx.now_ms);
         }
-        if session.awaits_store() && session.queued().is_none() {
-            let waiting = &prepared[commands..requests.len()];
-            let keys = waiting.iter().filter(|request| request.key.is_some()).count();
-            self.loans.contention.count_foreign_keys(keys as u32);
-        }
         if let Some(last) = requests[..commands].last() {
             input.framing.set(last.framing);
-            session.inbound_mut().waited = Waited::default();
             session.profile_mut().activity.total.commands += commands as u64;
         }
         self.worker.put_session(session);

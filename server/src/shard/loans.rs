@@ -23,7 +23,7 @@ use crate::mail::routes::Routes;
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::consumers::{Consumers, Engine};
-use crate::shard::contention::{BorrowingPause, Contention};
+use crate::shard::contention::{BorrowingPause, Contention, Tries};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -82,6 +82,8 @@ pub(crate) enum Obstacle {
     Busy(u16),
     /// A transaction has a conflicting lock in this shard's store.
     Locked(u16),
+    /// It needs another shard's store, but borrowing is paused, or would move its position.
+    OutOfReach,
     /// Waiting would not help.
     Other,
 }
@@ -93,6 +95,8 @@ pub(crate) struct Loans {
     stores: Vec<Option<Box<Store>>>,
     borrowed: Vec<u16>,
     may_borrow: bool,
+    /// Only the node's pause forbids it.
+    is_paused: bool,
     pub(crate) contention: Contention,
 }
 
@@ -103,6 +107,7 @@ impl Loans {
             lending,
             borrowed: Vec::new(),
             may_borrow: false,
+            is_paused: false,
             contention: Contention::default(),
         }
     }
@@ -141,7 +146,31 @@ impl Loans {
     /// Sets whether stores may be borrowed from now on.
     #[inline]
     pub(crate) fn allow(&mut self, may_borrow: bool, now_ms: u64) {
-        self.may_borrow = may_borrow && !self.lending.pause.is_on(now_ms);
+        self.is_paused = may_borrow && self.lending.pause.is_on(now_ms);
+        self.may_borrow = may_borrow && !self.is_paused;
+    }
+
+    /// Lets the head of the store queue borrow, until [`Loans::heed_pause`] gets the result.
+    pub(super) fn ignore_pause(&mut self) -> Tries {
+        self.may_borrow |= self.is_paused;
+        self.contention.tries
+    }
+
+    /// The head's tries do not count, because it repeats them and sends no message.
+    pub(super) fn heed_pause(&mut self, before: Tries) {
+        self.may_borrow &= !self.is_paused;
+        self.contention.tries = before;
+    }
+
+    /// Whether the head of the store queue could borrow.
+    pub(crate) fn may_head_borrow(&self) -> bool {
+        self.may_borrow || self.is_paused
+    }
+
+    /// Pauses borrowing for good, or ends a pause.
+    #[cfg(test)]
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.lending.pause.set_until(if is_paused { u64::MAX } else { 0 });
     }
 
     /// Forbids borrowing, and returns whether it was allowed.
@@ -165,14 +194,22 @@ impl Loans {
     ) -> Result<(), Obstacle> {
         match self.stores.get(usize::from(shard)) {
             None => Err(Obstacle::Other),
+            Some(_) if !self.may_borrow && self.is_paused => Err(Obstacle::OutOfReach),
             Some(_) if !self.may_borrow => Err(Obstacle::Other),
             Some(_) if env.mail.outbox[shard].concerns_store() => Err(Obstacle::Busy(shard)),
             Some(Some(_)) => Ok(()),
-            Some(None) => self.begin(env, own, shard),
+            Some(None) => self.try_once(env, own, shard),
         }
     }
 
     #[inline(never)]
+    fn try_once(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
+        let outcome = self.begin(env, own, shard);
+        self.contention.tries.granted += u32::from(outcome.is_ok());
+        self.contention.tries.busy += u32::from(outcome == Err(Obstacle::Busy(shard)));
+        outcome
+    }
+
     fn begin(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
         let cell = self.lending.cell(shard);
         if has_pending_batches(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
@@ -307,6 +344,11 @@ impl Loans {
     /// Counts a turn's conflicts.
     #[inline]
     pub(crate) fn end_turn(&mut self, now_ms: u64) {
+        // With one other shard, a message makes no third one fail. And a busy job queue, which fails
+        // most tries, is a sixth faster if both shards run its scripts.
+        if self.stores.len() == 2 {
+            self.contention.tries.busy = 0;
+        }
         self.contention.end_turn(&self.lending.pause, now_ms);
     }
 }

@@ -60,6 +60,7 @@ impl Shard {
             || self.worker.has_barriers()
             || self.env.log.awaits_aof()
             || self.worker.has_retries()
+            || !self.env.mail.store_queue.is_empty()
             || !self.databases_to_relocate().is_empty()
             || self.worker.transactions().are_under_way()
             || !self.store.is_published(&self.env)
@@ -84,6 +85,7 @@ impl Shard {
         self.worker.retry_requests(&mut self.env);
         self.age_results();
         self.worker.resume(&mut self.env, |_| true);
+        self.env.mail.store_queue.resume(|_| true);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.end_overdue_rounds();

@@ -127,6 +127,7 @@ impl Shard {
             || self.worker.transactions().has_runnable()
             || !self.env.mail.remote.is_empty()
             || !self.env.mail.undelivered.is_empty()
+            || self.env.mail.store_queue.is_due()
             || !self.worker.clients().monitor_buffer.is_empty()
             || self.store.has_work(&self.env)
             || !self.env.coalescing.delayed().is_empty()

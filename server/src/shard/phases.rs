@@ -28,8 +28,7 @@ impl Shard {
         let nudges = self.env.mailboxes.take_nudges(self.env.id);
         if !nudges.is_empty() {
             self.worker.transactions_mut().resume_delayed();
-            let is_due = |it| matches!(it, Reason::Store(shard) if nudges.contains(shard));
-            self.worker.resume(&mut self.env, is_due);
+            self.env.mail.store_queue.resume(|shard| nudges.contains(shard));
         }
         self.store.begin_turn(now_ms);
         self.env.coalescing.begin_turn();

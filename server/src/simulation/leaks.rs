@@ -15,6 +15,7 @@ impl Shard {
             ("queues of blocked clients", usize::from(!self.store.consumers().waiters.is_empty())),
             ("awaited slots", usize::from(!self.env.node_state.awaited_slots.is_empty())),
             ("requests that wait for locks", self.env.node_state.lock_waiters.of(self.env.id)),
+            ("queues for stores", usize::from(!self.env.mail.store_queue.is_empty())),
             ("outstanding requests", self.env.mail.outstanding),
             (
                 "bytes in flight to other shards",

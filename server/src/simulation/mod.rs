@@ -15,6 +15,7 @@ mod disk;
 mod fairness;
 mod harness;
 mod histories;
+mod homes;
 mod large_requests;
 mod leaks;
 mod long_commands;

@@ -435,7 +435,7 @@ impl<A: Actor> Node<A> {
         wire.set_time(self.now_ms * 1_000_000, timers);
         let ended: Vec<usize> =
             (0..self.clients.len()).filter(|it| self.report_closed(*it, at)).collect();
-        turn_with_loans(&mut self.turns, at, &mut self.rng);
+        turn_with_loans(&mut self.turns, at, (Siblings::Busy, &mut self.rng));
         ended.into_iter().for_each(|number| self.reconnect(number));
         if self.rng.random_ratio(1, 3) {
             self.compression_worker.compress_one(&mut self.compressor);
@@ -495,15 +495,29 @@ impl<A: Actor> Node<A> {
     }
 }
 
-/// Runs a turn during which most other shards lend their stores. Tests look into the stores between
+/// What the other shards of a node do during a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Siblings {
+    /// Some use their stores, and may preempt the shard.
+    Busy,
+    /// All lend their stores, as under a light load.
+    Idle,
+}
+
+/// Runs a turn during which other shards lend their stores. Tests look into the stores between
 /// turns, so each is reclaimed afterwards.
-pub(super) fn turn_with_loans(turns: &mut [Turn<SimulatedWire>], at: usize, rng: &mut SmallRng) {
+pub(super) fn turn_with_loans(
+    turns: &mut [Turn<SimulatedWire>],
+    at: usize,
+    (siblings, rng): (Siblings, &mut SmallRng),
+) {
+    let are_idle = siblings == Siblings::Idle;
     for shard in (0..turns.len()).filter(|shard| *shard != at) {
-        if rng.random_ratio(3, 4) {
+        if are_idle || rng.random_ratio(3, 4) {
             turns[shard].lend_store();
         }
     }
-    let is_preempted = turns.len() > 1 && rng.random_ratio(1, 16);
+    let is_preempted = !are_idle && turns.len() > 1 && rng.random_ratio(1, 16);
     turns[at].preempt_sends(is_preempted);
     turns[at].turn();
     turns[at].preempt_sends(false);

@@ -12,6 +12,7 @@ use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
 use crate::planted::{Bug, PLANTED};
 
 type Sim = SimCluster<HistoryClient>;
+use crate::simulation::node::Siblings;
 
 const SHARDS: usize = 3;
 
@@ -42,6 +43,7 @@ fn script(calls: &str, keys: &str) -> String {
 fn writes_to_one_group_wait_for_replicas_without_locks() {
     for seed in 0..4 {
         let (mut sim, [tag, other]) = cluster(seed);
+        sim.siblings = Siblings::Idle;
         let client = sim.connect_to(0);
         let copy = format!("return redis.call('SET',KEYS[1],redis.call('GET','{other}'))");
         for (requests, reply) in [

@@ -5,6 +5,7 @@ use velodrome_ring::cluster::Change;
 
 use super::shared_log::{COUNT_TWICE, Sim, atomic_commits, cluster, cluster_with};
 use crate::shard::worker::clients::ClientPause;
+use crate::simulation::node::Siblings;
 use crate::simulation::seeds::all_seeds;
 
 const SHARDS: usize = 4;
@@ -21,6 +22,7 @@ fn has_transactions(sim: &mut Sim) -> bool {
 fn they_need_no_coordinator_and_no_other_shard() {
     for seed in 0..4 {
         let (mut sim, primary) = cluster(seed, SHARDS);
+        sim.siblings = Siblings::Idle;
         let client = sim.connect_to((primary + 1) % 3);
         for (requests, reply) in [
             ("MULTI\nINCR a\nEXPIRE a 60\nEXEC", "*2 :1 :1"),

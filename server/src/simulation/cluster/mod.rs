@@ -55,7 +55,7 @@ use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
 use super::contract::checker::assert_serializable_in_real_time;
 use super::contract::client::Operation;
 use super::histories::TICK_NS;
-use super::node::{START_MS, Shards, SimConfig, turn_with_loans};
+use super::node::{START_MS, Shards, Siblings, SimConfig, turn_with_loans};
 use super::seeds::each_seed;
 use super::wire::SimulatedWire;
 use crate::cluster::lane::CHUNK;
@@ -153,6 +153,7 @@ pub(super) struct SimCluster<A> {
     /// The groups that get replicas; by default all. Keys of the others are never served.
     groups: GroupSet,
     wakeups: Wakeups,
+    siblings: Siblings,
     planner: Planner,
     replace_after_ms: u64,
     voters: Voters,
@@ -354,6 +355,7 @@ impl<A: Actor> SimCluster<A> {
             cluster: Cluster::new(Layout { copies: replicas, virtual_nodes: 20 }),
             groups: GroupSet::ALL,
             wakeups: Wakeups::Constant,
+            siblings: Siblings::Busy,
             planner: Planner::new(count, REPLACE_AFTER_MS),
             replace_after_ms: REPLACE_AFTER_MS,
             voters: Voters::of(count),
@@ -698,7 +700,7 @@ impl<A: Actor> SimCluster<A> {
                 }
             }
         }
-        turn_with_loans(&mut node.shards.turns, shard, &mut self.rng);
+        turn_with_loans(&mut node.shards.turns, shard, (self.siblings, &mut self.rng));
         let turn = &mut node.shards.turns[shard];
         for request in std::mem::take(&mut turn.shard.env.control_requests) {
             let change = match request {

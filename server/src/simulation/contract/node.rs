@@ -26,6 +26,10 @@ const SLEEP_MS_MAX: u64 = 200;
 /// How far each read advances the clock. The largest step makes turns exceed their time budget.
 const CLOCK_STEPS_NS: [u64; 3] = [1_000, 4_000, 40_000];
 
+/// Borrowing is paused for one of this many seeds, so that all scripts go home. It has no factor in
+/// common with the number of node sizes.
+const PAUSED_SEEDS: u64 = 5;
+
 /// Where a shard is in its event loop. Others may run between any two phases of a turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -73,6 +77,7 @@ impl Node {
     pub(super) fn reseed(&mut self, seed: u64) {
         (self.rng, self.steps, self.sleeps) = (SmallRng::seed_from_u64(seed), 0, 0);
         self.lending_quarters = [0, 3, 4, 4][self.rng.random_range(0..4)];
+        self.turns[0].shard.loans.set_paused(seed % PAUSED_SEEDS == 0);
         let step_ns = CLOCK_STEPS_NS[self.rng.random_range(0..CLOCK_STEPS_NS.len())];
         for turn in &mut self.turns {
             turn.wire = std::mem::take(&mut turn.wire).with_clock_step(step_ns);

@@ -64,6 +64,16 @@ fn parts_that_are_logged_separately_are_found() {
 }
 
 #[test]
+fn a_pipeline_that_overtakes_a_waiting_script_is_found() {
+    assert_found(Bug::UndrainedScript, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
+fn a_loan_within_a_batch_is_found() {
+    assert_found(Bug::LoanWithinBatch, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
 fn a_running_clock_is_found() {
     assert_found(Bug::RunningClock, expiry::transaction_reads_the_clock_once);
 }

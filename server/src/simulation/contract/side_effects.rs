@@ -144,8 +144,8 @@ fn compare(source: &str, found: &[String], required: &[String], optional: &[Stri
     counts.into_iter().map(describe).collect()
 }
 
-/// Turns on all side effects, and returns a subscriber and a monitor.
-fn observe(node: &mut Node, keys: &Keys) -> [usize; 2] {
+/// Turns on all side effects, and returns a subscriber and perhaps a monitor. With one, no store is lent.
+fn observe(node: &mut Node, keys: &Keys) -> (usize, Option<usize>) {
     // Lists and sets never become empty, which would add a `del` event.
     let lists = keys.lists.iter().map(|key| format!("RPUSH {key} x"));
     let sets = keys.sets.iter().map(|key| format!("SADD {key} x"));
@@ -155,21 +155,26 @@ fn observe(node: &mut Node, keys: &Keys) -> [usize; 2] {
         "CONFIG RESETSTAT",
         "SLOWLOG RESET",
     ]);
-    [node.run_client(&["PSUBSCRIBE *"]), node.run_client(&["MONITOR"])]
+    let is_monitored: bool = node.rng.random();
+    (node.run_client(&["PSUBSCRIBE *"]), is_monitored.then(|| node.run_client(&["MONITOR"])))
 }
 
 /// Compares the side effects with the requests. Returns the differences.
-fn differences(node: &mut Node, requests: &[Request], observers: [usize; 2]) -> String {
+fn differences(
+    node: &mut Node,
+    requests: &[Request],
+    (subscriber, monitor): (usize, Option<usize>),
+) -> String {
     let sent = requests.iter().flat_map(Request::encode);
     let sent: Vec<_> =
         sent.map(|argv| line_of(argv.iter().map(|it| String::from_utf8_lossy(it)))).collect();
     let called: Vec<_> = requests.iter().flat_map(script_calls).collect();
     let all = || sent.iter().chain(&called);
 
-    let [messages, lines] = observers.map(|client| node.client(client).messages());
-    let messages: Vec<_> = messages.iter().map(parse_message).collect();
+    let messages: Vec<_> = node.client(subscriber).messages().iter().map(parse_message).collect();
     let caused: Vec<_> = all().flat_map(|command| messages_of(command)).collect();
-    let monitored: Vec<_> = lines.iter().map(parse_monitor_line).collect();
+    let monitored: Option<Vec<_>> =
+        monitor.map(|it| node.client(it).messages().iter().map(parse_monitor_line).collect());
     let by_scripts = called.iter().map(|command| format!("lua {command}"));
     let shown: Vec<_> = sent.iter().cloned().chain(by_scripts).collect();
 
@@ -179,7 +184,7 @@ fn differences(node: &mut Node, requests: &[Request], observers: [usize; 2]) -> 
     let (execs, logged): (Vec<_>, Vec<_>) = sent.iter().cloned().partition(|line| line == "EXEC");
     [
         compare("pub/sub", &messages, &caused, &[]),
-        compare("MONITOR", &monitored, &shown, &[]),
+        monitored.map_or_else(String::new, |lines| compare("MONITOR", &lines, &shown, &[])),
         compare("slow log", &parse_slow_log(&replies[0]), &logged, &[execs, called].concat()),
         compare("commandstats", &parse_command_stats(&replies[1]), &names, &[]),
     ]
@@ -188,7 +193,7 @@ fn differences(node: &mut Node, requests: &[Request], observers: [usize; 2]) -> 
 
 #[test]
 pub(super) fn side_effects_happen_once() {
-    each_node("side effects", 200, |node| {
+    each_node("side effects", 400, |node| {
         let placement = Placement::new(node);
         let keys = Keys::new(&placement, "", &mut node.rng);
         let observers = observe(node, &keys);

@@ -58,7 +58,7 @@ fn pipeline(workload: &str, popularity: Popularity, rng: &mut SmallRng) -> Vec<S
         "lock" => each.map(|_| format!("EVAL \"{LOCK}\" 1 lock:{} me", key())).collect(),
         "two" => vec![format!("EVAL \"{TWO_KEYS}\" 2 a:{} b:{}", key(), key())],
         _ => {
-            let queue = format!("q{}", key() % 64);
+            let queue = format!("q{}", if name == "queue" { 0 } else { key() % 64 });
             vec![format!("EVAL \"{JOB}\" 3 {queue}:id {queue}:wait {queue}:marker {queue}:")]
         }
     }
@@ -179,7 +179,7 @@ fn short_commands_of_every_route_run_in_borrowed_stores() {
 
 #[test]
 fn writes_to_the_counter_that_all_shards_share_have_ceilings() {
-    let ceilings = [("set-16", 4, 100), ("set-16", 16, 130), ("job", 4, 20), ("job", 16, 2700)];
+    let ceilings = [("set-16", 4, 100), ("set-16", 16, 130), ("job", 4, 130), ("job", 16, 1000)];
     let excesses = ceilings.into_iter().filter_map(|(workload, shards, ceiling)| {
         let Counts { draws, pipelines, .. } = Run::saturated(workload, shards).counts();
         let draws = 100 * draws / pipelines;
@@ -188,6 +188,20 @@ fn writes_to_the_counter_that_all_shards_share_have_ceilings() {
         })
     });
     assert_none(&excesses.collect::<Vec<_>>());
+}
+
+/// Scripts that all competed for the stores would wake each other, and then fall back to coordinators.
+#[test]
+fn the_scripts_of_one_queue_take_one_round_trip_to_their_home() {
+    let excess = |shards| Run::saturated("queue", shards).excess(20, 30);
+    assert_none(&[8, 32].into_iter().filter_map(excess).collect::<Vec<_>>());
+}
+
+#[test]
+fn two_saturated_shards_go_on_borrowing() {
+    let run = |workload| Run { pipelines: 2000, ..Run::saturated(workload, 2) };
+    let excess = |workload| run(workload).excess(10, 10);
+    assert_none(&["get", "queue"].into_iter().filter_map(excess).collect::<Vec<_>>());
 }
 
 #[test]
@@ -229,20 +243,20 @@ struct Saturated {
 const SIXTEEN_SHARDS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Uniform,
-    wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 30],
-    batches: [10, 680, 680, 1680, 3150, 480, 680, 130, 2080],
+    wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 100],
+    batches: [190, 680, 680, 1680, 3150, 600, 680, 220, 220],
 };
 const HOT_KEYS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Zipf,
     wake_ups: [20, 10, 10, 10, 10, 40, 20, 40, 160],
-    batches: [10, 660, 660, 1440, 3160, 220, 660, 200, 340],
+    batches: [190, 660, 660, 1440, 3160, 1050, 660, 220, 220],
 };
 const SIXTY_FOUR_SHARDS: Saturated = Saturated {
     shards: 64,
     popularity: Popularity::Uniform,
     wake_ups: [20, 10, 10, 10, 10, 70, 10, 60, 180],
-    batches: [10, 1990, 1990, 2360, 12250, 130, 1990, 80, 1420],
+    batches: [220, 1990, 1990, 2360, 12250, 800, 1990, 240, 240],
 };
 
 impl Saturated {

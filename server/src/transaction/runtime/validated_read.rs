@@ -11,7 +11,6 @@ use crate::mail::Delivery;
 use crate::mail::batch::{Caller, Message, MessageBatch, TransactionId};
 use crate::mail::distributed::{KeysVersion, Read};
 use crate::mail::step::OpResult;
-use crate::mail::waiting::Waiter;
 use crate::planted::Bug;
 use crate::request::step::Step;
 use crate::session::wire::Wire;
@@ -43,9 +42,10 @@ impl Shard {
         let mut reply = self.new_reply();
         match self.read(&read, &mut reply, wire) {
             Ok(()) => self.env.budget.add_output(reply.bytes.len()),
-            Err(obstacle) if let Some(reason) = self.reason_to_wait(obstacle, &mut read.waited) => {
-                let waiter = Waiter::Forwarded(from, Box::new(batch_of(read)));
-                return self.env.mail.waiting.push(reason, waiter);
+            Err(obstacle @ (Obstacle::Busy(_) | Obstacle::Locked(_)))
+                if let Some(awaited) = self.wait_out(obstacle, &mut read.waited) =>
+            {
+                return self.env.mail.store_queue.push(awaited, from, batch_of(read));
             }
             Err(_) => reply.encoder(read.caller.proto).error(NEEDS_LOCKS),
         }
