@@ -12,8 +12,10 @@ use crate::key::Key;
 /// A number of hits and of misses. The arithmetic wraps, so differences may be negative.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lookups {
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
+    /// Lookups that have found their key.
+    pub hits: u64,
+    /// Those that have not.
+    pub misses: u64,
 }
 
 impl Add for Lookups {

@@ -42,6 +42,7 @@ impl ArgumentBuffer {
     }
 
     /// Copies the arguments of one command.
+    #[inline]
     pub fn push<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) -> ArgumentRange {
         let first = self.spans.len();
         for arg in args {
@@ -108,6 +109,7 @@ impl ArgumentBuffer {
     }
 
     /// Removes everything and keeps at most `capacity_max` bytes of capacity.
+    #[inline]
     pub fn clear(&mut self, capacity_max: usize) {
         self.bytes.clear();
         self.spans.clear();

@@ -53,7 +53,18 @@ impl<'a> Encoded<'a> {
         ReplyParser::new().next(self.0).ok().flatten().map(|(_, value)| value)
     }
 
+    /// The length of the first reply. That of a string, which most elements are, is in its header.
+    fn first_len(self) -> Option<usize> {
+        if self.0.first() == Some(&b'$')
+            && let (len @ 1.., rest) = self.header()
+        {
+            return (self.0.len() - rest.len() + 2).checked_add(len.try_into().ok()?);
+        }
+        Some(ReplyParser::new().skip(self.0).ok().flatten()?.consumed)
+    }
+
     /// The number in the first line, and the bytes after that line.
+    #[inline]
     fn header(self) -> (i64, &'a [u8]) {
         let end = self.0.iter().position(|byte| *byte == b'\r').unwrap_or(self.0.len());
         let number = self.0.get(1..end).and_then(parse_i64).unwrap_or(0);
@@ -75,8 +86,7 @@ impl<'a> Iterator for Elements<'a> {
 
     fn next(&mut self) -> Option<Encoded<'a>> {
         self.count = self.count.checked_sub(1)?;
-        let skipped = ReplyParser::new().skip(self.rest).ok().flatten()?;
-        let (element, rest) = self.rest.split_at(skipped.consumed);
+        let (element, rest) = self.rest.split_at_checked(Encoded(self.rest).first_len()?)?;
         self.rest = rest;
         Some(Encoded(element))
     }

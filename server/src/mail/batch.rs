@@ -776,6 +776,7 @@ impl MessageBatch {
     }
 
     /// Empties the batch for reuse.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
         self.charge = None;

@@ -14,7 +14,7 @@ use crate::limits::STORE_PATIENCE_MS;
 use crate::mail::batch::MessageBatch;
 
 /// A request, alone in a batch, and the address of its sender.
-type Queued = (u16, MessageBatch);
+type Queued = (u16, Box<MessageBatch>);
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ enum Head {
 }
 
 impl StoreQueue {
-    pub(crate) fn push(&mut self, awaited: Awaited, from: u16, batch: MessageBatch) {
+    pub(crate) fn push(&mut self, awaited: Awaited, from: u16, batch: Box<MessageBatch>) {
         match awaited {
             Awaited::Head => self.queue.push_back((from, batch)),
             Awaited::Store(shard) => {
@@ -138,7 +138,7 @@ mod tests {
 
     fn queue_from(senders: Range<u16>) -> StoreQueue {
         let mut queue = StoreQueue::default();
-        senders.for_each(|from| queue.push(Awaited::Head, from, MessageBatch::default()));
+        senders.for_each(|from| queue.push(Awaited::Head, from, Box::default()));
         queue
     }
 

@@ -11,7 +11,7 @@ use velodrome_commands::{ExecContext, hash_key};
 use velodrome_engine::{Item, Key, Lookups, ValueRef};
 use velodrome_protocol::command::{Command, Expiry, HashCommand, HashRead, Spec};
 use velodrome_protocol::resp::Encoder;
-use velodrome_transactions::Mode;
+use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::limits::VALUE_BYTES_PER_OP_MAX;
 use crate::mail::batch::{Caller, Message};
@@ -29,6 +29,9 @@ use crate::transaction::participant::LockWaiter;
 use crate::transaction::parts::LockedPart;
 use crate::transaction::reply_size::ReplySize;
 use crate::transaction::table::Start;
+
+/// The commands of a part.
+type Calls<'a> = SmallVec<(&'static Spec, Command<'a>), 2>;
 
 /// What the commands of a part would find in its store now.
 #[derive(Default)]
@@ -55,11 +58,33 @@ impl Shard {
             let spec = Spec::lookup_valid(commands.args.get(range)).expect("it was decoded");
             commands.add(spec, range);
         }
-        let (position, now_ms) = (self.env.mail.order.current(), self.env.ctx.now_ms);
-        let survey = self.survey(&commands, &request.caller);
+        let position = self.env.mail.order.current();
+        let Err(locks) = self.try_part(from, request, &commands, wire) else {
+            return self.end_part(position, commands, wire);
+        };
+        let waiter =
+            LockWaiter::Part(Box::new(LockedPart { from, position, request: *request, commands }));
+        if let Some(LockWaiter::Part(part)) =
+            self.store.participants().locks.acquire(position, locks, waiter)
+        {
+            self.part_has_locks(part, wire);
+        }
+    }
+
+    /// Runs a part without locks, or refuses it. Otherwise returns the locks that it needs.
+    #[inline]
+    fn try_part(
+        &mut self,
+        from: u16,
+        request: &PartRequest,
+        commands: &MultiQueue,
+        wire: &mut impl Wire,
+    ) -> Result<(), LockSet> {
+        let (calls, now_ms) = (&decode(commands), self.env.ctx.now_ms);
+        let survey = self.survey(calls, &request.caller);
         if request.kind == PartKind::Read {
-            if self.may_read(from, &request.caller, (&commands, &survey), wire) {
-                self.run_part((from, request), &commands, (now_ms, survey.valid_until_ms), wire);
+            if self.may_read(from, &request.caller, (calls, &survey), wire) {
+                self.run_part((from, request), calls, (now_ms, survey.valid_until_ms), wire);
             } else {
                 self.answer_part(from, PartMessage::Refused { id: request.id }, &[], wire);
             }
@@ -67,27 +92,19 @@ impl Shard {
             && (self.enter_part(&request.caller, &survey, Mode::Exclusive).is_some()
                 || Bug::UnqueuedPart.is_planted())
         {
-            self.run_part((from, request), &commands, (now_ms, None), wire);
-            self.serve_touched_by_part(Start::At(position), wire);
+            self.run_part((from, request), calls, (now_ms, None), wire);
         } else {
-            let locks = survey.slots.iter().map(|slot| (*slot, Mode::Exclusive)).collect();
-            let part = Box::new(LockedPart { from, position, request: *request, commands });
-            let granted =
-                self.store.participants().locks.acquire(position, locks, LockWaiter::Part(part));
-            if let Some(LockWaiter::Part(part)) = granted {
-                self.part_has_locks(part, wire);
-            }
-            return;
+            return Err(survey.slots.iter().map(|slot| (*slot, Mode::Exclusive)).collect());
         }
-        commands.clear();
-        self.parts.commands = commands;
+        Ok(())
     }
 
     /// Runs a part of a write that has got its locks, or lets it wait for its clock.
     pub(crate) fn part_has_locks(&mut self, part: Box<LockedPart>, wire: &mut impl Wire) {
         let LockedPart { from, request: PartRequest { id, ref caller, .. }, .. } = *part;
         let now_ms = self.env.ctx.now_ms;
-        if needs_clock(&part.request, &self.survey(&part.commands, caller)) {
+        let survey = self.survey(&decode(&part.commands), caller);
+        if needs_clock(&part.request, &survey) {
             self.parts.locked.insert((from, id), part);
             self.answer_part(from, PartMessage::Locked { id, now_ms }, &[], wire);
         } else {
@@ -110,30 +127,35 @@ impl Shard {
 
     /// Releases the locks of a part, and runs it before anything else can take them.
     fn run_locked_part(&mut self, part: LockedPart, now_ms: u64, wire: &mut impl Wire) {
-        let LockedPart { from, position, request, mut commands } = part;
+        let LockedPart { from, position, request, commands } = part;
         self.store.participants().release(position);
-        self.run_part((from, &request), &commands, (now_ms, None), wire);
-        self.serve_touched_by_part(Start::At(position), wire);
-        commands.clear();
-        self.parts.commands = commands;
+        self.run_part((from, &request), &decode(&commands), (now_ms, None), wire);
+        self.end_part(position, commands, wire);
     }
 
-    fn serve_touched_by_part(&mut self, start: Start, wire: &mut impl Wire) {
+    /// Serves the blocked clients whose keys a part has made ready, before any later request.
+    #[inline]
+    fn end_part(&mut self, position: Position, mut commands: MultiQueue, wire: &mut impl Wire) {
+        commands.clear();
+        self.parts.commands = commands;
         if self.store.consumers().waiters.is_touched() {
-            self.serve_touched(start, wire);
+            self.serve_touched(Start::At(position), wire);
         }
     }
 
-    fn survey(&self, commands: &MultiQueue, caller: &Caller) -> Survey {
+    #[inline]
+    fn survey(&self, calls: &Calls<'_>, caller: &Caller) -> Survey {
         let (engine, ctx) = (self.store.engine(), &self.env.ctx);
         let (mut survey, next_ms) = (Survey::default(), ctx.now_ms + 1);
         let mut ends_ms = u64::MAX;
-        for (_, command) in commands.decoded() {
-            if reads_clock(&command, ctx) {
+        for (_, command) in calls {
+            if reads_clock(command, ctx) {
                 ends_ms = next_ms;
             }
             let mut keys = SmallVec::<Key<'_>, 8>::new();
-            keys.extend(keys_of(&command).map(|key| hash_key(engine, caller.db, key)));
+            for key in keys_of(command) {
+                keys.push(hash_key(engine, caller.db, key));
+            }
             if keys.len() > 1 {
                 engine.prefetch(keys.iter());
             }
@@ -163,7 +185,7 @@ impl Shard {
         &mut self,
         from: u16,
         caller: &Caller,
-        (commands, survey): (&MultiQueue, &Survey),
+        (calls, survey): (&Calls<'_>, &Survey),
         wire: &impl Wire,
     ) -> bool {
         let entered = self.enter_part(caller, survey, Mode::Shared);
@@ -171,9 +193,9 @@ impl Shard {
             |it: &Permit| it.dependency.log.is_none() || Bug::UnconfirmedPart.is_planted();
         let Some(permit) = entered.filter(is_confirmed) else { return false };
         survey.copied_bytes <= VALUE_BYTES_PER_OP_MAX
-            && !commands.decoded().any(|(spec, command)| {
-                self.is_long(permit, &command, caller.db)
-                    || self.results.is_checked && self.may_lack_memory(from, (spec, &command), wire)
+            && !calls.iter().any(|(spec, command)| {
+                self.is_long(permit, command, caller.db)
+                    || self.results.is_checked && self.may_lack_memory(from, (spec, command), wire)
             })
     }
 
@@ -181,7 +203,7 @@ impl Shard {
     fn run_part(
         &mut self,
         (from, request): (u16, &PartRequest),
-        commands: &MultiQueue,
+        calls: &Calls<'_>,
         (now_ms, valid_until_ms): (u64, Option<u64>),
         wire: &mut impl Wire,
     ) {
@@ -191,9 +213,8 @@ impl Shard {
         let (mut size, mut lookups) = (ReplySize::default(), Lookups::default());
         let mut permit = Permit::default();
         permit.add(self.own_store());
-        for (spec, command) in commands.decoded() {
-            let step =
-                Step { spec, command: &command, key: None, db: caller.db, ctx, is_admitted: true };
+        for (spec, command) in calls {
+            let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: true };
             let (start, began_ns) =
                 (PartResult::begin(&mut results), is_timed.then(|| wire.now_ns()));
             let out = &mut Encoder::new(&mut results, caller.proto);
@@ -229,9 +250,8 @@ impl Shard {
             self.end_direct(permit, caller);
         }
         self.env.budget.add_output(results.len());
-        #[allow(unsafe_code)]
-        let [hits, misses]: [u64; 2] = unsafe { std::mem::transmute(lookups) }; // TEMPORARY
-        let (hits, misses, is_incomplete) = (hits as u32, misses as u32, size.is_incomplete());
+        let (hits, misses, is_incomplete) =
+            (lookups.hits as u32, lookups.misses as u32, size.is_incomplete());
         let outcome = PartOutcome { id, now_ms, valid_until_ms, hits, misses, is_incomplete };
         self.answer_part(from, PartMessage::Done(outcome), &results, wire);
         if results.capacity() <= VALUE_BYTES_PER_OP_MAX {
@@ -249,6 +269,13 @@ impl Shard {
         batch.reply_bytes.extend_from_slice(results);
         batch.push_part(answer);
     }
+}
+
+#[inline(always)]
+fn decode(commands: &MultiQueue) -> Calls<'_> {
+    let mut calls = Calls::new();
+    commands.decoded().for_each(|call| calls.push(call));
+    calls
 }
 
 /// Whether a part of a write must run with the same clock as the others.

@@ -149,7 +149,8 @@ impl Shard {
         if only.is_some_and(|shard| self.decompresses_much(session.db(), command, shard)) {
             return Plan::Transaction;
         }
-        let entered = match self.is_in_order(session) {
+        let may_enter = self.is_in_order(session) && (only.is_some() || self.loans.may_borrow());
+        let entered = match may_enter {
             true => self.enter_step(&session.caller(), call, keys, Reach::Any),
             false => Err(Obstacle::Other),
         };

@@ -167,7 +167,7 @@ impl Shard {
                     script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
                     let mut batch = self.repack(sender, request, call.spec, call.args);
                     batch.waited = waited;
-                    self.env.mail.store_queue.push(awaited, from, batch);
+                    self.env.mail.store_queue.push(awaited, from, Box::new(batch));
                 } else {
                     let sender = (from, client.cloned());
                     self.coordinate_request(sender, request, call, (start, script), wire);

@@ -528,7 +528,7 @@ impl Shard {
                 self.env.mail.undelivered.push_back(delivery);
             }
             Message::QueuedScript(batch) => {
-                self.env.mail.store_queue.push(Awaited::Head, from, *batch)
+                self.env.mail.store_queue.push(Awaited::Head, from, batch)
             }
             Message::MemoryShortage { bytes } => {
                 self.store.replica_is_short(&self.env, from, bytes)

@@ -155,17 +155,10 @@ impl Join {
         answers.now_ms = answers.now_ms.max(outcome.now_ms);
         answers.valid_until_ms =
             answers.valid_until_ms.into_iter().chain(outcome.valid_until_ms).min();
-        answers.lookups =
-            answers.lookups + lookups_of((outcome.hits.into(), outcome.misses.into()));
+        let (hits, misses) = (outcome.hits.into(), outcome.misses.into());
+        answers.lookups = answers.lookups + Lookups { hits, misses };
         answers.is_incomplete |= outcome.is_incomplete;
     }
-}
-
-fn lookups_of((hits, misses): (u64, u64)) -> Lookups {
-    #[allow(unsafe_code)]
-    unsafe {
-        std::mem::transmute([hits, misses])
-    } // TEMPORARY
 }
 
 impl Answers {

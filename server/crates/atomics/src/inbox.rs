@@ -263,7 +263,10 @@ impl<T> Port<T> {
         if self.due.is_empty() {
             return horizon;
         }
-        self.due.sort_unstable_by_key(|(number, _)| *number);
+        let is_in_order = self.due.is_sorted_by_key(|(number, _)| *number);
+        if !is_in_order {
+            self.due.sort_unstable_by_key(|(number, _)| *number);
+        }
         for &(number, record) in &self.due {
             // SAFETY: this is the inbox's only port, which removes the record before it lists any again.
             let body = unsafe { read_body(ring, &record, &mut self.bytes) };
@@ -273,7 +276,9 @@ impl<T> Port<T> {
         if for_store > 0 {
             store_batches.fetch_sub(for_store, Release);
         }
-        self.due.sort_unstable_by_key(|(_, record)| record.start);
+        if !is_in_order {
+            self.due.sort_unstable_by_key(|(_, record)| record.start);
+        }
         ring.remove(self.due.drain(..).map(|(_, record)| record));
         horizon
     }

@@ -111,8 +111,9 @@ impl Ring {
         assert!(bytes.len() == len as usize && label <= Self::LABEL_MAX);
         let (first_bytes, rest) = bytes.split_at(bytes.len().min(FIRST_LINE_BYTES));
         let first = self.line(start);
-        first.words[0].store(u64::from(kind) << 32 | u64::from(len), Relaxed);
-        store_words(&first.words[1..], first_bytes);
+        let [meta, first_words @ ..] = &first.words;
+        meta.store(u64::from(kind) << 32 | u64::from(len), Relaxed);
+        store_words(first_words, first_bytes);
         for (position, bytes) in (start + 1..).zip(rest.chunks(LINE_BYTES)) {
             let line = self.line(position);
             line.header.store(0, Relaxed);
@@ -239,15 +240,20 @@ impl Ring {
     }
 }
 
+/// Stores up to `N` words. The last one is filled up with zeros.
 #[inline(always)]
-fn store_words(words: &[AtomicU64], bytes: &[u8]) {
-    let (whole, rest) = bytes.as_chunks::<WORD_BYTES>();
-    for (word, bytes) in words.iter().zip(whole) {
-        word.store(u64::from_le_bytes(*bytes), Relaxed);
-    }
-    if !rest.is_empty() {
-        let last = rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
-        words[whole.len()].store(last, Relaxed);
+fn store_words<const N: usize>(words: &[AtomicU64; N], mut bytes: &[u8]) {
+    let last = bytes.last_chunk().copied().map(u64::from_le_bytes);
+    for word in words {
+        let Some((first, rest)) = bytes.split_first_chunk() else {
+            let value = match last {
+                Some(last) => last.unbounded_shr(8 * (WORD_BYTES - bytes.len()) as u32),
+                None => bytes.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)),
+            };
+            return word.store(value, Relaxed);
+        };
+        word.store(u64::from_le_bytes(*first), Relaxed);
+        bytes = rest;
     }
 }
 
@@ -301,6 +307,18 @@ mod tests {
             read.sort_unstable();
             assert_eq!((read, ring.head()), (written, ring.tail()));
         });
+    }
+
+    #[test]
+    fn bytes_of_every_length_are_read_as_they_were_written() {
+        for len in 0..=2 * LINE_BYTES as u8 {
+            loom::model(move || {
+                let (ring, bytes, mut read) = (Ring::new(4), Vec::from_iter(1..=len), Vec::new());
+                let reservation = ring.try_reserve(bytes.len(), 0).expect("the ring is empty");
+                ring.read(&ring.write(reservation, 0, 0, &bytes), &mut read);
+                assert_eq!(read, bytes);
+            });
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Shard {
             Err(obstacle @ (Obstacle::Busy(_) | Obstacle::Locked(_)))
                 if let Some(awaited) = self.wait_out(obstacle, &mut read.waited) =>
             {
-                return self.env.mail.store_queue.push(awaited, from, batch_of(read));
+                return self.env.mail.store_queue.push(awaited, from, batch_of(read).into());
             }
             Err(_) => reply.encoder(read.caller.proto).error(NEEDS_LOCKS),
         }
