@@ -6,6 +6,7 @@ pub(crate) mod compression_worker;
 mod context;
 mod dataset;
 mod drain;
+mod drivers;
 mod http;
 mod invitation;
 mod listeners;
@@ -61,6 +62,7 @@ use crate::limits::{
 };
 use crate::mail::event::ShardEvent;
 use crate::node::context::{NodeContext, random_u64};
+use crate::node::drivers::DriverReport;
 use crate::node::listeners::Listener;
 use crate::node::monitor::Monitor;
 use crate::node::periodic::Periodic;
@@ -93,6 +95,7 @@ struct ShardStart {
     id: u16,
     cpu: Option<usize>,
     listeners: Vec<Listener>,
+    drivers: DriverReport,
     replay: Option<ReplayInput>,
     /// All shards wait for each other at the end of the replay.
     replayed: WaitGroup,
@@ -137,13 +140,14 @@ impl Node {
         let loading = &node_state.loading;
         loading.in_progress.store(reader.is_some(), Ordering::Release);
         let mut replays = replays.into_iter().flatten();
-        let replayed = WaitGroup::new();
+        let (drivers, replayed) = (DriverReport::default(), WaitGroup::new());
         let mut starting = Vec::new();
         for ((id, cpu), listeners) in (0..).zip(&plan.shard_cpus).zip(listeners.shards) {
             let start = ShardStart {
                 id,
                 cpu: plan.pinned.then_some(*cpu),
                 listeners,
+                drivers: drivers.clone(),
                 replay: replays.next(),
                 replayed: replayed.clone(),
                 control: control.as_ref().map(Control::handle),
@@ -151,7 +155,7 @@ impl Node {
             };
             starting.push(start_shard(context.clone(), start)?);
         }
-        drop(replayed);
+        drop((drivers, replayed));
         let monitor = Monitor::start(
             node_state.clone(),
             control.as_ref().map(Control::handle),
@@ -616,13 +620,7 @@ fn build(context: &NodeContext, start: ShardStart) -> Result<Turn<Driver>, Failu
     {
         tracing::warn!("busy-poll-us has no effect: {error}");
     }
-    if id == 0 {
-        match driver.fallback_reason() {
-            Some(reason) => tracing::warn!(reason, "epoll instead of io_uring"),
-            None => tracing::info!(driver = driver.kind().name(), "I/O backend"),
-        }
-    }
-    node_state.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
+    start.drivers.add(&driver, node_state);
     let siblings = (mailboxes.clone(), context.lending.clone());
     let mut shard =
         Shard::new(id, engine, config.clone(), node_state.clone(), routes.clone(), siblings);

@@ -85,8 +85,7 @@ pub(crate) struct NodeState {
     /// The port for Redis clients; 0 if there is none.
     pub(crate) resp_port: u16,
     pub(crate) added_addresses: Mutex<AddedAddresses>,
-    /// The I/O backend in use and, if it is a fallback, the reason. Set by the first shard to
-    /// start.
+    /// The I/O backend in use and, if it is a fallback, the reason.
     driver: OnceLock<(&'static str, String)>,
     /// The CPU of each shard, if they are pinned and poll the network card; otherwise empty.
     pub(crate) polling_cpus: Vec<usize>,
@@ -208,13 +207,13 @@ impl NodeState {
         Snapshot::sum(self.gauges.iter().map(|gauges| gauges.snapshot()))
     }
 
-    /// Records the I/O backend. All shards use the same one.
-    pub(crate) fn set_driver(&self, name: &'static str, fallback_reason: &str) {
-        self.driver.get_or_init(|| (name, fallback_reason.to_owned()));
+    /// Records the I/O backend and the reason for a fallback. Only the first call runs `init`.
+    pub(crate) fn init_driver(&self, init: impl FnOnce() -> (&'static str, String)) {
+        self.driver.get_or_init(init);
     }
 
-    /// The I/O backend in use and the reason for a fallback; both are empty until a shard has
-    /// started.
+    /// The I/O backend, which is epoll if any shard has fallen back to it, and the reason for that.
+    /// Both are empty until all shards have their drivers.
     pub(crate) fn driver(&self) -> (&str, &str) {
         self.driver.get().map_or(("", ""), |(name, reason)| (name, reason))
     }

@@ -48,6 +48,9 @@ fn the_node_falls_back_to_epoll() {
             assert_eq!(send_command(&mut client, "MGET a b c d"), "[\"1\" \"2\" \"3\" \"4\"]");
             let server = info(&mut client, "server");
             assert_eq!(server["multiplexing_api"], "epoll");
+            for text in [&line, &server["multiplexing_fallback"]] {
+                assert_eq!(text.contains("on 2 of 2 shards"), shards == 2, "{text}");
+            }
             for (call, _) in CALLS {
                 assert!(line.contains(call), "{call} is not in {line}");
                 let reason = &server["multiplexing_fallback"];
