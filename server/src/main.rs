@@ -5,7 +5,7 @@ use std::process::{Command, ExitCode};
 
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::{Action, Config, INVITATION_VAR, version};
-use velodrome_process::capacity;
+use velodrome_process::descriptors::DescriptorReserve;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::{logging, privileges, resolver};
 use velodrome_server::NodeAllocator;
@@ -53,18 +53,15 @@ fn start() -> Result<(), Failure> {
         }
         Action::Start => {}
     }
-    // Only root can raise the hard limit, and the server log starts a thread.
-    let maxclients = loaded.config.maxclients;
-    let raised = capacity::raise_descriptors(maxclients);
+    // Only root can raise the hard limit, and the server log starts a thread. The node warns of a
+    // shortage once it knows its shards.
+    _ = DescriptorReserve::default().raise_limit(loaded.config.maxclients);
     if let Some(user) = &loaded.user {
         loaded.warnings.extend(privileges::run_as(user)?);
     }
     logging::start(loaded.config.log_format, loaded.config.log_level)?;
     loaded.notices.iter().for_each(|notice| tracing::info!("{notice}"));
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    if let Err(descriptors) = raised {
-        tracing::warn!(descriptors, maxclients, "fewer file descriptors than --maxclients needs");
-    }
     let file = std::path::absolute(&loaded.file).map(|path| path.display().to_string());
     loaded.file = file.unwrap_or_default();
     match Node::start(loaded)?.run()? {

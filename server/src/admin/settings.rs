@@ -12,6 +12,7 @@ use velodrome_control::Operation;
 use velodrome_engine::Policy;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_metrics::calls::Calls;
+use velodrome_process::descriptors::Shortage;
 use velodrome_process::{capacity, logging};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::glob;
@@ -119,11 +120,10 @@ fn check(shard: &Shard, config: &Config) -> Result<(), String> {
     let (before, node_state, clients) =
         (&shard.env.config, &shard.env.node_state, config.maxclients);
     if clients != before.maxclients
-        && let Err(descriptors) = capacity::raise_descriptors(clients)
+        && let Err(Shortage { available, .. }) = node_state.descriptors.raise_limit(clients)
     {
-        let reason = format!(
-            "{clients} clients need more than the {descriptors} file descriptors available"
-        );
+        let reason =
+            format!("{clients} clients need more than the {available} file descriptors available");
         return Err(failure("maxclients", reason));
     }
     if config.max_memory != before.max_memory {

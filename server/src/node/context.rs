@@ -9,10 +9,13 @@ use velodrome_config::{Address, Config, MovingAddress};
 use velodrome_control::default_name;
 use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
+use velodrome_http::SOCKET_PAIRS_PER_THREAD;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_process::capacity;
 use velodrome_process::clock::Clock;
+use velodrome_process::descriptors::{DescriptorReserve, Shortage};
 use velodrome_ring::NodeId;
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::colocation::Colocation;
 use velodrome_tls::Certificates;
 use velodrome_tuning::{Host, Plan};
@@ -53,6 +56,7 @@ impl NodeContext {
         config_file: String,
         host: &Host,
         plan: &Plan,
+        http_threads: usize,
     ) -> Result<Self, String> {
         let shards = plan.shard_cpus.len();
         let clock = Clock::anchor();
@@ -90,6 +94,8 @@ impl NodeContext {
         if let Some(count) = host.kernel.max_map_count {
             node_state.mappings_max = count as usize;
         }
+        node_state.descriptors =
+            DescriptorReserve::new(&config, shards, http_threads, SOCKET_PAIRS_PER_THREAD);
         node_state.executable =
             std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
         node_state.memory_bytes_max = memory_bytes_max.into();
@@ -130,6 +136,31 @@ impl NodeContext {
             watchdog: Mutex::default(),
             memory_bytes_max,
         })
+    }
+
+    /// Raises the limit on file descriptors, and warns if clients below `--maxclients` may lack one.
+    pub(super) fn reserve_descriptors(&self) {
+        let maxclients = self.node_state.config().maxclients;
+        if let Err(Shortage { available, needed }) =
+            self.node_state.descriptors.raise_limit(maxclients)
+        {
+            tracing::warn!(
+                descriptors = available,
+                needed,
+                maxclients,
+                "fewer file descriptors than --maxclients needs"
+            );
+        }
+    }
+
+    /// Reserves descriptors for the links to the other nodes: one for each shard of the larger node.
+    pub(super) fn reserve_links(&self, cluster: &Cluster) {
+        let shards = self.node_state.shard_count() as u16;
+        let peers = cluster.nodes.iter().filter(|(id, _)| **id != self.node_state.node);
+        if self.node_state.descriptors.set_peers(peers.map(|(_, peer)| peer.info.cores.max(shards)))
+        {
+            self.reserve_descriptors();
+        }
     }
 
     /// The latest metrics of this node or of another.

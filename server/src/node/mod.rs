@@ -129,7 +129,13 @@ impl Node {
         let plan = plan(&config, &host)?;
         listeners::drop_unavailable(&mut config.bind);
         let listeners = listeners::bind(&mut config, &may_change_port, plan.shard_cpus.len())?;
-        let context = Arc::new(NodeContext::new(config, loaded.file, &host, &plan)?);
+        let http_cpus = match listeners.http.is_empty() {
+            true => Vec::new(),
+            false => http_cpus(&config, &plan),
+        };
+        let context =
+            Arc::new(NodeContext::new(config, loaded.file, &host, &plan, http_cpus.len())?);
+        context.reserve_descriptors();
         let NodeContext { config, node_state, mailboxes, .. } = &*context;
         let control = config.is_clustered().then(|| start_control(&context)).transpose()?;
         let (blocking_tasks, blocking_thread) =
@@ -163,7 +169,7 @@ impl Node {
         )?;
         let http = match listeners.http.is_empty() {
             true => None,
-            false => Some(start_http(&context, &plan, listeners.http)?),
+            false => Some(start_http(&context, &http_cpus, listeners.http)?),
         };
         let is_stopped = &mut || signals.is_pending();
         let recovered = data_dir.as_ref().zip(reader).map(|(data_dir, reader)| {
@@ -346,6 +352,9 @@ impl control::Shards for NodeContext {
     fn notify(&self, shard: u16, event: control::ControlEvent) {
         if let control::ControlEvent::Cluster { cluster, me } = &event {
             self.node_state.set_cluster(cluster, *me);
+            if shard == 0 {
+                self.reserve_links(cluster);
+            }
         }
         if self.mailboxes.notify(shard, ShardEvent::Control(event)).is_err() {
             tracing::error!(shard, "dropped a cluster event: a stalled shard's queue is full");
@@ -462,18 +471,22 @@ fn memory_demand(reading: &MetricsReading, config: &Config) -> Option<NodeMemory
     })
 }
 
-/// Starts the HTTP threads, at low priority: one on the control thread's CPU, and others for the time that the
-/// shards leave of theirs.
-fn start_http(
-    context: &Arc<NodeContext>,
-    plan: &Plan,
-    sockets: Vec<(OwnedFd, bool)>,
-) -> Result<Http, String> {
-    let is_polling = plan.pinned && context.config.busy_poll_us > 0;
+/// The CPU of each HTTP thread, or `None` if it is not pinned: the control thread's CPU, and those of
+/// the shards for the time that they leave.
+fn http_cpus(config: &Config, plan: &Plan) -> Vec<Option<usize>> {
+    let is_polling = plan.pinned && config.busy_poll_us > 0;
     let others = plan.shard_cpus[..plan.cpu_count()].iter().rev();
     let others = others.filter(|cpu| **cpu != plan.control_cpu && !is_polling);
-    let init_thread = |cpu: &usize| -> Box<dyn FnOnce() + Send> {
-        let cpu = plan.pinned.then_some(*cpu);
+    [&plan.control_cpu].into_iter().chain(others).map(|cpu| plan.pinned.then_some(*cpu)).collect()
+}
+
+/// Starts the HTTP threads, at low priority.
+fn start_http(
+    context: &Arc<NodeContext>,
+    cpus: &[Option<usize>],
+    sockets: Vec<(OwnedFd, bool)>,
+) -> Result<Http, String> {
+    let init_thread = |&cpu: &Option<usize>| -> Box<dyn FnOnce() + Send> {
         Box::new(move || {
             pin(cpu, "an HTTP thread");
             if let Err(error) = tuning::lower_priority() {
@@ -481,7 +494,7 @@ fn start_http(
             }
         })
     };
-    let init_threads = [&plan.control_cpu].into_iter().chain(others).map(init_thread).collect();
+    let init_threads = cpus.iter().map(init_thread).collect();
     velodrome_http::start(&context.config, context.clone(), context.clock, sockets, init_threads)
 }
 

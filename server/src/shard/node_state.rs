@@ -19,6 +19,7 @@ use velodrome_monitoring::health::Health;
 use velodrome_monitoring::http_clients::HttpClients;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
+use velodrome_process::descriptors::DescriptorReserve;
 use velodrome_protocol::command::{CommandLog, Shutdown};
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::colocation::Colocation;
@@ -98,6 +99,7 @@ pub(crate) struct NodeState {
     pub(crate) usable_memory_bytes: u64,
     /// The maximum number of memory mappings for the process.
     pub(crate) mappings_max: usize,
+    pub(crate) descriptors: DescriptorReserve,
     /// The append-only log, which may be disabled. `None` without a data directory.
     pub(crate) aof: Option<Arc<Aof>>,
     pub(crate) loading: Loading,

@@ -286,6 +286,25 @@ fn low_file_descriptor_limit_logs_a_warning() {
     assert_eq!(send_command(&mut node.connect(), "PING"), "+PONG");
 }
 
+/// The node's own descriptors grow with its shards, and must not come out of those for clients.
+#[test]
+fn many_shards_leave_descriptors_for_all_clients() {
+    let (topology, flags) =
+        (Topology { shards: 64, driver: "auto" }, ["--maxclients=100", "--max-memory=512mb"]);
+    let node = Node::start_with(&|| binary_with_prelude("ulimit -Sn 64"), topology, &flags);
+    let mut clients: Vec<_> = (0..100).map(|_| RawClient::connect(node.address())).collect();
+    for client in &mut clients {
+        client.send(b"PING\r\n");
+        client.expect(b"+PONG\r\n");
+    }
+    let used = node.open_fd_count();
+    drop(node);
+
+    let prelude = format!("ulimit -n {}", used - 1);
+    let command = || binary_without_capability("sys_resource", &prelude);
+    Node::start_with(&command, topology, &flags).wait_for_log("fewer file descriptors");
+}
+
 /// Starts nodes one after the other on the same port. A stopped or killed node must not block it.
 #[test]
 fn port_is_reusable_immediately() {

@@ -137,8 +137,9 @@ fn seccomp(context: &Context) -> Assessment {
     }
 }
 
-/// The default of `--maxclients`, plus the other descriptors of a node.
-const NOFILE_MIN: u64 = 10_000 + 128;
+/// The default of `--maxclients`, plus the other descriptors of a node on 32 cores. A node that needs more
+/// warns at its start.
+const NOFILE_MIN: u64 = 16_384;
 /// The value for systemd units, with headroom for a larger `--maxclients`.
 const NOFILE_UNIT: u64 = 65_536;
 /// Memory that the rings for file operations register.

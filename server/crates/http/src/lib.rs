@@ -95,6 +95,8 @@ use crate::pool::Pool;
 
 pub use crate::backend::{Backend, CLIENT_ADDRESS};
 
+/// The socket pairs to the shards that one thread keeps, apart from those of requests that wait.
+pub const SOCKET_PAIRS_PER_THREAD: usize = lanes::ACTIVE_TOTAL_MAX;
 /// Maximum body size of an unauthenticated request, in bytes.
 const UNAUTHENTICATED_BODY_MAX: usize = 4096;
 

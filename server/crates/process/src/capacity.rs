@@ -1,12 +1,9 @@
-//! Resource limits of the machine: the default memory limit and the number of file descriptors.
+//! The machine's memory: the default memory limit, and whether a chosen one fits.
 
 use rustix::process::{Resource, getrlimit};
 use velodrome_config::{Config, RESERVE_BYTES};
 use velodrome_engine::limits::ADDRESS_SPACE_BYTES_MAX;
 use velodrome_tuning::{self as tuning, Host};
-
-/// File descriptors for everything but clients: listeners, rings, wake-ups and AOF files.
-const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// The memory available to the node: the machine's, or the container's limit. `None` if unknown.
 pub fn usable_memory(host: &Host) -> Option<u64> {
@@ -65,18 +62,6 @@ pub fn check(
     Ok(())
 }
 
-/// Raises the limit on file descriptors to what `clients` connections need, and if possible as many again
-/// for HTTP, which counts its own.
-///
-/// # Errors
-/// Returns the number of available descriptors if it is too low.
-pub fn raise_descriptors(clients: usize) -> Result<(), u64> {
-    let needed_descriptors = clients as u64 + RESERVED_DESCRIPTORS;
-    let descriptors = tuning::raise_nofile(needed_descriptors).unwrap_or(0);
-    _ = tuning::raise_nofile(needed_descriptors.saturating_add(clients as u64));
-    if descriptors < needed_descriptors { Err(descriptors) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,11 +100,5 @@ mod tests {
         assert_eq!(check(100 << 30, 0, Some(16 << 30), 1), Ok(()));
         let error = check(10 << 40, 0, Some(16 << 30), 2).unwrap_err();
         assert!(error.contains("expected at most 256gb"), "{error}");
-    }
-
-    #[test]
-    fn descriptor_shortage_reports_available_count() {
-        assert_eq!(raise_descriptors(1), Ok(()));
-        assert!(raise_descriptors(usize::MAX >> 1).is_err_and(|descriptors| descriptors > 1));
     }
 }

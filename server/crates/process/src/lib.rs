@@ -4,6 +4,7 @@
 mod arguments;
 pub mod capacity;
 pub mod clock;
+pub mod descriptors;
 mod escapes;
 pub mod failure;
 pub mod logging;
