@@ -3,7 +3,7 @@
 //! CPUs are used in an order that lists each physical core once before any SMT sibling. Every CPU
 //! gets a shard, except the last one if there are several. That one is left for the kernel's
 //! network work, the node's other threads, and clients on the same machine. With a single CPU, or
-//! if `cores` is given, these share the last shard's CPU at lower priority. A control group's quota
+//! if `cores` is given, these share the last shard's CPU. A control group's quota
 //! is rounded to whole CPUs, at least one; a pod without a quota counts its CPU request instead.
 //! `shards` overrides the number of shards: with fewer, the
 //! remaining CPUs stay unused; with more, CPUs are used several times.
@@ -33,7 +33,7 @@ pub struct Plan {
     pub shard_cpus: Vec<usize>,
     /// The CPU of the node's other threads.
     pub control_cpu: usize,
-    /// Whether a shard uses that CPU too. The other threads must then lower their priority.
+    /// Whether a shard uses that CPU too.
     pub shared: bool,
     /// Whether the threads are pinned to these CPUs.
     pub pinned: bool,
@@ -84,9 +84,7 @@ pub fn plan_shards(
     let control_cpu = spare.unwrap_or(pool[pool.len() - 1]);
     notes.push(match spare {
         Some(cpu) => format!("CPU {cpu} runs the other threads of the node"),
-        None => format!(
-            "the node's other threads share CPU {control_cpu} with a shard, at lower priority"
-        ),
+        None => format!("the node's other threads share CPU {control_cpu} with a shard"),
     });
     Ok(Plan { shard_cpus, control_cpu, shared: spare.is_none(), pinned, notes })
 }

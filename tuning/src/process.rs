@@ -25,8 +25,8 @@ pub fn raise_nofile(target: u64) -> io::Result<u64> {
     Ok(reachable)
 }
 
-/// Niceness of the other threads if they share a shard's CPU. They then get about a tenth of the
-/// shard's weight.
+/// Niceness of a background thread. If it shares a shard's CPU, it gets about a tenth of the shard's
+/// weight.
 const NICE: i32 = 10;
 
 const _: () = assert!(CPUS_MAX == Mask::MAX_CPU, "every CPU of a set fits a mask");

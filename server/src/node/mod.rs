@@ -472,7 +472,7 @@ fn memory_demand(reading: &MetricsReading, config: &Config) -> Option<NodeMemory
 }
 
 /// The CPU of each HTTP thread, or `None` if it is not pinned: the control thread's CPU, and those of
-/// the shards for the time that they leave.
+/// the shards unless they poll.
 fn http_cpus(config: &Config, plan: &Plan) -> Vec<Option<usize>> {
     let is_polling = plan.pinned && config.busy_poll_us > 0;
     let others = plan.shard_cpus[..plan.cpu_count()].iter().rev();
@@ -480,19 +480,15 @@ fn http_cpus(config: &Config, plan: &Plan) -> Vec<Option<usize>> {
     [&plan.control_cpu].into_iter().chain(others).map(|cpu| plan.pinned.then_some(*cpu)).collect()
 }
 
-/// Starts the HTTP threads, at low priority.
+/// Starts the HTTP threads. They have the shards' priority, so under overload each gets half of a CPU
+/// that they share. At nice 10, health checks waited for up to 220 ms beside a busy shard.
 fn start_http(
     context: &Arc<NodeContext>,
     cpus: &[Option<usize>],
     sockets: Vec<(OwnedFd, bool)>,
 ) -> Result<Http, String> {
     let init_thread = |&cpu: &Option<usize>| -> Box<dyn FnOnce() + Send> {
-        Box::new(move || {
-            pin(cpu, "an HTTP thread");
-            if let Err(error) = tuning::lower_priority() {
-                tracing::warn!(%error, "an HTTP thread's priority could not be lowered");
-            }
-        })
+        Box::new(move || pin(cpu, "an HTTP thread"))
     };
     let init_threads = cpus.iter().map(init_thread).collect();
     velodrome_http::start(&context.config, context.clone(), context.clock, sockets, init_threads)

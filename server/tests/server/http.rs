@@ -1,5 +1,6 @@
 //! End-to-end tests of the HTTP API: responses, authorisation, and robustness against bad requests.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -738,4 +739,21 @@ fn shutdown_closes_open_event_streams() {
     assert!(stream.read(&mut chunk).expect("an event") > 0);
     http.node.signal(Signal::TERM);
     assert_eq!(http.node.wait_with_output().code, Some(0));
+}
+
+/// At a lower priority, busy shards would starve health checks and metrics.
+#[test]
+fn http_threads_have_the_priority_of_the_shards() {
+    let http = HttpNode::start(&[]);
+    assert_eq!(http.request_with("GET", "/health", &[], "").status, 200);
+    let pid = &velodrome_launcher::info(&mut http.node.connect(), "server")["process_id"];
+    let nice_levels = |name: &str| -> BTreeSet<String> {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs");
+        let stats =
+            threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("stat")).ok());
+        let nice = |stat: String| stat.split(' ').nth(18).expect("a nice level").to_owned();
+        stats.filter(|stat| stat.contains(name)).map(nice).collect()
+    };
+    assert_eq!(nice_levels("(http)").len(), 1);
+    assert_eq!(nice_levels("(http)"), nice_levels("(shard-0)"));
 }

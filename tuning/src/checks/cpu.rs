@@ -11,7 +11,7 @@ pub(super) const CPU: &[Check] = &[
         name: "CPUs",
         recommended: "one per shard",
         why: "each shard is one thread on one CPU. With several CPUs, one is left for everything \
-              else; with one, the node's other threads share it at a lower priority",
+              else; with one, the node's other threads share it",
         assess: cpus,
     },
     Check {

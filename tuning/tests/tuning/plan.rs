@@ -16,7 +16,7 @@ fn check(host: &Host, cores: &str, shards: Option<usize>, expected: (&[usize], u
     let actual = (&*plan.shard_cpus, plan.control_cpu, plan.shared);
     assert_eq!(actual, expected, "{cores:?} {shards:?}");
     let mentions = |text: &str| plan.notes.iter().any(|note| note.contains(text));
-    assert_eq!(mentions("lower priority"), plan.shared);
+    assert_eq!(mentions("other threads share CPU"), plan.shared);
     assert_ne!(mentions("runs the other threads of the node"), plan.shared);
 }
 

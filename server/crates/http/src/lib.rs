@@ -22,9 +22,9 @@
 //! | `pages` | the dashboard and `/` |
 //! | `docs` | the OpenAPI document and `/docs` |
 //!
-//! Everything runs on dedicated low-priority threads, so a flood of requests cannot starve the shards or
-//! the control thread, whose heartbeats maintain cluster membership. Each has a runtime, a router and a
-//! pool of its own. The first also accepts the connections.
+//! Everything runs on dedicated threads, so a flood of requests cannot starve the shards or the control
+//! thread, whose heartbeats maintain cluster membership. Each has a runtime, a router and a pool of its
+//! own. The first also accepts the connections.
 //!
 //! Release builds abort on panic, which would lose the cached data, so no input may make a handler
 //! panic.
