@@ -1,7 +1,8 @@
 //! Scripts that leave for their *home*, the shard of their first key.
 //!
 //! One whose declared keys are all there is forwarded like a command, and has the position of its batch.
-//! One that needs several stores joins the home's store queue (`mail/store_queue.rs`).
+//! One that needs several stores joins the home's store queue (`mail/store_queue.rs`), unless the scripts
+//! of many job queues compete: those run in parallel under locks.
 
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::ArgumentRange;
@@ -16,47 +17,61 @@ use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 
+/// Where a script goes, with the slot of its first key.
+#[derive(Clone, Copy)]
+pub(super) struct Destination {
+    shard: u16,
+    slot: u16,
+    joins_queue: bool,
+}
+
 impl Shard {
-    /// Whether a script that has not run at once goes home rather than take locks. It has met no
-    /// `obstacle` if it could not try.
-    pub(super) fn goes_home(
-        &self,
+    /// Where a script goes that has not run at once. `None` if it takes locks. It has met no `obstacle` if it
+    /// could not try. If it `has_begun`, its declared keys were not the obstacle.
+    pub(super) fn destination_of(
+        &mut self,
         session: &Session,
         call: &Call<'_>,
-        obstacle: Option<Obstacle>,
-    ) -> bool {
-        let Command::Eval { keys, .. } = call.command else { return false };
-        let routes = &self.env.routes;
-        obstacle != Some(Obstacle::Other)
+        (obstacle, has_begun): (Option<Obstacle>, bool),
+    ) -> Option<Destination> {
+        let Command::Eval { keys, .. } = call.command else { return None };
+        let (routes, id, db) = (&self.env.routes, self.env.id, session.db());
+        let may_leave = obstacle != Some(Obstacle::Other)
             && self.loans.may_head_borrow()
             && may_wait_for_stores(call)
-            && keys.iter().all(|(key, _)| routes.is_local(routes.shard_of_key(session.db(), key)))
+            && keys.iter().all(|(key, _)| routes.is_local(routes.shard_of_key(db, key)))
             && !self.needs_own_shard(session)
             // Each script of a pipeline would wait for an fsync of its own.
-            && !(self.prefers_coordinator() && self.is_within_pipeline(session))
+            && !(self.prefers_coordinator() && self.is_within_pipeline(session));
+        if !may_leave {
+            return None;
+        }
+        let first = keys.iter().next().map(|(key, _)| routes.slots(db).of(key));
+        let (shard, slot) = first.map_or((id, NO_SLOT), |slot| (routes.shard_of(slot), slot));
+        // Two shards take turns at the stores, and each serves its sockets while the other runs scripts.
+        // In one home, a queue with a hash tag would lose a sixth of its rate.
+        if self.env.node_state.shard_count() == 2
+            && matches!(obstacle, Some(Obstacle::Busy(_)))
+            && !self.keeps_position(db, &call.command)
+        {
+            return Some(Destination { shard: id, slot, joins_queue: true });
+        }
+        let joins_queue = has_begun || self.only_shard_of(db, keys).is_none();
+        let takes_locks = joins_queue && self.loans.contention.scripts.add_and_are_spread(slot);
+        (!takes_locks).then_some(Destination { shard, slot, joins_queue })
     }
 
-    /// Sends such a script. If it `has_begun`, its declared keys were not the obstacle.
     pub(super) fn send_home(
         &mut self,
         session: &mut Session,
         call: &Call<'_>,
-        (obstacle, has_begun): (Option<Obstacle>, bool),
+        Destination { shard, slot, joins_queue }: Destination,
     ) {
-        let Command::Eval { keys, .. } = call.command else { unreachable!("only scripts go home") };
-        let (id, db) = (self.env.id, session.db());
-        let slot = keys.iter().next().map(|(key, _)| self.env.routes.slots(db).of(key));
-        // Two shards take turns at the stores, and each serves its sockets while the other runs scripts.
-        // In one home, a queue with a hash tag would lose a sixth of its rate.
-        let stays = self.env.node_state.shard_count() == 2
-            && matches!(obstacle, Some(Obstacle::Busy(_)))
-            && !self.keeps_position(db, &call.command);
-        let home = slot.filter(|_| !stays).map_or(id, |it| self.env.routes.shard_of(it));
-        let to = (home, slot.unwrap_or(NO_SLOT));
-        if stays || has_begun || self.only_shard_of(db, keys).is_none() {
-            self.queue_script(session, call, to);
-        } else {
-            self.send_script(session, call, keys, to);
+        match call.command {
+            Command::Eval { keys, .. } if !joins_queue => {
+                self.send_script(session, call, keys, (shard, slot))
+            }
+            _ => self.queue_script(session, call, (shard, slot)),
         }
     }
 

@@ -52,12 +52,13 @@ impl Shard {
             }
         }
         if begun.as_ref().is_none_or(|it| it.may_repeat()) {
-            let (waits, has_begun) = (session.wait_if_ahead(), begun.is_some());
-            if waits || self.goes_home(session, call, obstacle) {
+            let waits = session.wait_if_ahead();
+            let attempt = (obstacle, begun.is_some());
+            let destination =
+                if waits { None } else { self.destination_of(session, call, attempt) };
+            if waits || destination.is_some() {
                 begun.into_iter().for_each(|it| self.roll_back_direct(it.parts));
-                if !waits {
-                    self.send_home(session, call, (obstacle, has_begun));
-                }
+                destination.into_iter().for_each(|it| self.send_home(session, call, it));
                 return Outcome::Ran;
             }
         }

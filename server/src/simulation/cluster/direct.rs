@@ -10,9 +10,9 @@ use super::shared_log::{isolate, send_in_vain};
 use super::{HistoryClient, SimCluster, Wakeups};
 use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
 use crate::planted::{Bug, PLANTED};
+use crate::simulation::node::Siblings;
 
 type Sim = SimCluster<HistoryClient>;
-use crate::simulation::node::Siblings;
 
 const SHARDS: usize = 3;
 
