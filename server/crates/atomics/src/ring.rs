@@ -104,6 +104,13 @@ impl Ring {
         Some(Reservation { start: reserved.ok()?, len: len as u32 })
     }
 
+    /// Reserves a position for something that travels beside the ring, even if that is full. A
+    /// ring with such gaps must be read with [`Ring::first`].
+    #[inline]
+    pub fn reserve_gap(&self) -> u64 {
+        self.tail.fetch_add(1, Release)
+    }
+
     /// Fills reserved lines with as many bytes as they were reserved for.
     #[inline]
     pub fn write(&self, reservation: Reservation, label: u64, kind: u32, bytes: &[u8]) -> Record {
@@ -160,6 +167,22 @@ impl Ring {
             }
             None
         })
+    }
+
+    /// For a reader that removes records in their order: the next one. `None` if there is none, if it
+    /// is unfinished, or if a gap comes first.
+    #[inline]
+    pub fn first(&self) -> Option<Record> {
+        self.record_at(self.head.load(Relaxed))
+    }
+
+    /// For that reader: removes the gap that comes first.
+    #[inline]
+    pub fn remove_gap(&self) {
+        let head = self.head.load(Relaxed);
+        // No writer has rewritten this header, which would be valid again in the next lap.
+        self.line(head).header.store(0, Relaxed);
+        self.head.store(head + 1, Release);
     }
 
     /// For the reader: the present label of a record that it has not removed.
@@ -335,6 +358,25 @@ mod tests {
             assert_eq!((drain(&ring), ring.head()), (vec![60], 8));
             assert!(ring.try_reserve(0, 4).is_none() && push(&ring, 216));
             assert_eq!(drain(&ring), [216]);
+        });
+    }
+
+    #[test]
+    fn a_gap_in_a_full_ring_keeps_its_place_and_revives_no_record() {
+        loom::model(|| {
+            let ring = Arc::new(Ring::new(1));
+            assert!(push(&ring, 1));
+            assert_eq!(ring.reserve_gap(), 1);
+            let writer = thread::spawn({
+                let ring = ring.clone();
+                move || push(&ring, 2)
+            });
+            ring.remove(ring.first());
+            assert_eq!((ring.head(), ring.first()), (1, None));
+            ring.remove_gap();
+            assert!(ring.first().is_none_or(|it| it.kind == 2));
+            assert!(writer.join().unwrap() || push(&ring, 2));
+            assert_eq!(ring.first().map(|it| (it.start, it.kind)), Some((2, 2)));
         });
     }
 
