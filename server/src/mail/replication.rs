@@ -98,6 +98,21 @@ impl Change {
         Self::join(None, changes)
     }
 
+    /// The compound change whose parts [`Change::append_as_part`] has written.
+    pub(crate) fn of_parts(parts: &[u8]) -> Self {
+        Self::Bytes([&COMPOUND, parts].concat().into())
+    }
+
+    /// Appends the [`Change::part_len`] bytes that it takes within a compound change.
+    pub(crate) fn append_as_part(&self, out: &mut Vec<u8>) {
+        visit_part(self, &mut |piece| piece.append_to(out));
+    }
+
+    #[inline]
+    pub(crate) fn part_len(&self) -> usize {
+        size_of::<u32>() + self.encoded_len()
+    }
+
     /// A commit record. Its `changes` are only stored, so it has no effects.
     pub(crate) fn record<'a>(
         header: &[u8],
@@ -360,16 +375,19 @@ fn visit_parts<'a>(
         [&RECORD[..], &len, header].into_iter().for_each(|bytes| visit(Piece::Bytes(bytes)));
     }
     visit(Piece::Bytes(&COMPOUND));
-    for part in parts {
-        visit(Piece::Bytes(&(part.encoded_len() as u32).to_le_bytes()));
-        part.visit(visit);
-    }
+    parts.for_each(|part| visit_part(part, visit));
+}
+
+#[inline]
+fn visit_part(part: &Change, visit: &mut impl FnMut(Piece<'_>)) {
+    visit(Piece::Bytes(&(part.encoded_len() as u32).to_le_bytes()));
+    part.visit(visit);
 }
 
 /// The length of what [`visit_parts`] encodes.
 fn joined_len<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change>) -> usize {
     let header_len = header.map_or(0, |it| RECORD.len() + 4 + it.len());
-    header_len + COMPOUND.len() + parts.map(|it| 4 + it.encoded_len()).sum::<usize>()
+    header_len + COMPOUND.len() + parts.map(Change::part_len).sum::<usize>()
 }
 
 /// The header and the compound change of an encoded commit record.
