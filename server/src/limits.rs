@@ -352,6 +352,16 @@ pub(crate) const RESUMED_GROUPS_MAX: usize = 16;
 /// Up to this size, an entry of a replication log is replicated atomically. Values of
 /// [`SLICED_VALUE_BYTES`] or more do not count. It leaves a frame room for the length of each change.
 pub(crate) const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 * 3;
+/// The cache lines of the ring of the node's log. Those of tests fill.
+pub(crate) const LOG_RING_LINES: usize = if cfg!(test) { 32 } else { 4096 };
+/// An entry of up to this size is copied through that ring. A larger one is cheaper to hand over.
+pub(crate) const FLAT_ENTRY_BYTES_MAX: usize = if cfg!(test) { 400 } else { 4 << 10 };
+/// Such entries are merged until they have this size. A follower needs memory for all of them at once.
+pub(crate) const MERGED_ENTRY_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 32 << 10 };
+/// How often in a row a shard is the log's sequencer, before it goes on with its own work.
+pub(crate) const SEQUENCER_PASSES_MAX: usize = 2;
+/// With this many shards for clients, a primary keeps new ones off the shard that sends the shared log.
+pub(crate) const SPARED_SENDER_SHARDS_MIN: usize = 8;
 /// Writes wait while no quorum has this much of the shared log.
 pub(crate) const UNCONFIRMED_BYTES_MAX: usize = BACKLOG_POOL_BYTES / 2;
 /// Writes from this size on wait while a node has so many bytes of them without a reply.
@@ -574,7 +584,7 @@ pub(crate) const FRAME_BYTES_TARGET: usize = 4 << 20;
 /// Chunks of frames that may be queued for a shard during replay.
 pub(crate) const REPLAY_CHUNKS_WAITING_MAX: usize = 2;
 
-/// Empty buffers that the append-only log keeps for each shard, which fills one in a turn.
+/// Empty buffers that the append-only log keeps for each shard.
 pub(crate) const AOF_FREE_BUFFERS_MAX: usize = 1024;
 
 /// Writes are delayed while this many bytes of changes are queued for the append-only log, or for a

@@ -48,6 +48,18 @@ pub(crate) enum Bug {
     LateChunk,
     /// A store stops recording for a snapshot after its own last item.
     ShortRecording,
+    /// The log's sequencer passes the record of a writer that was preempted.
+    SkippedWriter,
+    /// A round of the log ends while its stores' entries wait behind such a record.
+    EarlyRoundEnd,
+    /// Writes go on while the log's ring is full.
+    IgnoredOverflow,
+    /// The log publishes only the offsets that are confirmed, and not those that have failed.
+    ForgottenFailure,
+    /// Replies wait for an offset that a full disk will not reach.
+    IgnoredFullDisk,
+    /// A lone writer leaves its entry to the shard that sends the log.
+    DelegatedEntry,
     /// A transaction on several groups commits in each by itself.
     SkippedPrepare,
     /// A group that learns of a commit from the others does not apply its changes.

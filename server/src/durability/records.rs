@@ -79,8 +79,16 @@ impl Records {
     /// A contiguous copy.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut all = Vec::with_capacity(self.len());
-        self.pieces().for_each(|piece| all.extend_from_slice(&piece));
+        self.append_to(&mut all);
         all
+    }
+
+    #[inline]
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+        match self.values.is_empty() {
+            true => out.extend_from_slice(&self.bytes),
+            false => self.pieces().for_each(|piece| out.extend_from_slice(&piece)),
+        }
     }
 
     pub(crate) fn into_bytes(self) -> Vec<u8> {

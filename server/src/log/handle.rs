@@ -1,7 +1,10 @@
 //! A shard's access to the node's log.
 //!
-//! A shard collects its changes and the replies that wait for them, and takes the log's mutex twice in a turn
-//! that writes: to queue its entry, and to collect what has ended. Reads take none.
+//! A shard collects a turn's changes, and appends them to the ring as one entry. Its replies stay with it.
+//!
+//! Then one thread must be the *sequencer*, which takes the log's mutex and passes on the entries of all.
+//! On a primary that is the sender. Elsewhere it is the writer that wins a flag, and the others go on. So
+//! neither reads nor writes wait for the mutex.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -9,20 +12,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use velodrome_atomics::ShardSet;
+use velodrome_atomics::{Duty, ShardSet};
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::replication::{BacklogPool, Level, Member, Message, Refusal, Version};
 
 use crate::cluster::replication::{RangeRequest, ReadStatus};
 use crate::durability::aof::{Aof, Durability};
-use crate::durability::records::Buffer;
+use crate::durability::records::{Buffer, Records};
 use crate::durability::snapshot::feed::{Feed, ItemChunk};
-use crate::limits::ACKS_WAITING_MAX;
-use crate::log::permits::{LEVELS, Permit, Permits};
+use crate::limits::{ACKS_WAITING_MAX, SEQUENCER_PASSES_MAX};
+use crate::log::entry::Entry;
+use crate::log::permits::{LEVELS, Permit, Permits, Reservations};
+use crate::log::ring::{Item, Kind, LogRing, Spilled};
 use crate::log::round::Task;
-use crate::log::sequencer::{Entry, Item};
 use crate::log::state::{FIRST_ITEM, Log, Notices, Output};
-use crate::log::waiters::{Condition, Waiter};
+use crate::log::waiters::{ClassOutcomes, Condition, Waiter, Waiters};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::planted::Bug;
@@ -34,14 +38,16 @@ pub(crate) const SENDER: u16 = 0;
 const OPEN: u64 = u64::MAX;
 /// The initial capacity for a turn's replies.
 const REPLIES_EXPECTED: usize = 32;
-/// The initial capacity for a turn's ended waiters. It is allocated before the mutex is taken.
-const ENDED_EXPECTED: usize = 4;
 
 /// The log, with what its shards read without the mutex.
 #[derive(Default)]
 pub(crate) struct NodeLog {
-    log: Mutex<Log>,
+    log: CachePadded<Mutex<Log>>,
     aof: Option<Arc<Aof>>,
+    permits: Arc<CachePadded<Permits>>,
+    /// The flag of the sequencer.
+    sequencing: CachePadded<Duty>,
+    outcomes: Arc<ClassOutcomes>,
     leased_until_ms: CachePadded<AtomicU64>,
     confirmed: CachePadded<AtomicU64>,
     /// The number of each slot's last entry, in this log or else in its group's own. Only the thread
@@ -49,7 +55,6 @@ pub(crate) struct NodeLog {
     last_entries: Box<[AtomicU64]>,
     /// The highest of them in this log.
     latest_entry: CachePadded<AtomicU64>,
-    is_congested: AtomicBool,
     has_output: CachePadded<AtomicBool>,
     /// By shard: the log has notices or tasks for it.
     has_work: Vec<CachePadded<AtomicBool>>,
@@ -62,13 +67,21 @@ impl NodeLog {
         pool: BacklogPool,
         files: Option<(Arc<Aof>, Arc<Feed>)>,
     ) -> Self {
+        let aof = files.as_ref().map(|it| it.0.clone());
+        let log = Log::new(shards, pool, files);
         Self {
-            aof: files.as_ref().map(|it| it.0.clone()),
-            log: Mutex::new(Log::new(shards, pool, files)),
+            aof,
+            permits: log.permits(),
+            log: Mutex::new(log).into(),
             last_entries: (0..SLOT_COUNT).map(|_| AtomicU64::new(0)).collect(),
             has_work: (0..shards).map(|_| CachePadded::default()).collect(),
             ..Self::default()
         }
+    }
+
+    /// Whether this node is the primary of a shared log, which [`SENDER`] then sequences and sends.
+    pub(crate) fn is_primary(&self) -> bool {
+        matches!(self.permits.reservations(), Reservations::Epoch(_))
     }
 
     /// Logs what waits behind a transaction that the shards have stopped in. Only the shared log
@@ -93,10 +106,18 @@ pub(crate) struct LogHandle {
     slots: Vec<u16>,
     /// What follows them in the order.
     items: Vec<Item>,
-    waiters: Vec<Waiter>,
+    waiters: Waiters,
+    ring: Arc<LogRing>,
+    /// Scratch buffer for a flat entry.
+    flat: Vec<u8>,
+    /// The memory of records that have been copied into the ring.
+    spare: Vec<Records>,
+    /// The ring may have records that no sequencer knows of.
+    must_sequence: bool,
+    #[cfg(test)]
+    preemption: Preemption,
     /// The levels at which this thread may write until it next sends.
     permit: Option<Permit>,
-    permits: Arc<CachePadded<Permits>>,
     /// The change in the number of writers that the log has yet to learn.
     writers: isize,
     /// The replies to this shard's own clients that wait.
@@ -112,8 +133,9 @@ pub(crate) struct LogHandle {
 
 impl LogHandle {
     pub(crate) fn new(shared: Arc<NodeLog>, shard: u16) -> Self {
-        let permits = shared.log.lock().permits();
-        Self { aof: shared.aof.clone(), permits, shared, shard, ..Self::default() }
+        let (ring, aof) = (shared.log.lock().ring(), shared.aof.clone());
+        let waiters = Waiters::new(shard, aof.clone(), shared.outcomes.clone());
+        Self { aof, ring, waiters, shared, shard, ..Self::default() }
     }
 
     /// Whether the node has persistence: snapshots, and an append-only log that may be disabled.
@@ -139,10 +161,10 @@ impl LogHandle {
         if self.has_changes() { OPEN } else { self.shared.latest_entry.load(Relaxed) }
     }
 
-    /// Whether writes must wait for the replicas to catch up.
+    /// Whether writes must wait for the sequencer or the replicas to catch up.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {
-        self.shared.is_congested.load(Relaxed)
+        self.ring.is_congested()
     }
 
     /// Checks that a write may begin. A handover then waits for [`LogHandle::end_writes`].
@@ -150,7 +172,7 @@ impl LogHandle {
     pub(crate) fn prepare(&mut self, now_ms: u64, level: Level) -> Result<(), Refusal> {
         let at = LEVELS.iter().position(|it| *it == level).expect("a write has one of these");
         let is_first = self.permit.is_none();
-        if self.permit.get_or_insert_with(|| self.permits.take(now_ms))[at] {
+        if self.permit.get_or_insert_with(|| self.shared.permits.take(now_ms))[at] {
             return Ok(());
         }
         let mut log = self.shared.log.lock();
@@ -159,7 +181,9 @@ impl LogHandle {
         if let Err(refusal) = prepared[at] {
             log.mark_refused(at);
             // Retries must not hold up the handover that they wait for.
-            self.permits.add_writers(-isize::from(self.permit.take_if(|_| is_first).is_some()));
+            self.shared
+                .permits
+                .add_writers(-isize::from(self.permit.take_if(|_| is_first).is_some()));
             return Err(refusal);
         }
         self.permit = Some(prepared.map(|it| it.is_ok()));
@@ -185,6 +209,13 @@ impl LogHandle {
         !self.open.is_empty()
     }
 
+    /// Takes a store's records, and leaves it memory for the next.
+    #[inline]
+    pub(crate) fn take_records(&mut self, records: &mut Records) -> Records {
+        let spare = self.spare.pop().or_else(|| self.aof.as_deref().map(Aof::empty_records));
+        std::mem::replace(records, spare.unwrap_or_default())
+    }
+
     /// Adds a store's records for the files to the open entry.
     pub(crate) fn add_records(&mut self, records: Buffer) {
         self.open.buffers.push(records);
@@ -195,7 +226,7 @@ impl LogHandle {
     pub(crate) fn defer(&mut self, condition: Condition, reply: DeferredReply) {
         let is_local = usize::from(reply.is_for_client_of(self.shard));
         self.local_replies += is_local;
-        let Waiter { replies, local_replies, .. } = self.waiter(self.shard, condition);
+        let Waiter { replies, local_replies, .. } = self.waiters.open(self.shard, condition);
         *local_replies += is_local;
         if replies.is_empty() {
             replies.reserve(REPLIES_EXPECTED);
@@ -205,7 +236,7 @@ impl LogHandle {
 
     /// The same for a reply that stays in a store.
     pub(crate) fn defer_stored(&mut self, condition: Condition, store: u16, id: u64) {
-        self.waiter(store, condition).stored.push(id);
+        self.waiters.open(store, condition).stored.push(id);
     }
 
     /// Whether the append-only log has written all that it was given, and no acknowledgement waits.
@@ -218,7 +249,7 @@ impl LogHandle {
     pub(crate) fn defer_ack(&mut self, durability: Durability, to: Member, ack: GroupMessage) {
         if self.acks < ACKS_WAITING_MAX {
             self.acks += 1;
-            self.waiter(self.shard, Condition::logged(durability)).acks.push((to, ack));
+            self.waiters.open(self.shard, Condition::logged(durability)).acks.push((to, ack));
         }
     }
 
@@ -226,18 +257,12 @@ impl LogHandle {
     pub(crate) fn defer_fsynced(&mut self, until_ms: u64, to: u16, id: u64) {
         let condition =
             Condition { until_ms: Some(until_ms), ..Condition::logged(Durability::Synced) };
-        self.waiter(self.shard, condition).fsyncs.push((to, id));
+        self.waiters.open(self.shard, condition).fsyncs.push((to, id));
     }
 
-    #[inline]
-    fn waiter(&mut self, shard: u16, condition: Condition) -> &mut Waiter {
-        // Each `WAIT` has its own, because it may be cancelled.
-        let is_alike = |it: &Waiter| it.shard == shard && it.condition == condition;
-        let found = condition.until_ms.is_none().then(|| self.waiters.iter().rposition(is_alike));
-        match found.flatten() {
-            Some(at) => &mut self.waiters[at],
-            None => self.waiters.push_mut(Waiter { shard, condition, ..Waiter::default() }),
-        }
+    /// Ends a store's `WAIT` commands with these ids.
+    pub(crate) fn cancel_counts(&mut self, store: u16, ids: Vec<u64>) {
+        self.items.push(Item::Cancel(store, ids));
     }
 
     /// Passes items that have just been exported to their snapshot. The open entry must have all
@@ -266,17 +291,12 @@ impl LogHandle {
 
     /// This shard's waiters whose waits are over.
     pub(crate) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
-        let mut ended = Vec::with_capacity(ENDED_EXPECTED);
-        self.shared.log.lock().take_ended(self.shard, now_ms, &mut ended);
-        self.count_ended(&ended);
-        ended
-    }
-
-    fn count_ended(&mut self, ended: &[Waiter]) {
-        for Waiter { local_replies, acks, .. } in ended {
+        let ended = self.waiters.take_ended(now_ms);
+        for Waiter { local_replies, acks, .. } in &ended {
             self.local_replies -= local_replies;
             self.acks -= acks.len();
         }
+        ended
     }
 
     pub(crate) fn local_replies(&self) -> usize {
@@ -303,83 +323,133 @@ impl LogHandle {
         self.append(now_ms);
     }
 
-    /// Gives the open entry its number. It must have the changes of all stores that this thread has
-    /// acquired, or a transaction could be in it in part.
+    /// Gives the open entry its number, and has it sequenced. It must have the changes of all stores
+    /// that this thread has acquired, or a transaction could be in it in part.
     #[inline]
     pub(crate) fn append(&mut self, now_ms: u64) {
-        if self.has_changes() || self.has_items() {
+        if self.has_changes() || self.has_items() || self.must_sequence || self.writers != 0 {
             self.append_all(now_ms);
-        } else if self.writers != 0 {
-            self.report_writers();
         }
     }
 
     #[inline]
     fn has_items(&self) -> bool {
-        !(self.items.is_empty() && self.waiters.is_empty())
-    }
-
-    fn report_writers(&mut self) {
-        self.permits.add_writers(std::mem::take(&mut self.writers));
-        if self.shared.log.lock().has_to_send() {
-            self.request_send();
-        }
+        !self.items.is_empty() || self.waiters.has_open()
     }
 
     fn append_all(&mut self, now_ms: u64) {
-        let mut entry = std::mem::take(&mut self.open);
-        assert_eq!(entry.changes.len(), self.slots.len(), "each changed slot gets the number");
-        entry.join();
-        let mut log = self.shared.log.lock();
-        self.permits.add_writers(std::mem::take(&mut self.writers));
-        // A primary's sender lets the log go on, once for the entries of all threads.
-        let is_left_to_sender = log.is_primary() && self.items.is_empty();
-        let (number, waiters) =
-            (log.sequencer().next_number(), self.waiters.drain(..).map(Item::Waiter));
-        if !self.slots.is_empty() {
-            self.shared.latest_entry.fetch_max(number, Relaxed);
+        // A snapshot or a resynchronisation goes on without waiting for the sender's turn.
+        let is_left_to_sender =
+            self.shared.is_primary() && self.items.is_empty() || Bug::DelegatedEntry.is_planted();
+        self.push_open();
+        if self.writers != 0 {
+            // Only now, so that a handover finds either the writer or its entry.
+            self.shared.permits.add_writers(std::mem::take(&mut self.writers));
+            self.must_sequence |= self.shared.permits.are_awaited();
         }
-        if !entry.is_empty() {
-            log.sequencer().push(Item::Entry { number, entry, missing: 0 });
-        }
-        self.items.drain(..).chain(waiters).for_each(|item| log.sequencer().push(item));
-        drop(log);
-        let is_primary = is_left_to_sender
-            || self.with(now_ms, |log| log.replica().is_some_and(|it| it.is_primary()));
-        let number = if Bug::UnconfirmedSlot.is_planted() { 0 } else { number };
-        self.slots.iter().for_each(|slot| self.last_entry(*slot).store(number, Relaxed));
-        self.slots.clear();
-        if is_primary {
+        if std::mem::take(&mut self.must_sequence) && (is_left_to_sender || self.sequence(now_ms)) {
             self.request_send();
         }
+        self.waiters.watch(now_ms);
     }
 
-    /// Reserves an entry for a transaction that has run in `epoch`, and has changed this many stores.
+    /// Moves the open entry to the ring, with all that follows it.
+    fn push_open(&mut self) {
+        if !self.has_changes() && !self.has_items() {
+            return;
+        }
+        let (mut entry, mut items) =
+            (std::mem::take(&mut self.open), std::mem::take(&mut self.items));
+        assert_eq!(entry.changes.len(), self.slots.len(), "each changed slot gets the number");
+        items.extend(self.waiters.take_for_sequencer().map(Item::Waiter));
+        let kind = Kind::Entry { shard: self.shard, waits: self.waiters.waits() };
+        let number = self.push(kind, &mut entry, items);
+        self.open = entry;
+        self.waiters.place(number);
+        if !self.slots.is_empty() {
+            self.shared.latest_entry.fetch_max(number, Relaxed);
+            let number = if Bug::UnconfirmedSlot.is_planted() { 0 } else { number };
+            self.slots.iter().for_each(|slot| self.last_entry(*slot).store(number, Relaxed));
+            self.slots.clear();
+        }
+    }
+
+    /// Moves an entry to the ring, and returns its offset.
+    fn push(&mut self, kind: Kind, entry: &mut Entry, items: Vec<Item>) -> u64 {
+        self.must_sequence = true;
+        let is_flat = items.is_empty() && entry.flatten(&mut self.flat);
+        #[cfg(test)]
+        let is_flat = is_flat && !matches!(self.preemption, Preemption::Due);
+        if is_flat && let Some(offset) = self.ring.try_push(kind, &self.flat) {
+            entry.clear(&mut self.spare);
+            return offset;
+        }
+        if matches!(kind, Kind::Entry { .. }) {
+            entry.join();
+        }
+        entry.count_queued(self.aof.as_deref());
+        let spilled = Spilled { kind, entry: std::mem::take(entry), items, is_overflow: is_flat };
+        let offset = self.ring.take_offset();
+        #[cfg(test)]
+        if matches!(self.preemption, Preemption::Due) {
+            self.preemption = Preemption::Unfinished(offset, Box::new(spilled));
+            return offset;
+        }
+        self.ring.spill(offset, spilled);
+        offset
+    }
+
+    /// Is the sequencer, unless another thread is. Returns whether the sender may have entries to send.
+    fn sequence(&mut self, now_ms: u64) -> bool {
+        let mut has_to_send = false;
+        for _ in 0..SEQUENCER_PASSES_MAX {
+            if !self.shared.sequencing.request() {
+                return has_to_send;
+            }
+            has_to_send |= self.with(now_ms, |log| log.replica().is_some_and(|it| it.is_primary()));
+            if !self.shared.sequencing.end() {
+                return has_to_send;
+            }
+        }
+        // The entries that have arrived meanwhile wait for the next writer, or for this shard's next turn.
+        self.must_sequence = true;
+        has_to_send
+    }
+
+    /// Reserves an entry for a transaction that has changed this many stores. In a cluster it has run
+    /// in `epoch`, which must be certain to last.
     pub(crate) fn reserve(&mut self, now_ms: u64, epoch: Option<u32>, stores: u16) -> Option<u64> {
-        self.append(now_ms);
-        self.with(now_ms, |log| log.reserve(epoch, stores))
+        self.push_open();
+        let wanted = epoch.map_or(Reservations::Standalone, Reservations::Epoch);
+        if self.shared.permits.reservations() != wanted
+            || epoch.is_some() && now_ms >= self.read_status().leased_until_ms
+        {
+            return None;
+        }
+        let reserved = self.push(Kind::Reservation { stores }, &mut Entry::default(), Vec::new());
+        if self.shared.permits.confirm_reservations() == wanted {
+            return Some(reserved);
+        }
+        // The epoch has just ended, and the log may not have seen this reservation.
+        (0..stores).for_each(|_| self.fill((reserved, None), std::iter::empty()));
+        None
     }
 
-    /// Adds one store's changes to a reserved entry.
+    /// Adds one store's changes to a reserved entry. The next [`LogHandle::append`] has it sequenced.
     pub(crate) fn fill(
         &mut self,
-        now_ms: u64,
-        (number, records): (u64, Option<Buffer>),
+        (reserved, records): (u64, Option<Buffer>),
         changes: impl Iterator<Item = (u16, Change)>,
     ) {
         let mut part = Entry { buffers: records.into_iter().collect(), ..Entry::default() };
         for (slot, change) in changes {
-            self.last_entry(slot).fetch_max(number, Relaxed);
-            self.shared.latest_entry.fetch_max(number, Relaxed);
+            self.last_entry(slot).fetch_max(reserved, Relaxed);
             part.push(slot, change);
         }
-        let is_shared = self.with(now_ms, |log| {
-            log.sequencer().fill(number, part);
-            log.replica().is_some()
-        });
-        if is_shared {
-            self.request_send();
+        if !part.changes.is_empty() {
+            self.shared.latest_entry.fetch_max(reserved, Relaxed);
         }
+        self.push(Kind::Part { reserved }, &mut part, Vec::new());
     }
 
     /// Uses the log, and then lets it go on. The caller must wake [`LogHandle::take_to_wake`].
@@ -400,14 +470,13 @@ impl LogHandle {
                 cell.store(value, Release);
             }
         }
-        if self.is_congested() != status.is_congested {
-            shared.is_congested.store(status.is_congested, Relaxed);
-        }
+        let mut served = log.publish_outcomes(&shared.outcomes);
         let has_output = log.has_output();
         drop(log);
         if let Some(aof) = self.aof.as_ref().filter(|aof| Some(aof.submitted()) != submitted) {
-            self.to_wake.merge(aof.write_or_wake().filter(|it| *it != self.shard).collect());
+            served.merge(aof.write_or_wake());
         }
+        self.to_wake.merge(served.filter(|it| *it != self.shard).collect());
         self.assigned.merge(assigned);
         notified.for_each(|shard| self.notify(shard));
         if has_output {
@@ -416,15 +485,14 @@ impl LogHandle {
         result
     }
 
-    /// The waiters whose waits are over, and all else that the log has for this shard.
-    pub(crate) fn take_notices(&mut self, now_ms: u64) -> (Vec<Waiter>, Notices) {
-        let mut ended = Vec::with_capacity(ENDED_EXPECTED);
-        let mut log = self.shared.log.lock();
-        log.take_ended(self.shard, now_ms, &mut ended);
-        let notices = log.take_notices(self.shard);
-        drop(log);
-        self.count_ended(&ended);
-        (ended, notices)
+    /// What the log has for this shard, if that was notified. [`LogHandle::take_ended`] must follow.
+    #[inline]
+    pub(crate) fn take_notices(&mut self) -> Option<Notices> {
+        take(&self.shared.has_work[usize::from(self.shard)]).then(|| {
+            let mut notices = self.shared.log.lock().take_notices(self.shard);
+            self.waiters.adopt(&mut notices.waiters);
+            notices
+        })
     }
 
     /// A borrowed store's tasks in the current round.
@@ -455,17 +523,14 @@ impl LogHandle {
         std::mem::take(&mut self.assigned)
     }
 
-    /// Whether this shard was notified since the last call.
-    pub(crate) fn take_notified(&self) -> bool {
-        take(&self.shared.has_work[usize::from(self.shard)])
-    }
-
     /// Whether the log needs another turn of this shard.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
         self.shared.has_work[usize::from(self.shard)].load(Acquire)
             || self.shard == SENDER && self.shared.has_output.load(Acquire)
+            || self.must_sequence
             || self.is_aof_due()
+            || self.is_decided()
             || !(self.assigned.is_empty() && self.to_wake.is_empty())
             || self.has_items()
     }
@@ -478,13 +543,13 @@ impl LogHandle {
     /// Whether such a wait has ended.
     #[inline]
     pub(crate) fn is_aof_due(&self) -> bool {
-        self.aof.as_ref().is_some_and(|aof| aof.is_due(self.shard))
+        self.waiters.is_aof_due()
     }
 
-    /// Whether replies of this shard wait behind a reserved entry.
-    #[cfg(test)]
-    pub(crate) fn waits_behind_reservation(&self) -> bool {
-        self.shared.log.lock().sequencer().has_waiter_of(self.shard)
+    /// Whether a wait for replicas has ended.
+    #[inline]
+    pub(crate) fn is_decided(&self) -> bool {
+        self.waiters.is_decided()
     }
 
     /// What the sender has to send, if anything.
@@ -499,6 +564,42 @@ impl LogHandle {
 
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.due_ms
+    }
+}
+
+/// How a simulation holds up a record between its offset and its bytes, as the kernel can.
+#[cfg(test)]
+#[derive(Default)]
+enum Preemption {
+    #[default]
+    None,
+    Due,
+    Unfinished(u64, Box<Spilled>),
+}
+
+#[cfg(test)]
+impl LogHandle {
+    /// Leaves this shard's next record unfinished until [`LogHandle::resume`].
+    pub(crate) fn preempt(&mut self) {
+        if matches!(self.preemption, Preemption::None) {
+            self.preemption = Preemption::Due;
+        }
+    }
+
+    /// Finishes that record, and returns whether there was one. The shard then needs a turn.
+    pub(crate) fn resume(&mut self) -> bool {
+        let Preemption::Unfinished(offset, spilled) = std::mem::take(&mut self.preemption) else {
+            return false;
+        };
+        self.ring.spill(offset, *spilled);
+        self.must_sequence = true;
+        true
+    }
+
+    /// Whether replies of this shard wait behind a reserved entry or an unfinished record.
+    pub(crate) fn waits_behind_reservation(&self) -> bool {
+        let sequenced = self.shared.log.lock().sequencer().offset();
+        !self.must_sequence && self.waiters.last_offset() > Some(sequenced)
     }
 }
 

@@ -1,5 +1,5 @@
-//! The node's log, with its replica of the shared log. Any thread drives it, under the mutex of
-//! `handle.rs`.
+//! The node's log behind its ring, with its replica of the shared log. Any thread drives it, under the
+//! mutex of `handle.rs`.
 //!
 //! ```text
 //!   Follower ── round: Promote ──► Primary ── its epoch has ended ──► Closing
@@ -26,13 +26,15 @@ use crate::durability::snapshot::feed::Feed;
 use crate::limits::{BACKLOG_POOL_BYTES, LOG_INBOX_BYTES_MAX, ROUND_BYTES_MAX};
 use crate::log::files::Files;
 use crate::log::outbox::{Addressed, Outbox};
-use crate::log::permits::{LEVELS, Permit, Permits};
+use crate::log::permits::{LEVELS, Permit, Permits, Reservations};
 use crate::log::positions::{Positions, group_at, skip_to};
 use crate::log::read_ahead::ReadAhead;
+use crate::log::ring::{Item, LogRing};
 use crate::log::round::{Capacity, Report, Stores, Task};
-use crate::log::sequencer::{Entry, Item, Sequencer};
+use crate::log::sequencer::Sequencer;
+use crate::log::tickets::Tickets;
 use crate::log::updates::{Update, Updates};
-use crate::log::waiters::{Waiter, Waiters};
+use crate::log::waiters::{ClassOutcomes, Waiter};
 use crate::mail::replication::Change;
 use crate::planted::Bug;
 
@@ -59,7 +61,7 @@ pub(crate) struct Log {
     /// `None` without persistence.
     files: Option<Files>,
     sequencer: Sequencer,
-    waiters: Waiters,
+    tickets: Tickets,
     permits: Arc<CachePadded<Permits>>,
     leases: Leases,
     /// The address from which each replica grants its lease.
@@ -92,6 +94,8 @@ struct Round {
     purpose: Purpose,
     /// What all stores have reported so far.
     report: Report,
+    /// Once all have: an offset behind their entries.
+    end: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -115,6 +119,8 @@ pub(crate) struct Notices {
     /// Those of its store in the current round.
     pub(crate) tasks: Vec<Task>,
     pub(crate) ranges: Vec<RangeRequest>,
+    /// Its waiters that have gone through the sequencer.
+    pub(super) waiters: Vec<Waiter>,
     /// Requests that could not be served are worth another try.
     pub(crate) has_resumed: bool,
 }
@@ -125,7 +131,7 @@ pub(super) struct Status {
     pub(super) leased_until_ms: u64,
     /// The number of the last entry that a quorum has.
     pub(super) confirmed: u64,
-    pub(super) is_congested: bool,
+    is_congested: bool,
     takes_writes: Permit,
 }
 
@@ -137,9 +143,9 @@ impl Log {
     ) -> Self {
         let notices = (0..shards).map(|_| Notices::default()).collect();
         let (updates, stores) = (Updates::new(shards), Stores::new(shards));
-        let waiters = Waiters::new(shards, files.as_ref().map(|it| it.0.clone()));
+        let sequencer = Sequencer::new(files.as_ref().map(|it| it.0.clone()));
         let files = files.map(|(aof, feed)| Files::new(aof, feed));
-        Self { files, waiters, pool, updates, stores, notices, ..Self::default() }
+        Self { files, sequencer, pool, updates, stores, notices, ..Self::default() }
     }
 
     pub(super) fn see_time(&mut self, now_ms: u64) {
@@ -160,11 +166,6 @@ impl Log {
         self.stores.set_parallel(is_parallel);
     }
 
-    /// Whether its stores may write.
-    pub(super) fn is_primary(&self) -> bool {
-        self.role == Role::Primary
-    }
-
     /// Whether a write may begin at this level.
     pub(super) fn prepare(&self, level: Level) -> Result<Version, Refusal> {
         let primary = self.replica.as_ref().filter(|_| self.role == Role::Primary);
@@ -180,24 +181,12 @@ impl Log {
         self.permits.clone()
     }
 
+    pub(super) fn ring(&self) -> Arc<LogRing> {
+        self.sequencer.ring().clone()
+    }
+
     pub(super) fn sequencer(&mut self) -> &mut Sequencer {
         &mut self.sequencer
-    }
-
-    /// Reserves an entry for a transaction. In a cluster it has run in `epoch`, which must be certain
-    /// to last.
-    pub(super) fn reserve(&mut self, epoch: Option<u32>, missing: u16) -> Option<u64> {
-        let is_current = self.replica.as_ref().map(|it| it.position().epoch()) == epoch
-            && (epoch.is_none() || self.now_ms < self.status.leased_until_ms);
-        let number = is_current.then(|| self.sequencer.next_number())?;
-        self.sequencer.push(Item::Entry { number, entry: Entry::default(), missing });
-        Some(number)
-    }
-
-    /// Ends a shard's `WAIT` commands with these ids.
-    pub(crate) fn cancel_counts(&mut self, shard: u16, ids: &[u64]) {
-        let is_cancelled = |ticket| self.waiters.is_for(ticket, shard, ids);
-        self.replica.iter_mut().for_each(|it| it.cancel(is_cancelled, &mut self.actions));
     }
 
     pub(crate) fn grant_lease(&mut self, to: Member, requested_ms: u64) -> Promise {
@@ -233,7 +222,7 @@ impl Log {
         self.send_entries();
         let is_paused = !self.status.takes_writes.contains(&true);
         let ranked =
-            self.replica.iter().filter(|_| !is_paused && !self.waiters.need_all_replicas());
+            self.replica.iter().filter(|_| !is_paused && !self.tickets.need_all_replicas());
         let messages = self.outbox.take(self.now_ms, ranked.flat_map(Replica::lags));
         let due_in_ms = match &self.replica {
             _ if is_disk_behind && !self.inbox.0.is_empty() => Some(DISK_POLL_MS),
@@ -247,10 +236,6 @@ impl Log {
     pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
         let tasks = self.stores.take_tasks(shard, true);
         Notices { tasks, ..std::mem::take(&mut self.notices[usize::from(shard)]) }
-    }
-
-    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64, ended: &mut Vec<Waiter>) {
-        self.waiters.take_ended(shard, now_ms, ended);
     }
 
     pub(super) fn take_tasks(&mut self, store: u16) -> Vec<Task> {
@@ -276,20 +261,25 @@ impl Log {
     pub(super) fn advance(&mut self) -> (Status, ShardSet, ShardSet) {
         self.sequence_queued();
         self.carry_out_actions();
-        while self.stores.are_done() {
+        while self.stores.are_done() && self.has_entries_of_round() {
             match self.round.take() {
                 Some(round) => self.end_round(round),
                 None => {
-                    self.submit_to_files();
+                    self.submit_to_files(self.sequencer.offset());
                     if !self.begin_round() {
                         break;
                     }
                 }
             }
         }
-        assert_eq!(self.round.is_none(), self.stores.are_done(), "all tasks belong to a round");
-        self.waiters.decide_messages(self.replica.as_ref());
-        self.notified.merge(self.waiters.take_notified());
+        assert!(self.round.is_some() || self.stores.are_done(), "all tasks belong to a round");
+        self.notified.merge(self.tickets.decide_messages(self.replica.as_ref()));
+        while let Some(waiter) = self.tickets.take_counted() {
+            self.hand_back(waiter);
+        }
+        if self.sequencer.take_has_overflowed() {
+            self.resume_requests();
+        }
         self.update_status();
         self.permits.offer(self.now_ms, self.status.takes_writes);
         let (mut assigned, is_light) = self.stores.take_assigned();
@@ -299,7 +289,23 @@ impl Log {
         (self.status, std::mem::take(&mut self.notified), assigned)
     }
 
-    /// Whether a message or the end of a write calls for the end of the log's turn.
+    /// Whether all entries that the stores have appended in this round have been sequenced. They may
+    /// be behind the record of a preempted writer.
+    fn has_entries_of_round(&mut self) -> bool {
+        let Some(round) = &mut self.round else { return true };
+        // The mark also gives the round's positions an offset in the append-only log.
+        let end = *round.end.get_or_insert_with(|| self.sequencer.mark());
+        self.sequence_queued();
+        self.carry_out_actions();
+        self.sequencer.offset() >= end || Bug::EarlyRoundEnd.is_planted()
+    }
+
+    /// Publishes what the replicas have decided. Returns the shards whose replies wait for that.
+    pub(super) fn publish_outcomes(&mut self, outcomes: &ClassOutcomes) -> ShardSet {
+        self.tickets.publish(outcomes)
+    }
+
+    /// Whether a message calls for the end of the log's turn.
     pub(crate) fn has_to_send(&self) -> bool {
         self.replica.as_ref().is_none_or(|it| !it.is_primary() || it.has_to_send())
     }
@@ -311,22 +317,23 @@ impl Log {
             || self.replica.as_ref().is_some_and(|it| it.is_beat_due(self.now_ms))
     }
 
-    /// Passes on what threads have queued.
+    /// Passes on what threads have appended.
     pub(super) fn sequence_queued(&mut self) {
-        while let Some(item) = self.sequencer.pop() {
-            self.sequence(item);
+        self.sequencer.read();
+        while let Some((number, item)) = self.sequencer.pop() {
+            self.sequence(number, item);
         }
     }
 
-    fn sequence(&mut self, item: Item) {
+    fn sequence(&mut self, number: u64, item: Item) {
         let last = self.replica.as_ref().map(Replica::position).unwrap_or_default();
         match item {
-            Item::Entry { number, entry, .. } => {
+            Item::Entry { entry, .. } => {
                 if let Some(files) = &mut self.files {
                     entry.buffers.into_iter().for_each(|it| files.add_changes(it));
                 }
                 if Bug::SeparateLogging.is_planted() {
-                    self.submit_to_files();
+                    self.submit_to_files(number);
                 }
                 if entry.changes.is_empty() {
                     return;
@@ -340,13 +347,30 @@ impl Log {
                 self.sequencer.appended(primary.position().seq(), number, bytes);
                 self.positions.append(entry.groups, primary.standing());
             }
+            Item::Waits(waits, shards) => {
+                if let Some(files) = self.files.as_mut().filter(|_| waits.durability().is_some()) {
+                    files.await_submission();
+                }
+                let replies = (number, waits, shards);
+                self.tickets.add_replies(self.now_ms, replies, self.replica.as_mut());
+            }
             Item::Waiter(mut waiter) => {
-                waiter.submission = self.files.as_ref().map_or(0, Files::last_submission);
-                self.waiters.add(self.now_ms, waiter, self.replica.as_mut());
+                waiter.submission = self.files.as_ref().map_or(0, |it| it.submission_of(number));
+                match waiter.condition.level {
+                    Level::One => self.hand_back(waiter),
+                    Level::Copies(count) => {
+                        self.tickets.add_count(waiter, count, self.replica.as_mut());
+                    }
+                    Level::Quorum | Level::All => unreachable!("such replies stay on their shard"),
+                }
+            }
+            Item::Cancel(store, ids) => {
+                let is_cancelled = |ticket| self.tickets.is_for(ticket, store, &ids);
+                self.replica.iter_mut().for_each(|it| it.cancel(is_cancelled, &mut self.actions));
             }
             Item::Chunk(chunk) => self.files.as_mut().expect("a snapshot runs").add_items(chunk),
             Item::Messages(confirmation, shards) => {
-                self.waiters.add_messages(last, confirmation, shards);
+                self.tickets.add_messages(last, confirmation, shards);
             }
             Item::Range(to, mut range) => {
                 self.send_entries();
@@ -364,18 +388,27 @@ impl Log {
         }
     }
 
-    /// Gives the files the entries so far, and the positions that they lead to. During a round, the
-    /// stores are at no common position.
-    fn submit_to_files(&mut self) {
+    /// Lets a waiter go on at its shard.
+    fn hand_back(&mut self, waiter: Waiter) {
+        self.notified.insert(waiter.shard);
+        self.notices[usize::from(waiter.shard)].waiters.push(waiter);
+    }
+
+    /// Gives the files the entries up to an offset, and the positions that they lead to. During a
+    /// round, the stores are at no common position.
+    fn submit_to_files(&mut self, offset: u64) {
         assert!(self.round.is_none() || Bug::SeparateLogging.is_planted());
         if let Some(files) = &mut self.files {
-            files.submit(self.cluster_id, &mut self.positions, self.replica.is_some());
+            files.submit(offset, (self.cluster_id, &mut self.positions), self.replica.is_some());
         }
     }
 
     fn send_entries(&mut self) {
         if let Some(replica) = &mut self.replica {
-            replica.await_writers(self.permits.withdraw() || !self.sequencer.is_empty());
+            // Without an offer, writers would queue for the mutex.
+            if self.permits.are_awaited() {
+                replica.await_writers(self.permits.withdraw() || !self.sequencer.is_empty());
+            }
             replica.end_turn(self.now_ms, &mut self.actions);
         }
         self.carry_out_actions();
@@ -400,7 +433,7 @@ impl Log {
                     }
                 }
                 Action::Answer(ticket, outcome) => {
-                    self.waiters.decide(self.now_ms, (ticket, outcome), self.replica.as_ref());
+                    self.tickets.decide(ticket, outcome, self.replica.as_ref());
                 }
                 Action::Propose(proposal) => self.proposals.push((FIRST_GROUP, proposal)),
                 // The stores clear their groups as they adopt the same state.
@@ -473,11 +506,20 @@ impl Log {
         assert!(self.round.is_none(), "the role changes between rounds");
         assert!(next != Primary || self.replica.as_ref().is_some_and(Replica::is_primary));
         self.role = next;
+        self.offer_reservations();
+    }
+
+    fn offer_reservations(&self) {
+        self.permits.set_reservations(match (&self.replica, self.role) {
+            (None, _) => Reservations::Standalone,
+            (Some(primary), Role::Primary) => Reservations::Epoch(primary.position().epoch()),
+            (Some(_), Role::Follower | Role::Closing) => Reservations::Refused,
+        });
     }
 
     fn open_round(&mut self, purpose: Purpose) {
         assert!(self.round.is_none(), "one round runs at a time");
-        self.round = Some(Round { purpose, report: Report::default() });
+        self.round = Some(Round { purpose, report: Report::default(), end: None });
     }
 
     /// Whether an update ends this primary's epoch.
@@ -547,11 +589,14 @@ impl Log {
         }
     }
 
-    fn end_round(&mut self, Round { purpose, report }: Round) {
+    fn end_round(&mut self, Round { purpose, report, .. }: Round) {
         assert!(report.failed.is_empty() || matches!(purpose, Purpose::Apply(..)));
         assert!(!report.has_lost_data || !report.failed.is_empty());
         match purpose {
-            Purpose::Adopt(update) => self.adopt(&update, &report),
+            Purpose::Adopt(update) => {
+                self.adopt(&update, &report);
+                self.offer_reservations();
+            }
             Purpose::Become(role) => self.set_role(role),
             Purpose::Apply(_, acks) if report.failed.is_empty() => {
                 acks.into_iter().for_each(|(to, ack)| self.outbox.push(to, ack));
@@ -571,6 +616,7 @@ impl Log {
             (update, update.cluster.first_configuration());
         let is_first = self.me.replace(*me) != Some(*me) || self.replica.is_none();
         self.cluster_id = cluster.id;
+        self.permits.set_awaited(configuration.wanted.is_some());
         self.leases.configure(cluster.seals());
         self.stores.place_groups(update);
         if is_first || !report.groups.is_empty() || !cluster.shares_log() {
@@ -608,27 +654,36 @@ impl Log {
     }
 
     fn update_status(&mut self) {
-        let Some(primary) = self.replica.as_ref().filter(|_| self.role == Role::Primary) else {
-            self.status = Status::default();
-            return;
-        };
+        let now = self.status_of_primary().unwrap_or_default();
+        let before = std::mem::replace(&mut self.status, now);
+        if before.is_congested != now.is_congested {
+            self.sequencer.ring().add_congestion(if now.is_congested { 1 } else { -1 });
+        }
+        if (before.leased_until_ms..now.leased_until_ms).contains(&self.now_ms)
+            || before.is_congested && !now.is_congested
+            || before.takes_writes.into_iter().zip(now.takes_writes).any(|it| it == (false, true))
+        {
+            self.resume_requests();
+        }
+    }
+
+    fn status_of_primary(&mut self) -> Option<Status> {
+        let primary = self.replica.as_ref().filter(|_| self.role == Role::Primary)?;
         primary.commit_index().into_iter().for_each(|seq| self.sequencer.confirm(seq));
         let lease_of = |it| self.grantors.get(&it).map_or(0, |it| self.leases.lasts_until_ms(*it));
         let takes_writes = LEVELS.map(|level| self.prepare(level).is_ok());
-        let now = Status {
+        Some(Status {
             leased_until_ms: primary.leased_until_ms(lease_of),
             confirmed: self.sequencer.confirmed(),
             // Writes that will be refused need not wait for that.
             is_congested: self.sequencer.is_congested() && takes_writes.contains(&true),
             takes_writes,
-        };
-        let before = std::mem::replace(&mut self.status, now);
-        if (before.leased_until_ms..now.leased_until_ms).contains(&self.now_ms)
-            || before.is_congested && !now.is_congested
-            || before.takes_writes.into_iter().zip(takes_writes).any(|it| it == (false, true))
-        {
-            self.notices.iter_mut().for_each(|it| it.has_resumed = true);
-            self.notified = (0..self.notices.len() as u16).collect();
-        }
+        })
+    }
+
+    /// Has all shards retry the requests that could not be served.
+    fn resume_requests(&mut self) {
+        self.notices.iter_mut().for_each(|it| it.has_resumed = true);
+        self.notified = (0..self.notices.len() as u16).collect();
     }
 }

@@ -1,16 +1,26 @@
-//! What waits for earlier entries: first for the shared log's replicas, then for the append-only log.
-//! Both positions are fixed when the wait begins, so the round trip and the disk overlap.
+//! What waits on a shard for earlier entries: first for the shared log's replicas, then for the
+//! append-only log.
+//!
+//! A waiter has the offset of its turn's entry, and compares that with the offsets that the sequencer
+//! and the append-only log publish. Both waits begin together, so the round trip and the disk overlap.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use velodrome_atomics::ShardSet;
-use velodrome_ring::replication::{Level, Member, Outcome, Replica, Version, WAITING_MAX};
+use crossbeam_utils::CachePadded;
+use velodrome_atomics::Outcomes;
+use velodrome_ring::replication::{Level, Member, Version};
 
 use crate::durability::aof::{Aof, Durability};
 use crate::mail::deferred::DeferredReply;
-use crate::mail::replication::{Change, GroupMessage};
-use crate::pubsub::Confirmation;
+use crate::mail::replication::GroupMessage;
+use crate::planted::Bug;
+
+/// What replies can need of the replicas: a level, and perhaps a barrier. Waits of one class end in order.
+pub(super) const CLASSES: [(Level, bool); 4] =
+    [(Level::Quorum, false), (Level::Quorum, true), (Level::All, false), (Level::All, true)];
+
+/// For each of [`CLASSES`].
+pub(super) type ClassOutcomes = CachePadded<[Outcomes; CLASSES.len()]>;
 
 /// What must have happened to all earlier entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +46,59 @@ impl Condition {
     pub(crate) fn logged(durability: Durability) -> Self {
         Self { durability: Some(durability), ..Self::default() }
     }
+
+    /// Its index in [`CLASSES`]; `None` if it needs no replica, or only counts them.
+    fn class(&self) -> Option<usize> {
+        CLASSES.iter().position(|it| *it == (self.level, self.needs_barrier))
+    }
+}
+
+/// What the sequencer must know of the conditions of some waiters: a bit for each class, and for each
+/// durability.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Waits(u8);
+
+impl Waits {
+    const WRITTEN: u8 = 1 << CLASSES.len();
+    const SYNCED: u8 = Self::WRITTEN << 1;
+
+    fn of(condition: Condition) -> Self {
+        let durability = match condition.durability {
+            None => 0,
+            Some(Durability::Written) => Self::WRITTEN,
+            Some(Durability::Synced) => Self::SYNCED,
+        };
+        Self(durability | condition.class().map_or(0, |class| 1 << class))
+    }
+
+    pub(super) fn from_bits(bits: u8) -> Self {
+        Self(bits)
+    }
+
+    pub(super) fn bits(self) -> u8 {
+        self.0
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
+
+    pub(super) fn classes(self) -> impl Iterator<Item = usize> {
+        (0..CLASSES.len()).filter(move |class| self.0 & 1 << class != 0)
+    }
+
+    pub(super) fn needs_replicas(self) -> bool {
+        self.classes().next().is_some()
+    }
+
+    /// The highest that any waits for.
+    pub(super) fn durability(self) -> Option<Durability> {
+        match self.0 {
+            Self::SYNCED.. => Some(Durability::Synced),
+            Self::WRITTEN.. => Some(Durability::Written),
+            _ => None,
+        }
+    }
 }
 
 /// What one turn has deferred for one shard, on one condition.
@@ -54,7 +117,7 @@ pub(crate) struct Waiter {
     pub(crate) fsyncs: Vec<(u16, u64)>,
     /// Its position in the shared log, for a `WAIT`.
     pub(crate) position: Option<Version>,
-    /// Its position in the append-only log.
+    /// Its offset in the node's log, and so the submission to the append-only log that it waits for.
     pub(crate) submission: u64,
     /// How many replicas of the shared log a `WAIT` has got.
     pub(crate) replicas: Option<usize>,
@@ -63,8 +126,20 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
+    /// Whether its wait for replicas is over. If not, the sequencer will wake its shard.
+    fn poll_replicas(&mut self, outcomes: &ClassOutcomes) -> bool {
+        let Some(class) = self.condition.class() else { return true };
+        let Some(is_confirmed) = outcomes[class].of(self.submission) else { return false };
+        (self.condition.level, self.condition.needs_barrier) = (Level::One, false);
+        if !is_confirmed {
+            self.replies.iter_mut().for_each(|it| it.uncertain = true);
+            self.condition.durability = None;
+        }
+        true
+    }
+
     /// Whether its wait for the append-only log is over. If not, that will wake its shard.
-    fn poll(&mut self, aof: Option<&Aof>, now_ms: u64) -> bool {
+    fn poll_aof(&mut self, aof: Option<&Aof>, now_ms: u64) -> bool {
         let Some((aof, wanted)) = aof.zip(self.condition.durability) else { return true };
         // Since the write, CONFIG SET may have lowered what a reply promises.
         let limit = if self.condition.until_ms.is_some() { Some(wanted) } else { aof.promise() };
@@ -76,7 +151,7 @@ impl Waiter {
                 Some(ms) => is_reached && !aof.is_incomplete() || now_ms >= ms,
                 None => is_reached,
             };
-        self.is_unlogged = !is_over && aof.is_unwritable();
+        self.is_unlogged = !is_over && aof.is_unwritable() && !Bug::IgnoredFullDisk.is_planted();
         if is_over || self.is_unlogged {
             self.condition.durability = None;
             return true;
@@ -86,132 +161,112 @@ impl Waiter {
     }
 }
 
+/// The waiters of one shard.
 #[derive(Default)]
 pub(super) struct Waiters {
+    shard: u16,
     aof: Option<Arc<Aof>>,
-    /// Those that wait for replicas, each with its ticket and position. Most end in this order.
-    by_ticket: VecDeque<(u64, Version, Waiter)>,
-    last_ticket: u64,
-    /// All others, by shard.
-    replicated: Vec<Vec<Waiter>>,
-    /// Pub/sub messages, each with its last entry. They have no time limit, as their writes may last.
-    messages: VecDeque<(Version, Confirmation, ShardSet)>,
-    notified: ShardSet,
+    outcomes: Arc<ClassOutcomes>,
+    /// Those that have no offset yet.
+    open: Vec<Waiter>,
+    /// All others, oldest first.
+    placed: Vec<Waiter>,
+    /// How many of those have been polled, so that their end will wake the shard.
+    watched: usize,
+    /// One of those has already ended.
+    has_ended: bool,
 }
 
 impl Waiters {
-    pub(super) fn new(shards: usize, aof: Option<Arc<Aof>>) -> Self {
-        Self { aof, replicated: (0..shards).map(|_| Vec::new()).collect(), ..Self::default() }
+    pub(super) fn new(shard: u16, aof: Option<Arc<Aof>>, outcomes: Arc<ClassOutcomes>) -> Self {
+        Self { shard, aof, outcomes, ..Self::default() }
     }
 
-    /// Waits for all that a primary has appended. Without one, the outcome is uncertain.
-    pub(super) fn add(
-        &mut self,
-        now_ms: u64,
-        waiter: Waiter,
-        replica: Option<&mut Replica<Change>>,
-    ) {
-        let Condition { level, needs_barrier, until_ms, .. } = waiter.condition;
-        assert!(until_ms.is_some() || !matches!(level, Level::Copies(_)), "only WAIT counts");
-        if level == Level::One {
-            assert!(!needs_barrier, "a barrier needs replicas");
-            return self.await_aof(now_ms, waiter);
-        }
-        self.last_ticket += 1;
-        let (ticket, position) = (self.last_ticket, replica.as_ref().map(|it| it.position()));
-        self.by_ticket.push_back((ticket, position.unwrap_or_default(), waiter));
-        let begun = replica.map(|replica| match (level, until_ms) {
-            // More replicas than there are would never confirm.
-            (Level::Copies(count), Some(until_ms)) => {
-                replica.wait_for_copies(ticket, count.min(replica.lags().count()), until_ms)
-            }
-            _ if needs_barrier => replica.read(now_ms, ticket, level),
-            _ => replica.confirm(now_ms, ticket, level),
-        });
-        if begun != Some(Ok(())) {
-            self.decide(now_ms, (ticket, Outcome::Uncertain), None);
+    /// The open waiter for a shard and a condition.
+    #[inline]
+    pub(super) fn open(&mut self, shard: u16, condition: Condition) -> &mut Waiter {
+        let Condition { level, needs_barrier, until_ms, .. } = condition;
+        debug_assert!(until_ms.is_some() || !matches!(level, Level::Copies(_)), "only WAIT counts");
+        debug_assert!(level != Level::One || !needs_barrier, "a barrier needs replicas");
+        // Each `WAIT` has its own, because it may be cancelled.
+        let is_alike = |it: &Waiter| it.shard == shard && it.condition == condition;
+        match until_ms.is_none().then(|| self.open.iter().rposition(is_alike)).flatten() {
+            Some(at) => &mut self.open[at],
+            None => self.open.push_mut(Waiter { shard, condition, ..Waiter::default() }),
         }
     }
 
-    /// Takes the replicas' outcome of a ticket.
-    pub(super) fn decide(
-        &mut self,
-        now_ms: u64,
-        (ticket, outcome): (u64, Outcome),
-        replica: Option<&Replica<Change>>,
-    ) {
-        let at = self.index_of(ticket);
-        let (_, position, mut waiter) = self.by_ticket.remove(at).expect("it was found");
-        if waiter.condition.until_ms.is_some() {
-            waiter.position = Some(position);
-            waiter.replicas = Some(replica.map_or(0, |it| it.copies_at(position)));
-        } else if outcome == Outcome::Uncertain {
-            waiter.replies.iter_mut().for_each(|it| it.uncertain = true);
-            waiter.condition.durability = None;
+    #[inline]
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Removes the open waiters that go through the sequencer: `WAIT` and `WAITAOF` report their exact
+    /// positions, and a borrowed store's waiter ends at its owner.
+    pub(super) fn take_for_sequencer(&mut self) -> impl Iterator<Item = Waiter> {
+        let shard = self.shard;
+        self.open.extract_if(.., move |it| it.shard != shard || it.condition.until_ms.is_some())
+    }
+
+    /// What the open waiters wait for.
+    pub(super) fn waits(&self) -> Waits {
+        let mut waits = Waits::default();
+        self.open.iter().for_each(|it| waits.merge(Waits::of(it.condition)));
+        waits
+    }
+
+    /// Gives the open waiters their offset. [`Waiters::watch`] must follow before the shard sleeps.
+    pub(super) fn place(&mut self, offset: u64) {
+        self.open.iter_mut().for_each(|it| it.submission = offset);
+        self.placed.append(&mut self.open);
+    }
+
+    /// The same for waiters that come from the sequencer.
+    pub(super) fn adopt(&mut self, waiters: &mut Vec<Waiter>) {
+        self.placed.append(waiters);
+    }
+
+    /// Polls the waiters that were placed since the last call.
+    pub(super) fn watch(&mut self, now_ms: u64) {
+        for waiter in &mut self.placed[self.watched..] {
+            self.has_ended |= waiter.poll_replicas(&self.outcomes)
+                && waiter.poll_aof(self.aof.as_deref(), now_ms);
         }
-        self.await_aof(now_ms, waiter);
+        self.watched = self.placed.len();
     }
 
-    fn index_of(&self, ticket: u64) -> usize {
-        self.by_ticket.binary_search_by_key(&ticket, |it| it.0).expect("it has one outcome")
+    /// Whether a wait for the append-only log has ended.
+    #[inline]
+    pub(super) fn is_aof_due(&self) -> bool {
+        !self.placed.is_empty()
+            && (self.has_ended || self.aof.as_ref().is_some_and(|aof| aof.is_due(self.shard)))
     }
 
-    fn await_aof(&mut self, now_ms: u64, mut waiter: Waiter) {
-        let aof = self.aof.as_deref();
-        // The wait may have ended just before the wake-up was requested.
-        if waiter.poll(aof, now_ms) || aof.is_some_and(|it| it.is_due(waiter.shard)) {
-            self.notified.insert(waiter.shard);
-        }
-        self.replicated[usize::from(waiter.shard)].push(waiter);
+    /// Whether a wait for replicas has ended.
+    #[inline]
+    pub(super) fn is_decided(&self) -> bool {
+        let mut seen = [false; CLASSES.len()];
+        self.placed.iter().any(|waiter| {
+            // The oldest of a class ends first.
+            let class =
+                waiter.condition.class().filter(|it| !std::mem::replace(&mut seen[*it], true));
+            class.is_some_and(|class| self.outcomes[class].of(waiter.submission).is_some())
+        })
     }
 
-    /// Moves those of a shard that are over to `ended`.
-    pub(super) fn take_ended(&mut self, shard: u16, now_ms: u64, ended: &mut Vec<Waiter>) {
-        let (aof, all) = (self.aof.as_deref(), &mut self.replicated[usize::from(shard)]);
-        aof.inspect(|it| it.cancel_wake(shard));
-        ended.extend(all.extract_if(.., |it| it.poll(aof, now_ms)));
+    /// Removes those whose waits are over.
+    pub(super) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
+        let (aof, outcomes) = (self.aof.as_deref(), &*self.outcomes);
+        aof.inspect(|it| it.cancel_wake(self.shard));
+        let is_over = |it: &mut Waiter| it.poll_replicas(outcomes) && it.poll_aof(aof, now_ms);
+        let ended = self.placed.extract_if(.., is_over).collect();
+        (self.watched, self.has_ended) = (self.placed.len(), false);
+        ended
     }
 
-    pub(super) fn add_messages(
-        &mut self,
-        last: Version,
-        confirmation: Confirmation,
-        shards: ShardSet,
-    ) {
-        self.messages.push_back((last, confirmation, shards));
-    }
-
-    /// Confirms the messages whose entries a quorum has, and gives up those of an epoch that has
-    /// ended. If too many wait, the oldest leave without a quorum.
-    pub(super) fn decide_messages(&mut self, replica: Option<&Replica<Change>>) {
-        while let Some((last, confirmation, shards)) = self.messages.front() {
-            let primary =
-                replica.filter(|it| it.is_primary() && it.position().epoch() == last.epoch());
-            if primary.is_some_and(|it| it.commit_index() < Some(last.seq()))
-                && self.messages.len() <= WAITING_MAX
-            {
-                break;
-            }
-            confirmation.set(primary.is_some()).expect("it is in the queue once");
-            self.notified.merge(*shards);
-            self.messages.pop_front();
-        }
-    }
-
-    /// The shards at which a wait has ended since the last call.
-    pub(super) fn take_notified(&mut self) -> ShardSet {
-        std::mem::take(&mut self.notified)
-    }
-
-    /// Whether a ticket is for one of these replies in a shard's store.
-    pub(super) fn is_for(&self, ticket: u64, shard: u16, ids: &[u64]) -> bool {
-        let (.., waiter) = &self.by_ticket[self.index_of(ticket)];
-        waiter.shard == shard && waiter.stored.iter().any(|id| ids.contains(id))
-    }
-
-    /// Whether any needs more than a quorum, or gains from the replica with the faster fsync.
-    pub(super) fn need_all_replicas(&self) -> bool {
-        let mut conditions = self.by_ticket.iter().map(|(.., waiter)| waiter.condition);
-        conditions.any(|it| it.level != Level::Quorum || it.durability == Some(Durability::Synced))
+    /// The highest offset that any waits for.
+    #[cfg(test)]
+    pub(super) fn last_offset(&self) -> Option<u64> {
+        self.placed.iter().map(|it| it.submission).max()
     }
 }

@@ -1,5 +1,6 @@
 //! A shard's part in the node's log (`log/`) during a turn.
 
+use crate::log::state::Notices;
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -24,8 +25,11 @@ impl Shard {
                 false => self.env.log.notify(shard),
             }
         }
-        if self.env.log.take_notified() {
-            self.take_log_notices(wire);
+        if let Some(notices) = self.env.log.take_notices() {
+            self.end_waits(wire);
+            self.follow_log_notices(notices);
+        } else if self.env.log.is_decided() {
+            self.end_waits(wire);
         }
         self.release_messages(wire);
         self.store.send_log_ranges(&mut self.env);
@@ -39,13 +43,15 @@ impl Shard {
         }
     }
 
-    fn take_log_notices(&mut self, wire: &mut impl Wire) {
-        let (ended, notices) = self.env.log.take_notices(self.env.ctx.now_ms);
+    fn end_waits(&mut self, wire: &mut impl Wire) {
+        let ended = self.env.log.take_ended(self.env.ctx.now_ms);
         self.release_messages(wire);
         for waiter in ended {
             self.store.end_wait(&mut self.env, waiter);
         }
+    }
 
+    fn follow_log_notices(&mut self, notices: Notices) {
         notices.ranges.into_iter().for_each(|it| self.store.replication_mut().request_range(it));
         if notices.has_resumed {
             self.worker.retry_requests(&mut self.env);

@@ -151,10 +151,8 @@ impl ModelShard {
     /// Addresses a turn's records, as `Store::take_records` does.
     fn buffer(&self, records: Vec<u8>, aof: Option<&Aof>) -> Option<Buffer> {
         let snapshot = self.snapshot_cursor.0.filter(|it| it.has_changes).map(|it| it.id);
-        match aof {
-            Some(aof) => aof.take(&mut records.into()).map(|it| Buffer { snapshot, ..it }),
-            None => snapshot.map(|_| Buffer { records: records.into(), era: None, snapshot }),
-        }
+        let era = aof.map(Aof::era);
+        era.or(snapshot).map(|_| Buffer { records: records.into(), era, snapshot })
     }
 
     /// The last transaction that it took part in.
@@ -384,10 +382,10 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
         let write = |shard, key| {
             let mut records = Vec::new();
             push_write(shard, &[key], 1, b"", &mut records);
-            aof.take(&mut records.into())
+            Some(Buffer { records: records.into(), era: Some(aof.era()), snapshot: None })
         };
         let number = first.reserve(0, None, 2).unwrap();
-        first.fill(0, (number, write(0, SHARED_KEY)), std::iter::empty());
+        first.fill((number, write(0, SHARED_KEY)), std::iter::empty());
         first.add_records(write(0, 0).unwrap());
         let synced = Condition::logged(Durability::Synced);
         first.defer_stored(Condition { until_ms: Some(9), ..synced }, 0, 7);
@@ -397,9 +395,11 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
 
         match stops {
             true => log.close(),
-            false => second.fill(0, (number, write(1, SHARED_KEY)), std::iter::empty()),
+            false => second.fill((number, write(1, SHARED_KEY)), std::iter::empty()),
         }
-        assert!(first.take_ended(0).is_empty());
+        second.append(0);
+        first.notify(0);
+        assert!(first.take_notices().is_some() && first.take_ended(0).is_empty());
         thread.work().unwrap();
         assert!(first.is_aof_due() && !second.is_aof_due());
         assert_eq!(first.take_ended(0)[0].stored, [7]);

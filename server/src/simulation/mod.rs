@@ -18,6 +18,7 @@ mod histories;
 mod homes;
 mod large_requests;
 mod leaks;
+mod log_ring;
 mod long_commands;
 mod model_client;
 mod monitors;

@@ -5,9 +5,12 @@
 //!                                                                 └─► replies ◄─┘ with `always`
 //! ```
 //!
-//! The queue takes whole entries, in numbered *submissions*. Everything that arrives while one frame
-//! is being written goes into the next, so one write or fsync serves all clients of all shards (group
-//! commit). No frame ends within a submission, so recovery yields a prefix of the entries.
+//! The queue takes whole entries, in *submissions*. Everything that arrives while one frame is being
+//! written goes into the next, so one write or fsync serves all clients of all shards (group commit).
+//! No frame ends within a submission, so recovery yields a prefix of the entries.
+//!
+//! The number of a submission is the offset of the node's log up to which it goes. So a shard knows what
+//! its replies wait for as soon as it has appended their entry.
 //!
 //! | file | |
 //! |---|---|
@@ -109,7 +112,7 @@ pub(crate) struct Aof {
     handle: Mutex<Option<JoinHandle<io::Result<()>>>>,
 }
 
-/// Records in the queue.
+/// Records in the queue. Without any, it only moves the offset.
 struct Queued {
     submission: u64,
     /// How many times logging had been enabled.
@@ -159,31 +162,43 @@ impl Aof {
         result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
-    /// Takes records that will be submitted, if there are any. They count as queued from now on.
+    /// How many times logging has been enabled, for [`Buffer::era`].
     #[inline]
-    pub(crate) fn take(&self, records: &mut Records) -> Option<Buffer> {
-        (!records.is_empty()).then(|| {
-            self.queued_bytes.fetch_add(queued_size(records), Ordering::Relaxed);
-            let era = Some(self.enable_count.load(Ordering::SeqCst).div_ceil(self.shards));
-            let empty = self.free_buffers.pop().unwrap_or_default().into();
-            Buffer { records: std::mem::replace(records, empty), era, snapshot: None }
-        })
+    pub(crate) fn era(&self) -> u64 {
+        self.enable_count.load(Ordering::SeqCst).div_ceil(self.shards)
     }
 
-    /// Queues buffers that are recovered together, if there are any. The caller must then call
-    /// [`Aof::write_or_wake`].
-    pub(crate) fn submit(&self, buffers: &mut Vec<Buffer>) {
-        if !buffers.is_empty() {
-            let mut queue = self.queue.lock();
-            let submission = self.submitted.fetch_add(1, Ordering::SeqCst) + 1;
-            // Without the thread, the node is stopping, and will report that changes were lost.
-            let kept = buffers.drain(..).filter(|_| !self.has_ended.load(Ordering::Relaxed));
-            queue.extend(kept.map(|Buffer { records, era, .. }| Queued {
-                submission,
-                era: era.expect("the AOF has taken it"),
-                records,
-            }));
+    /// Empty records, with the memory of some that have been written.
+    pub(crate) fn empty_records(&self) -> Records {
+        self.free_buffers.pop().unwrap_or_default().into()
+    }
+
+    /// Counts a buffer as queued, if it will be submitted.
+    pub(crate) fn count_queued(&self, buffer: &Buffer) {
+        if buffer.era.is_some() {
+            self.queued_bytes.fetch_add(queued_size(&buffer.records), Ordering::Relaxed);
         }
+    }
+
+    /// Queues counted buffers that are recovered together. There may be none, if only replies wait for
+    /// the offset. The caller must then call [`Aof::write_or_wake`].
+    pub(crate) fn submit(&self, submission: u64, buffers: &mut Vec<Buffer>) {
+        let mut queue = self.queue.lock();
+        assert!(self.submitted.swap(submission, Ordering::SeqCst) < submission, "offsets ascend");
+        if self.has_ended.load(Ordering::Relaxed) {
+            // Without the thread, the node is stopping, and will report that changes were lost.
+            return buffers.clear();
+        }
+        if buffers.is_empty() {
+            // Bare offsets must not pile up while the disk is full.
+            queue.pop_back_if(|it| it.records.is_empty());
+            queue.push_back(Queued { submission, era: u64::MAX, records: Records::default() });
+        }
+        queue.extend(buffers.drain(..).map(|Buffer { records, era, .. }| Queued {
+            submission,
+            era: era.expect("it is for the AOF"),
+            records,
+        }));
     }
 
     /// Writes what is queued on this shard's thread, or else has the AOF thread write it. Returns the

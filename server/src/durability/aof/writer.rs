@@ -86,7 +86,7 @@ impl<D: Disk> AofWriter<D> {
     pub(super) fn write(&self, aof: &Aof) -> io::Result<Outcome> {
         let mut frames = self.frames.lock();
         let outcome = frames.failure.take().map_or(Ok(()), Err).and_then(|()| {
-            frames.collect_batch(aof);
+            frames.collect_batch(aof, None);
             frames.write_batch(aof, self.clock, None)
         });
         match outcome {
@@ -119,7 +119,8 @@ impl<D: Disk> AofWriter<D> {
             Ok(()) if frames.failure.is_some() => {}
             Ok(()) => {
                 fsync.frame.into_iter().for_each(|frame| frames.writer.mark_synced(frame));
-                frames.publish_synced(aof, fsync.submission, fsync.began_ns);
+                let since_ns = if frames.writer.is_unsynced() { fsync.began_ns } else { 0 };
+                frames.publish_synced(aof, fsync.submission, since_ns);
             }
         });
     }
@@ -157,12 +158,14 @@ impl<D: Disk<File: Send + Sync> + Send + Sync> SharedWriter for AofWriter<D> {
             if frames.failure.is_some() || !frames.batch.is_empty() {
                 return false;
             }
-            frames.collect_batch(aof);
-            let is_slow = frames.slow_until_ns > 0 && (self.clock)() < frames.slow_until_ns;
-            if is_slow || !frames.is_batch_quick() {
-                return frames.batch.is_empty();
+            frames.collect_batch(aof, Some(served));
+            if !frames.batch.is_empty() {
+                let is_slow = frames.slow_until_ns > 0 && (self.clock)() < frames.slow_until_ns;
+                if is_slow || !frames.is_batch_quick() {
+                    return false;
+                }
+                frames.slow_until_ns = 0;
             }
-            frames.slow_until_ns = 0;
             match frames.write_batch(aof, self.clock, Some(served)) {
                 Ok(Outcome::Progressed | Outcome::Idle) => drop(frames),
                 Ok(Outcome::DiskFull) => return false,
@@ -199,11 +202,15 @@ impl<D: Disk<File: Send + Sync> + Send + Sync> SharedWriter for AofWriter<D> {
 
 impl<D: Disk> Frames<D> {
     /// Collects whole submissions for the next frame, unless an earlier batch is still unwritten.
-    fn collect_batch(&mut self, aof: &Aof) {
+    fn collect_batch(&mut self, aof: &Aof, mut served: Option<&mut ShardSet>) {
         if !self.batch.is_empty() {
             return;
         }
         self.pending.append(&mut aof.queue.lock());
+        // All that precedes these offsets is written, so they wait for no later frame.
+        while let Some(bare) = self.pending.pop_front_if(|it| it.records.is_empty()) {
+            self.publish_written(aof, bare.submission, served.as_deref_mut());
+        }
         let mut bytes = 0;
         self.batch_era = u64::MAX;
         while let Some(Queued { submission, era, records }) = self
@@ -212,7 +219,9 @@ impl<D: Disk> Frames<D> {
         {
             bytes += records.len();
             (self.batch_end, self.batch_era) = (submission, era.min(self.batch_era));
-            self.batch.push(records);
+            if !records.is_empty() {
+                self.batch.push(records);
+            }
         }
         // Afterwards, so that an era's file gets no changes of the next.
         self.begin_era(aof);
@@ -276,18 +285,24 @@ impl<D: Disk> Frames<D> {
         }
         aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
         aof.recycle(&mut self.batch);
-        let shards = aof.progress.advance(Durability::Written, self.batch_end);
+        if self.writer.is_unsynced() && aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
+            aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
+        }
+        self.publish_written(aof, self.batch_end, served);
+        Ok(Outcome::Progressed)
+    }
+
+    /// Publishes that all submissions up to this one are in the file.
+    fn publish_written(&self, aof: &Aof, submission: u64, served: Option<&mut ShardSet>) {
+        let shards = aof.progress.advance(Durability::Written, submission);
         match served {
             Some(served) => served.merge(shards),
             None => aof.progress.wake(shards),
         }
         if !self.writer.is_unsynced() {
-            self.publish_synced(aof, self.batch_end, now_ns);
-        } else if aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
-            aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
+            self.publish_synced(aof, submission, 0);
         }
         aof.wake_for_fsync();
-        Ok(Outcome::Progressed)
     }
 
     fn append_batch(&mut self, write_through: bool) -> io::Result<()> {
@@ -312,9 +327,9 @@ impl<D: Disk> Frames<D> {
         Ok(())
     }
 
-    /// Publishes that all submissions up to this one, which were written by `written_ns`, are synced.
-    fn publish_synced(&self, aof: &Aof, submission: u64, written_ns: u64) {
-        let since_ns = if self.writer.is_unsynced() { written_ns } else { 0 };
+    /// Publishes that all submissions up to this one are synced. Later ones have been unsynced since
+    /// `since_ns`, which is 0 if there are none.
+    fn publish_synced(&self, aof: &Aof, submission: u64, since_ns: u64) {
         aof.unsynced_since_ns.store(since_ns, Ordering::Relaxed);
         aof.synced_frame.store(self.writer.synced(), Ordering::Release);
         aof.progress.wake(aof.progress.advance(Durability::Synced, submission));

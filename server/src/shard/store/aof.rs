@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::durability::aof::{AOF_WRITE_ERROR, Backpressure, Durability};
+use crate::durability::aof::{AOF_WRITE_ERROR, Aof, Backpressure, Durability};
 use crate::durability::positions::push_positions;
 use crate::durability::records::{Buffer, Records};
 use crate::durability::snapshot::SNAPSHOT_WRITE_ERROR;
@@ -106,7 +106,7 @@ impl Store {
     /// Takes the latest records. Groups with logs of their own add their positions, so the changes
     /// must have been passed to [`Store::follow`].
     #[inline]
-    pub(super) fn take_records(&mut self, env: &Env) -> Option<Buffer> {
+    pub(super) fn take_records(&mut self, env: &mut Env) -> Option<Buffer> {
         let consumers = self.engine.effects_mut();
         let records = consumers.aof_records.as_mut().filter(|_| !consumers.is_replaying)?;
         if let Some(cluster) = &env.routes.cluster {
@@ -120,11 +120,8 @@ impl Store {
             env.node_state.snapshots.iter().for_each(|it| it.feed().count_changes(records.len()));
         }
         self.counted_bytes = 0;
-        let snapshot = self.snapshot_cursor.recording();
-        match &self.aof {
-            Some(aof) => aof.take(records).map(|buffer| Buffer { snapshot, ..buffer }),
-            None => Some(Buffer { records: std::mem::take(records), era: None, snapshot }),
-        }
+        let (era, snapshot) = (self.aof.as_deref().map(Aof::era), self.snapshot_cursor.recording());
+        Some(Buffer { records: env.log.take_records(records), era, snapshot })
     }
 
     /// Appends the positions of the groups with logs of their own, and all commit records, to the last

@@ -203,7 +203,9 @@ impl Store {
         if ids.is_empty() {
             return;
         }
-        env.with_log(|log| log.cancel_counts(self.id, &ids));
+        if self.uses_log(env) {
+            env.log.cancel_counts(self.id, ids.clone());
+        }
         let is_cancelled = |id| ids.binary_search(&id).is_ok();
         for group in 0..GROUP_COUNT as u16 {
             self.step(env, group, |replica, _, actions| replica.cancel(is_cancelled, actions));

@@ -1,5 +1,6 @@
 //! The clients of a shard: connecting, pausing, resuming and listing them.
 
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{SendFlags, send};
@@ -7,7 +8,8 @@ use socket2::{SockAddr, SockRef};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
-use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
+use crate::limits::{CPU_AFFINITY_SLACK_CONNECTIONS, SPARED_SENDER_SHARDS_MIN};
+use crate::log::handle::SENDER;
 use crate::mail::Delivery;
 use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
@@ -218,8 +220,8 @@ pub(crate) fn shard_for(
     receiving_cpu: impl FnOnce() -> Option<usize>,
 ) -> u16 {
     let count = |shard: &u16| node_state.connections.of(*shard);
-    let least_loaded =
-        (0..node_state.connection_shards as u16).min_by_key(count).expect("a node has shards");
+    let shards = shards_for_clients(node_state);
+    let least_loaded = shards.clone().min_by_key(count).expect("a node has shards");
     if node_state.polling_cpus.is_empty() {
         return least_loaded;
     }
@@ -229,9 +231,17 @@ pub(crate) fn shard_for(
         count(&least_loaded) + count(&least_loaded) / 4 + CPU_AFFINITY_SLACK_CONNECTIONS;
     same_cpu
         .map(|shard| shard as u16)
-        .filter(|shard| usize::from(*shard) < node_state.connection_shards)
+        .filter(|shard| shards.contains(shard))
         .filter(|shard| count(shard) < count_max)
         .unwrap_or(least_loaded)
+}
+
+/// Every replicated write waits for the turns of the shared log's sender, which clients would prolong.
+fn shards_for_clients(node_state: &NodeState) -> Range<u16> {
+    const { assert!(SENDER == 0) };
+    let count = node_state.connection_shards;
+    let spares_sender = count >= SPARED_SENDER_SHARDS_MIN && node_state.log.is_primary();
+    u16::from(spares_sender)..count as u16
 }
 
 /// The CPU on which the kernel has received the last packet of a socket.

@@ -164,6 +164,8 @@ pub(super) struct SimCluster<A> {
     pub(super) clients: Vec<(usize, Client<A>)>,
     delay_ms_max: u64,
     pub(super) faults_enabled: bool,
+    /// The shards that leave a record of their node's log unfinished: until when, node and shard.
+    preempted_writers: Vec<(u64, usize, usize)>,
     shard_count: usize,
     /// The consistency level that clients request; `None` for the node's default.
     consistency: Option<Consistency>,
@@ -364,6 +366,7 @@ impl<A: Actor> SimCluster<A> {
             clients: Vec::new(),
             delay_ms_max: [1, 5, 30][rng.random_range(0..3)],
             faults_enabled: false,
+            preempted_writers: Vec::new(),
             shard_count: rng.random_range(shards),
             consistency: None,
             rng,
@@ -721,6 +724,12 @@ impl<A: Actor> SimCluster<A> {
         if self.faults_enabled && self.rng.random_ratio(1, 150) {
             self.inject_fault();
         }
+        if self.faults_enabled && self.rng.random_ratio(1, 4) {
+            let [at, shard, ms] =
+                [self.nodes.len(), self.shard_count, 30].map(|end| self.rng.random_range(0..end));
+            self.preempt_writer(at, shard, ms as u64);
+        }
+        self.resume_writers();
         if self.now_ms < self.regroups_until_ms {
             self.regroup();
         }
@@ -744,6 +753,22 @@ impl<A: Actor> SimCluster<A> {
         }
         for client in 0..self.clients.len() {
             self.step_client(client);
+        }
+    }
+
+    /// Leaves the next record of a shard in its node's log unfinished, for at most `ms`.
+    fn preempt_writer(&mut self, at: usize, shard: usize, ms: u64) {
+        if let Some(node) = &mut self.nodes[at] {
+            node.shards.turns[shard].shard.env.log.preempt();
+            self.preempted_writers.push((self.now_ms + ms, at, shard));
+        }
+    }
+
+    fn resume_writers(&mut self) {
+        for (_, at, shard) in self.preempted_writers.extract_if(.., |it| it.0 <= self.now_ms) {
+            if let Some(node) = &mut self.nodes[at] {
+                node.shards.turns[shard].shard.env.log.resume();
+            }
         }
     }
 

@@ -4,15 +4,17 @@ use std::panic::catch_unwind;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use velodrome_config::FsyncPolicy;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Primaries, group_of};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Message, Proposal, Version};
 
 use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups, items};
-use crate::limits::{CHUNK_BYTES, COALESCE_CHANGES_MIN, RESYNC_QUIET_MS};
+use crate::limits::{CHUNK_BYTES, COALESCE_CHANGES_MIN, RESYNC_QUIET_MS, SPARED_SENDER_SHARDS_MIN};
 use crate::mail::replication::Change as Entry;
 use crate::planted::{Bug, PLANTED};
+use crate::shard::worker::clients::shard_for;
 
 pub(super) type Sim = SimCluster<HistoryClient>;
 
@@ -153,6 +155,16 @@ fn writes_are_coalesced_only_while_their_clients_wait() {
     }
 }
 
+#[test]
+fn only_a_primary_with_many_shards_keeps_clients_off_its_sender() {
+    for (shards, expected) in [(2, [0, 0]), (SPARED_SENDER_SHARDS_MIN, [1, 0])] {
+        let (mut sim, primary) = cluster(0, shards);
+        let first_choice =
+            |at: usize| shard_for(&sim.shards_of(at % 3).next().unwrap().env.node_state, || None);
+        assert_eq!([primary, primary + 1].map(first_choice), expected);
+    }
+}
+
 /// Plain writes follow transactions whose other participant commits later.
 #[test]
 fn later_entries_wait_for_a_reserved_one() {
@@ -195,6 +207,9 @@ fn a_primary_that_is_deposed_under_load_completes_its_entries_first() {
             sim.send(client, &format!("MULTI\nINCR a{keys}\nINCR b{keys}\nEXEC\n").repeat(10));
         }
         sim.advance_time(30 + 3 * round);
+        if round % 2 == 1 {
+            sim.preempt_writer(primary, round as usize / 2 % 4, 20);
+        }
         let revision = sim.cluster.first_configuration().revision;
         sim.commit(Change::Groups(vec![(FIRST_GROUP, Proposal::Seal { revision })]));
         sim.recover_and_check_replicas();
@@ -301,6 +316,40 @@ fn a_write_is_acknowledged_only_once_a_follower_has_applied_it() {
 }
 
 #[test]
+fn a_follower_acknowledges_nothing_that_a_preempted_writer_keeps_from_its_disk() {
+    let mut sim = Sim::with_size(0, true, CHUNK_BYTES, 3..=3, 1..=1);
+    (sim.has_separate_logs, sim.wakeups, sim.delay_ms_max) = (false, Wakeups::OnDemand, 1);
+    sim.bring_primaries_together();
+    sim.run_until("cluster formation", Sim::is_fully_replicated);
+    let primary = sim.primary_of("a");
+    let client = sim.connect_to(primary);
+    assert_eq!(sim.request(client, "SET a 0"), "+OK");
+    sim.advance_time(CONTROL_MS);
+    for at in [1, 2].map(|at| (primary + at) % 3) {
+        let aof = sim.shards_of(at).next().unwrap().env.node_state.aof.clone().unwrap();
+        aof.set_fsync_policy(FsyncPolicy::EverySec);
+        sim.preempt_writer(at, 0, CONTROL_MS);
+    }
+    send_in_vain(&mut sim, client, "INCR a");
+    assert_eq!(sim.replies(client), ":1");
+}
+
+/// Otherwise the offsets of a later epoch would confirm it, although its write is lost.
+#[test]
+fn a_reply_that_waits_fails_with_its_epoch() {
+    let (mut sim, old) = cluster(0, 2);
+    let client = sim.connect_to(old);
+    isolate(&mut sim, old);
+    send_in_vain(&mut sim, client, "INCR a");
+    depose(&mut sim, old);
+    sim.advance_time(1_000);
+    assert_eq!(sim.wire_of(client).take(client.conn, usize::MAX), b"");
+    assert!(sim.wire_of(client).reap(client.conn), "an uncertain outcome closes the connection");
+    let client = sim.connect_to(old);
+    assert_eq!(sim.request(client, "INCR a"), ":1");
+}
+
+#[test]
 fn a_transaction_that_is_half_sent_is_lost_whole() {
     let (mut sim, old) = cluster(0, 1);
     let [client, reader] = [old, (old + 1) % 3].map(|at| sim.connect_to(at));
@@ -356,6 +405,11 @@ fn planted_bugs_are_found() {
         Bug::EarlyDemotion,
         a_primary_that_is_deposed_under_load_completes_its_entries_first,
     );
+    assert_found(
+        Bug::EarlyRoundEnd,
+        a_follower_acknowledges_nothing_that_a_preempted_writer_keeps_from_its_disk,
+    );
+    assert_found(Bug::ForgottenFailure, a_reply_that_waits_fails_with_its_epoch);
     assert_found(Bug::OvertakenEntry, later_entries_wait_for_a_reserved_one);
     assert_found(Bug::SkippedGroup, a_deposed_primary_copies_only_the_groups_that_differ);
 }

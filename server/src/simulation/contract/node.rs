@@ -177,11 +177,33 @@ impl Node {
         if self.rng.random_ratio(1, 32) {
             self.preempted = None;
         }
+        self.preempt_writers();
         let has_acted = match self.rng.random() {
             true => self.step_client() || self.step_shard(),
             false => self.step_shard() || self.step_client(),
         };
-        has_acted || self.preempted.take().is_some()
+        has_acted || self.preempted.take().is_some() || self.resume_writers()
+    }
+
+    /// Sometimes leaves a record in the ring of the node's log unfinished for a while.
+    fn preempt_writers(&mut self) {
+        if !self.turns[0].shard.env.log.has_files() {
+            return;
+        }
+        let shard = self.rng.random_range(0..self.shard_count());
+        match self.rng.random_range(0..32) {
+            0 => _ = self.resume_writers(),
+            1..4 => self.turns[shard].shard.env.log.preempt(),
+            _ => {}
+        }
+    }
+
+    /// Returns whether there were any.
+    fn resume_writers(&mut self) -> bool {
+        let is_resumed = |shard: &usize| self.turns[*shard].shard.env.log.resume();
+        let resumed: Vec<_> = (0..self.phases.len()).filter(is_resumed).collect();
+        resumed.iter().for_each(|shard| self.wake(*shard));
+        !resumed.is_empty()
     }
 
     /// Disconnects all clients, deletes all keys, and checks for leaks.
