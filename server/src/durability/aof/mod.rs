@@ -24,7 +24,7 @@ pub(crate) mod writer;
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
@@ -42,7 +42,7 @@ use velodrome_storage::writer::Cut;
 pub(crate) use self::progress::Durability;
 use self::progress::Progress;
 use crate::durability::records::{Buffer, Records, queued_bytes_max};
-use crate::limits::{AOF_FREE_BUFFERS_MAX, SYNC_EVERY, SYNC_LAG_MAX};
+use crate::limits::{AOF_FREE_BUFFERS_MAX, DISK_QUEUE_BYTES_MIN, SYNC_EVERY, SYNC_LAG_MAX};
 use crate::mail::mailbox::Mailboxes;
 
 /// The reply to writes that cannot be logged, with the error code that Redis uses.
@@ -60,7 +60,8 @@ pub(crate) enum Backpressure {
     Reject,
 }
 
-/// The state of the append-only log that the shards share with its threads.
+/// The state of the append-only log that the shards share with its threads. What each frame changes is
+/// padded, because every turn reads the rest.
 #[derive(Default)]
 pub(crate) struct Aof {
     shards: u64,
@@ -82,6 +83,8 @@ pub(crate) struct Aof {
     fsync_policy: AtomicU8,
     /// The size of the buffers that are not in the file yet.
     queued_bytes: CachePadded<AtomicU64>,
+    /// Above 0 while that size may delay writes. Each turn reads this instead, as it seldom changes.
+    long_queues: AtomicIsize,
     /// When the oldest unsynced change was written; 0 if there is none.
     unsynced_since_ns: AtomicU64,
     is_disk_full: AtomicBool,
@@ -96,12 +99,12 @@ pub(crate) struct Aof {
     /// The AOF thread has exited after an error.
     has_ended: AtomicBool,
     /// The number of the next frame.
-    next_frame: AtomicU64,
+    next_frame: CachePadded<AtomicU64>,
     /// The last synced frame.
     synced_frame: AtomicU64,
     /// Bytes written since the start.
-    written_bytes: AtomicU64,
-    write_timer: WriteTimer,
+    written_bytes: CachePadded<AtomicU64>,
+    write_timer: CachePadded<WriteTimer>,
     fsync_timer: WriteTimer,
     /// The AOF thread must begin an era, or handle an error of another thread.
     needs_attention: AtomicBool,
@@ -148,7 +151,7 @@ impl Aof {
             shards: shards as u64,
             progress: Progress::new(shards, mailboxes),
             fsync_policy: AtomicU8::new(fsync_policy as u8),
-            next_frame: AtomicU64::new(1),
+            next_frame: AtomicU64::new(1).into(),
             ..Self::default()
         })
     }
@@ -176,7 +179,16 @@ impl Aof {
     /// Counts a buffer as queued, if it will be submitted.
     pub(crate) fn count_queued(&self, buffer: &Buffer) {
         if buffer.era.is_some() {
-            self.queued_bytes.fetch_add(queued_size(&buffer.records), Ordering::Relaxed);
+            self.add_queued_bytes(queued_size(&buffer.records));
+        }
+    }
+
+    fn add_queued_bytes(&self, bytes: i64) {
+        let before = self.queued_bytes.fetch_add(bytes.cast_unsigned(), Ordering::Relaxed);
+        let [was_long, is_long] =
+            [before, before.wrapping_add_signed(bytes)].map(|it| it > DISK_QUEUE_BYTES_MIN);
+        if was_long != is_long {
+            self.long_queues.fetch_add(if is_long { 1 } else { -1 }, Ordering::Relaxed);
         }
     }
 
@@ -344,7 +356,9 @@ impl Aof {
         let lag_ns = if since_ns == 0 { 0 } else { now_ns.saturating_sub(since_ns) };
         let is_lagging = self.fsync_policy() == FsyncPolicy::EverySec
             && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
-        match is_lagging || self.queued_bytes() > queued_bytes_max(memory_bytes_max) {
+        let is_full = self.long_queues.load(Ordering::Relaxed) > 0
+            && self.queued_bytes() > queued_bytes_max(memory_bytes_max);
+        match is_lagging || is_full {
             true => Backpressure::Delay,
             false => Backpressure::Admit,
         }
@@ -429,7 +443,7 @@ impl Aof {
 
     /// Counts a batch as written, and keeps its buffers for reuse.
     fn recycle(&self, batch: &mut Vec<Records>) {
-        self.queued_bytes.fetch_sub(batch.iter().map(queued_size).sum(), Ordering::Relaxed);
+        self.add_queued_bytes(-batch.iter().map(queued_size).sum::<i64>());
         self.written_bytes.fetch_add(batch.len_bytes() as u64, Ordering::Relaxed);
         let wanted = AOF_FREE_BUFFERS_MAX * self.shards as usize - self.free_buffers.len();
         let buffers = batch.drain(..).map(Records::into_buffer);
@@ -439,6 +453,6 @@ impl Aof {
 }
 
 /// The memory that records take in the queue.
-fn queued_size(records: &Records) -> u64 {
-    (records.len() + size_of::<Queued>()) as u64
+fn queued_size(records: &Records) -> i64 {
+    (records.len() + size_of::<Queued>()) as i64
 }
