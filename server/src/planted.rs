@@ -25,7 +25,7 @@ pub(crate) enum Bug {
     PipelinedParts,
     /// Each part of a split command goes by its own shard's clock.
     SeparateClocks,
-    /// A write is split although the append-only log must get it whole.
+    /// Each part of a write is logged by itself.
     LoggedParts,
     /// A part of a read returns what no quorum has yet.
     UnconfirmedPart,

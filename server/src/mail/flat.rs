@@ -200,6 +200,7 @@ mod tests {
                 misses: 2,
                 is_incomplete: true,
             }),
+            PartMessage::Commit { id, entry: Some(8) },
             PartMessage::Refused { id },
         ] {
             batch.reply_bytes.extend_from_slice(b"bytes");

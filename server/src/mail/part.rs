@@ -5,6 +5,7 @@
 //!                ◄─ Locked ────────          only a write whose result depends on the clock
 //!                ── Continue: time ─►
 //!                ◄─ Done: results ─          or Refused, for a read
+//!                ── Commit: entry ──►          only a write that the node's log must get whole
 //! ```
 //!
 //! They stay within a node, and are copied through its inboxes like forwarded requests.
@@ -12,7 +13,7 @@
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
 
-use crate::mail::batch::Caller;
+use crate::mail::batch::{Caller, TransactionId};
 use crate::mail::codec::{Flat, flat_struct, put_bytes, take, take_bytes};
 
 /// A message about a part. The bytes of its batch have its commands or its results.
@@ -30,6 +31,11 @@ pub(crate) enum PartMessage {
         now_ms: u64,
     },
     Done(PartOutcome),
+    /// Adds the changes of a logged part to this reserved entry, and unlocks it.
+    Commit {
+        id: PartId,
+        entry: Option<u64>,
+    },
     /// The read cannot run at once, and must be repeated whole.
     Refused {
         id: PartId,
@@ -60,6 +66,8 @@ pub(crate) enum PartKind {
     Write,
     /// A write without further parts, with which it would have to share a clock.
     SoleWrite,
+    /// A write on a node with files. It keeps its locks and its effects until [`PartMessage::Commit`].
+    LoggedWrite,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,11 +94,18 @@ pub(crate) struct PartResult<'a> {
     pub(crate) took_ns: u32,
 }
 
+impl PartId {
+    /// The name of a logged part among the participants of its store. No coordinator's table is that long.
+    pub(crate) fn as_transaction(self, shard: u16) -> TransactionId {
+        TransactionId { shard, table_index: 1 << 31 | self.join, serial: 0 }
+    }
+}
+
 impl PartMessage {
     /// Whether it may read or change the receiver's store.
     #[inline]
     pub(crate) fn concerns_store(&self) -> bool {
-        matches!(self, Self::Run(_) | Self::Continue { .. })
+        matches!(self, Self::Run(_) | Self::Continue { .. } | Self::Commit { .. })
     }
 }
 
@@ -106,7 +121,7 @@ impl Flat for PartKind {
 
     #[inline(always)]
     fn take(bytes: &mut &[u8]) -> Self {
-        [Self::Read, Self::Write, Self::SoleWrite][usize::from(u8::take(bytes))]
+        [Self::Read, Self::Write, Self::SoleWrite, Self::LoggedWrite][usize::from(u8::take(bytes))]
     }
 }
 
@@ -128,6 +143,11 @@ impl Flat for PartMessage {
                 b'D'.put(out);
                 outcome.put(out);
             }
+            Self::Commit { id, entry } => {
+                b'E'.put(out);
+                id.put(out);
+                entry.put(out);
+            }
             Self::Refused { id } => {
                 b'X'.put(out);
                 id.put(out);
@@ -142,6 +162,7 @@ impl Flat for PartMessage {
             b'L' => Self::Locked { id: take(bytes), now_ms: take(bytes) },
             b'C' => Self::Continue { id: take(bytes), now_ms: take(bytes) },
             b'D' => Self::Done(take(bytes)),
+            b'E' => Self::Commit { id: take(bytes), entry: take(bytes) },
             b'X' => Self::Refused { id: take(bytes) },
             tag => unreachable!("no message begins with {tag}"),
         }

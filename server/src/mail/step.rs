@@ -14,10 +14,10 @@ use velodrome_commands::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
 use velodrome_transactions::{LockSet, Position};
 
-use crate::mail::batch::{Caller, Request, TransactionId};
+use crate::mail::batch::{Caller, Request, Ticket, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::pubsub::events::Event;
 
@@ -139,6 +139,21 @@ pub(crate) struct Op {
     /// Its keyspace hits and misses count. Not so for a read that only prepares a write.
     pub(crate) counts_lookups: bool,
     pub(crate) task: Task,
+}
+
+impl Op {
+    /// One that runs a command by a function call. No other shard hears of it, so it needs no ticket of its own.
+    #[inline]
+    pub(crate) fn direct(
+        (caller, client_shard): (Caller, u16),
+        slot: u16,
+        spec: Option<&'static Spec>,
+    ) -> Self {
+        let transaction = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
+        let ticket = Ticket::TransactionPart { transaction, part: 0 };
+        let request = Request { ticket, caller, slot, args: ArgumentRange::default() };
+        Self { request, spec, client_shard, is_timed: false, counts_lookups: true, task: Task::Run }
+    }
 }
 
 /// What an operation does.

@@ -730,6 +730,7 @@ impl<W: Wire> Turn<W> {
             && !self.shard.env.has_undelivered()
             && self.shard.env.mail.store_queue.is_empty()
             && !self.shard.worker.transactions().has_writer()
+            && !self.shard.parts.has_writer()
         {
             self.shard.publish();
             quiescence.answer(id, round);

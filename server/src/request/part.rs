@@ -7,17 +7,18 @@
 
 use smallvec::SmallVec;
 use velodrome_collections::{Kind, View};
-use velodrome_commands::{ExecContext, hash_key};
+use velodrome_commands::{ExecContext, ZeroCopyValue, hash_key};
 use velodrome_engine::{Item, Key, Lookups, ValueRef};
 use velodrome_protocol::command::{Command, Expiry, HashCommand, HashRead, Spec};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::limits::VALUE_BYTES_PER_OP_MAX;
-use crate::mail::batch::{Caller, Message};
+use crate::mail::batch::{Caller, Message, NO_SLOT};
 use crate::mail::part::{
     PartId, PartKind, PartMessage, PartOutcome, PartRequest, PartResult, take_command,
 };
+use crate::mail::step::{Ending, Op};
 use crate::planted::Bug;
 use crate::request::step::Step;
 use crate::session::MultiQueue;
@@ -25,9 +26,10 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::gate::{Access, Needs, Permit, Reach};
 use crate::transaction::job::keys_of;
-use crate::transaction::participant::LockWaiter;
+use crate::transaction::participant::{LockWaiter, Participant};
 use crate::transaction::parts::LockedPart;
 use crate::transaction::reply_size::ReplySize;
+use crate::transaction::runtime::operations::run_data_command;
 use crate::transaction::table::Start;
 
 /// The commands of a part.
@@ -62,10 +64,10 @@ impl Shard {
         let Err(locks) = self.try_part(from, request, &commands, wire) else {
             return self.end_part(position, commands, wire);
         };
-        let waiter =
-            LockWaiter::Part(Box::new(LockedPart { from, position, request: *request, commands }));
+        let part = LockedPart { from, position, request: *request, locks: locks.clone(), commands };
+        let table = &mut self.store.participants().locks;
         if let Some(LockWaiter::Part(part)) =
-            self.store.participants().locks.acquire(position, locks, waiter)
+            table.acquire(position, locks, LockWaiter::Part(part.into()))
         {
             self.part_has_locks(part, wire);
         }
@@ -84,15 +86,16 @@ impl Shard {
         let survey = self.survey(calls, &request.caller);
         if request.kind == PartKind::Read {
             if self.may_read(from, &request.caller, (calls, &survey), wire) {
-                self.run_part((from, request), calls, (now_ms, survey.valid_until_ms), wire);
+                self.run_part((from, request), calls, (now_ms, survey.valid_until_ms), None, wire);
             } else {
                 self.answer_part(from, PartMessage::Refused { id: request.id }, &[], wire);
             }
-        } else if !needs_clock(request, &survey)
+        } else if request.kind != PartKind::LoggedWrite
+            && !needs_clock(request, &survey)
             && (self.enter_part(&request.caller, &survey, Mode::Exclusive).is_some()
                 || Bug::UnqueuedPart.is_planted())
         {
-            self.run_part((from, request), calls, (now_ms, None), wire);
+            self.run_part((from, request), calls, (now_ms, None), None, wire);
         } else {
             return Err(survey.slots.iter().map(|slot| (*slot, Mode::Exclusive)).collect());
         }
@@ -125,19 +128,53 @@ impl Shard {
         self.run_locked_part(*part, now_ms, wire);
     }
 
-    /// Releases the locks of a part, and runs it before anything else can take them.
+    /// Runs a part that has its locks. A logged one keeps them, as a participant. Any other releases them,
+    /// and runs before anything else can take them.
     fn run_locked_part(&mut self, part: LockedPart, now_ms: u64, wire: &mut impl Wire) {
-        let LockedPart { from, position, request, commands } = part;
-        self.store.participants().release(position);
-        self.run_part((from, &request), &decode(&commands), (now_ms, None), wire);
+        let LockedPart { from, position, request, locks, commands } = part;
+        let participants = self.store.participants();
+        let participant = if request.kind == PartKind::LoggedWrite {
+            let mut participant = participants.create(position);
+            (participant.is_registered, participant.now_ms) = (true, Some(now_ms));
+            participant.journal_mut().locks = locks;
+            Some(participant)
+        } else {
+            participants.release(position);
+            None
+        };
+        self.run_part((from, &request), &decode(&commands), (now_ms, None), participant, wire);
         self.end_part(position, commands, wire);
     }
 
-    /// Serves the blocked clients whose keys a part has made ready, before any later request.
+    /// Hands the effects of a logged part to their consumers, and unlocks it.
+    pub(crate) fn commit_part(
+        &mut self,
+        from: u16,
+        id: PartId,
+        entry: Option<u64>,
+        wire: &mut impl Wire,
+    ) {
+        let id = id.as_transaction(from);
+        let position = self.store.participants().get(id).expect("it is done").journal().position;
+        self.end_participant(
+            self.own_store(),
+            id,
+            Ending::Commit { entry, acknowledgement: None },
+            wire,
+        );
+        self.serve_ready_keys(position, wire);
+    }
+
     #[inline]
     fn end_part(&mut self, position: Position, mut commands: MultiQueue, wire: &mut impl Wire) {
         commands.clear();
         self.parts.commands = commands;
+        self.serve_ready_keys(position, wire);
+    }
+
+    /// Serves the blocked clients whose keys a part has made ready, before any later request.
+    #[inline]
+    fn serve_ready_keys(&mut self, position: Position, wire: &mut impl Wire) {
         if self.store.consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
@@ -205,6 +242,7 @@ impl Shard {
         (from, request): (u16, &PartRequest),
         calls: &Calls<'_>,
         (now_ms, valid_until_ms): (u64, Option<u64>),
+        mut participant: Option<Box<Participant>>,
         wire: &mut impl Wire,
     ) {
         let PartRequest { id, ref caller, kind, is_timed, .. } = *request;
@@ -223,6 +261,8 @@ impl Shard {
                 let (value, withheld) = self.store.engine_mut().withhold_lookups(run);
                 lookups = lookups + withheld;
                 value
+            } else if let Some(participant) = &mut participant {
+                self.run_logged((from, caller), participant, &step, out)
             } else {
                 self.run_step(&step, permit, caller, out)
             };
@@ -246,7 +286,9 @@ impl Shard {
                 None => {}
             }
         }
-        if kind != PartKind::Read {
+        if let Some(participant) = participant {
+            self.store.participants().put(id.as_transaction(from), participant);
+        } else if kind != PartKind::Read {
             self.end_direct(permit, caller);
         }
         self.env.budget.add_output(results.len());
@@ -258,6 +300,20 @@ impl Shard {
             results.clear();
             self.parts.results = results;
         }
+    }
+
+    /// Runs a command with its effects going to the journal of its part.
+    fn run_logged(
+        &mut self,
+        (client_shard, caller): (u16, &Caller),
+        participant: &mut Participant,
+        step: &Step<'_>,
+        out: &mut Encoder<'_>,
+    ) -> Option<ZeroCopyValue> {
+        let op = Op::direct((*caller, client_shard), NO_SLOT, Some(step.spec));
+        let (store, command) = (self.env_and_store(self.own_store()), (step.spec, step.command));
+        let ran = run_data_command(store, participant, &op, command, (step.ctx, false), out);
+        ran.ok().flatten().expect("a standalone node runs any command on keys")
     }
 
     /// Answers the client's shard. If that is this one, the answer needs no position.
@@ -280,7 +336,8 @@ fn decode(commands: &MultiQueue) -> Calls<'_> {
 
 /// Whether a part of a write must run with the same clock as the others.
 fn needs_clock(request: &PartRequest, survey: &Survey) -> bool {
-    request.kind == PartKind::Write && survey.valid_until_ms.is_some()
+    matches!(request.kind, PartKind::Write | PartKind::LoggedWrite)
+        && survey.valid_until_ms.is_some()
 }
 
 /// Whether a command may use the time for more than to see which keys have expired.

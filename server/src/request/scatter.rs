@@ -9,7 +9,10 @@
 //! | a part that cannot run at once | is refused, and a coordinator repeats the whole read | queues for its slots |
 //! | the connection's next request | waits for the reply | may follow at once |
 //! | one clock | the read is repeated if a key expires between the parts | a part that depends on the time waits for that of the others |
-//! | where | also in a cluster, if this node has all keys | only without files and replicas, which must get it whole |
+//! | where | also in a cluster, if this node has all keys | only on a standalone node |
+//!
+//! The append-only log and a snapshot must get a write whole. On a node with files, its parts therefore
+//! keep their locks until the client's shard has reserved one entry for all.
 //!
 //! A part of a write cannot fail, because the others may have run. So all that could make it fail is
 //! checked here, and keeps the coordinator.
@@ -167,7 +170,6 @@ impl Shard {
             }
             Mode::Exclusive => {
                 !(env.routes.is_clustered() || self.store.is_replicated())
-                    && (!env.log.has_files() || Bug::LoggedParts.is_planted())
                     && !self.store.is_tight(Some(caller.db), len as u64)
             }
         };
@@ -213,17 +215,19 @@ impl Shard {
         let kind = match count {
             _ if !writes => PartKind::Read,
             1 => PartKind::SoleWrite,
+            _ if self.env.log.has_files() && !Bug::LoggedParts.is_planted() => {
+                PartKind::LoggedWrite
+            }
             _ => PartKind::Write,
         };
         let join = self.parts.insert(Join {
             spec,
             shape,
-            writes,
+            kind,
             client: session.client(id).clone(),
             conn: session.conn(),
             reply_index: session.reserve_reply(id, false),
-            proto: caller.proto,
-            db: caller.db,
+            caller,
             since_ns: self.env.metrics.command_times.since_ns,
             weight,
             answers: Answers { missing: count, ..Answers::default() },

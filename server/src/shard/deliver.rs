@@ -204,6 +204,7 @@ impl Shard {
                 self.accept_part(from, request, bytes, wire);
             }
             PartMessage::Continue { id, now_ms } => self.continue_part(from, id, now_ms, wire),
+            PartMessage::Commit { id, entry } => self.commit_part(from, id, entry, wire),
             PartMessage::Locked { .. } | PartMessage::Done(_) | PartMessage::Refused { .. } => {
                 self.take_part_answer(message, bytes, wire)
             }

@@ -8,12 +8,12 @@ use velodrome_commands::ZeroCopyValue;
 use velodrome_engine::Lookups;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::Proto;
-use velodrome_transactions::Position;
+use velodrome_transactions::{LockSet, Position};
 
 use crate::limits::{IDLE_JOINS_MAX, JOIN_CAPACITY_KEPT_BYTES};
+use crate::mail::batch::Caller;
 use crate::mail::client::Client;
-use crate::mail::part::{PartId, PartOutcome, PartRequest};
+use crate::mail::part::{PartId, PartKind, PartOutcome, PartRequest};
 use crate::session::MultiQueue;
 
 #[derive(Debug, Default)]
@@ -35,12 +35,11 @@ pub(crate) struct Parts {
 pub(crate) struct Join {
     pub(crate) spec: &'static Spec,
     pub(crate) shape: Shape,
-    pub(crate) writes: bool,
+    pub(crate) kind: PartKind,
     pub(crate) client: Arc<Client>,
     pub(crate) conn: ConnId,
     pub(crate) reply_index: u32,
-    pub(crate) proto: Proto,
-    pub(crate) db: u8,
+    pub(crate) caller: Caller,
     /// When its request started waiting, and its weight as a sample of times.
     pub(crate) since_ns: u64,
     pub(crate) weight: u32,
@@ -100,6 +99,7 @@ pub(crate) struct LockedPart {
     pub(crate) from: u16,
     pub(crate) position: Position,
     pub(crate) request: PartRequest,
+    pub(crate) locks: LockSet,
     pub(crate) commands: MultiQueue,
 }
 
@@ -107,6 +107,11 @@ impl Parts {
     /// How many commands of this shard's clients are under way.
     pub(crate) fn join_count(&self) -> usize {
         self.joins.len() - self.free.len()
+    }
+
+    /// Whether one of them writes.
+    pub(crate) fn has_writer(&self) -> bool {
+        self.joins.iter().flatten().any(|join| join.kind != PartKind::Read)
     }
 
     /// Empty buffers for a join.

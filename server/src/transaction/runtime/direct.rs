@@ -22,7 +22,7 @@ use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Keys, Route, ScriptCommand, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
 use velodrome_scripts::{ScriptRun, sha1_of};
 use velodrome_transactions::{
@@ -32,9 +32,9 @@ use velodrome_transactions::{
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::{Caller, Request, Scope, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Scope, TransactionId};
 use crate::mail::client::Client;
-use crate::mail::step::{Op, Task};
+use crate::mail::step::Op;
 use crate::planted::Bug;
 use crate::pubsub::Publication;
 use crate::request::confirm::Deferral;
@@ -59,9 +59,6 @@ use crate::transaction::participant::Participant;
 use crate::transaction::reply_size::ReplySize;
 use crate::transaction::runtime::operations::run_data_command;
 use crate::transaction::side_effects::SideEffects;
-
-/// No other shard hears of it, so it needs no id of its own.
-const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
 
 /// Copying this much takes about as long as an operation.
 const BYTES_PER_OPERATION: usize = 1024;
@@ -421,10 +418,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         spec: Option<&'static Spec>,
         run: impl FnOnce((&mut Env, &mut Store), &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
     ) -> Result<R, Waits> {
-        let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
-        let request = Request { ticket, caller: self.caller, slot, args: ArgumentRange::default() };
-        let (client_shard, task) = (self.origin.client_shard, Task::Run);
-        let op = Op { request, spec, client_shard, is_timed: false, counts_lookups: true, task };
+        let op = Op::direct((self.caller, self.origin.client_shard), slot, spec);
         let ctx = self.context();
         let parts = self.parts.iter_mut().flatten();
         let (_, participant) = { parts }.find(|it| it.0 == owner).expect("it has entered");

@@ -17,7 +17,7 @@ mod blocked;
 mod coordinate;
 pub(crate) mod direct;
 mod distributed;
-mod operations;
+pub(crate) mod operations;
 mod participate;
 mod pipelining;
 mod relocation;

@@ -301,7 +301,7 @@ impl Shard {
 }
 
 /// Runs a command on data. `None` if it is of another kind.
-pub(super) fn run_data_command(
+pub(crate) fn run_data_command(
     (env, store): (&mut Env, &mut Store),
     participant: &mut Participant,
     op: &Op,
