@@ -18,9 +18,10 @@ const SCORE_MAX: u32 = 6;
 /// It stops for twice as long as the last time, if that is only just over.
 const PAUSE_MS_MIN: u64 = 50;
 const PAUSE_MS_MAX: u64 = 1600;
-/// Scripts are spread if this many of a shard's last few have different first keys, which takes some
-/// thirty equally busy job queues.
+/// Scripts count as spread once this many of a shard's last few have different first keys, which takes
+/// some twenty equally busy job queues, and until only that many have.
 const SPREAD_SLOTS_MIN: usize = 13;
+const GATHERED_SLOTS_MAX: usize = 10;
 const RECENT_SCRIPTS: usize = 16;
 
 /// The time during which no shard of the node borrows.
@@ -103,6 +104,7 @@ impl Contention {
 pub(crate) struct RecentScripts {
     slots: [u16; RECENT_SCRIPTS],
     next: usize,
+    are_spread: bool,
 }
 
 impl RecentScripts {
@@ -113,7 +115,11 @@ impl RecentScripts {
         self.slots[self.next] = slot;
         self.next = (self.next + 1) % RECENT_SCRIPTS;
         let is_first = |at: &usize| !self.slots[..*at].contains(&self.slots[*at]);
-        (0..RECENT_SCRIPTS).filter(is_first).count() >= SPREAD_SLOTS_MIN
+        let distinct = (0..RECENT_SCRIPTS).filter(is_first).count();
+        // Among coordinators a head seldom gets its stores, so chance must not send a script home.
+        self.are_spread =
+            distinct >= SPREAD_SLOTS_MIN || self.are_spread && distinct > GATHERED_SLOTS_MAX;
+        self.are_spread
     }
 }
 
@@ -166,8 +172,7 @@ mod tests {
         let mut scripts = RecentScripts::default();
         assert!(!(0..100).any(|number| scripts.add_and_are_spread(1 + number % 8)));
         assert_eq!((100..200).filter(|slot| scripts.add_and_are_spread(*slot)).count(), 96);
-        let is_spread = [7; 6].map(|slot| scripts.add_and_are_spread(slot));
-        assert_eq!(is_spread, [true, true, true, true, false, false]);
+        assert_eq!((0..100).filter(|_| scripts.add_and_are_spread(7)).count(), 6);
     }
 
     #[test]

@@ -198,29 +198,22 @@ impl Loans {
             Some(_) if !self.may_borrow => Err(Obstacle::Other),
             Some(_) if env.mail.outbox[shard].concerns_store() => Err(Obstacle::Busy(shard)),
             Some(Some(_)) => Ok(()),
-            Some(None) => self.try_once(env, own, shard),
+            Some(None) => self.begin(env, own, shard),
         }
     }
 
     #[inline(never)]
-    fn try_once(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
-        let outcome = self.begin(env, own, shard);
-        self.contention.tries.granted += u32::from(outcome.is_ok());
-        self.contention.tries.busy += u32::from(outcome == Err(Obstacle::Busy(shard)));
-        outcome
-    }
-
     fn begin(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
         let cell = self.lending.cell(shard);
         if has_pending_batches(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
-            return Err(Obstacle::Busy(shard));
+            return Err(self.count_busy(shard));
         }
         let mut store = match cell.borrow() {
             Ok(store) => store,
             Err(Unavailable::Withheld) => return Err(Obstacle::Other),
             Err(Unavailable::Busy) => {
                 self.contention.note_conflict();
-                return Err(Obstacle::Busy(shard));
+                return Err(self.count_busy(shard));
             }
         };
         let is_current = store.admits_borrower(env);
@@ -229,7 +222,7 @@ impl Loans {
             let mut woken = Woken::default();
             self.put_back(env, store, ShardSet::default(), &mut woken);
             self.wake(env, woken, Waker::wake);
-            return Err(if is_current { Obstacle::Busy(shard) } else { Obstacle::Other });
+            return Err(if is_current { self.count_busy(shard) } else { Obstacle::Other });
         }
         if store.now_ms() > env.ctx.now_ms {
             env.ctx.now_ms = store.now_ms();
@@ -241,7 +234,13 @@ impl Loans {
         store.publish_events(env);
         self.stores[usize::from(shard)] = Some(store);
         self.borrowed.push(shard);
+        self.contention.tries.granted += 1;
         Ok(())
+    }
+
+    fn count_busy(&mut self, shard: u16) -> Obstacle {
+        self.contention.tries.busy += 1;
+        Obstacle::Busy(shard)
     }
 
     /// Moves this shard's position past all that a store has run. Returns false if that store, or

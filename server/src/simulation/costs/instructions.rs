@@ -52,9 +52,9 @@ fn using_the_keys_of_sleeping_shards_adds_few_instructions() {
     let mut exceeded = Vec::new();
     for ((workload, ceilings), totals) in workloads.into_iter().zip(totals.chunks(SHARDS.len())) {
         let percents = [totals[1], totals[2]].map(|total| 100 * total / totals[0]);
-        let each = totals[0] / PIPELINES;
+        let each: Vec<_> = totals.iter().map(|total| total / PIPELINES).collect();
         println!(
-            "{workload:9} {each} instructions a pipeline; {percents:?} % with 16 and 64 shards"
+            "{workload:9} {each:?} instructions a pipeline with {SHARDS:?} shards: {percents:?} %"
         );
         if percents.iter().zip(&ceilings).any(|(percent, ceiling)| percent > ceiling) {
             exceeded.push(workload);

@@ -183,6 +183,7 @@ fn writes_to_the_counter_that_all_shards_share_have_ceilings() {
     let excesses = ceilings.into_iter().filter_map(|(workload, shards, ceiling)| {
         let Counts { draws, pipelines, .. } = Run::saturated(workload, shards).counts();
         let draws = 100 * draws / pipelines;
+        println!("{workload:9} {shards} shards: {draws} draws for 100 pipelines");
         (draws > ceiling).then(|| {
             format!("{workload}, {shards} shards: {draws} for 100 pipelines; ceiling {ceiling}")
         })
