@@ -130,7 +130,7 @@ impl<D: Disk> AofWriter<D> {
         self.end_fsync(aof, self.fsync(aof));
         let mut frames = self.frames.lock();
         frames.failure.take().map_or(Ok(()), Err)?;
-        if aof.reached(Durability::Written) > 0
+        if aof.written_bytes() > 0
             && !aof.is_incomplete()
             && let Err(error) = frames.writer.write_end_marker()
         {
