@@ -381,6 +381,8 @@ pub(crate) const ROUND_BYTES_MAX: usize = 512 << 10;
 pub(crate) const BORROWED_ROUND_BYTES_MAX: usize = ROUND_BYTES_MAX / 4;
 /// On several CPUs, they also share one with this many effects, which outweigh their wake-ups.
 pub(crate) const PARALLEL_EFFECTS_MIN: usize = 128;
+/// Each owner is woken, and takes the log's mutex twice, so each must have this many on average.
+pub(crate) const PARALLEL_EFFECTS_PER_STORE_MIN: usize = 32;
 
 /// How long a request waits for its key to be served again.
 pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;

@@ -6,7 +6,9 @@ use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Standing, Version};
 
 use crate::cluster::ledger::Record;
-use crate::limits::{BORROWED_ROUND_BYTES_MAX, PARALLEL_EFFECTS_MIN};
+use crate::limits::{
+    BORROWED_ROUND_BYTES_MAX, PARALLEL_EFFECTS_MIN, PARALLEL_EFFECTS_PER_STORE_MIN,
+};
 use crate::log::positions::group_at;
 use crate::log::updates::Update;
 use crate::mail::groups::GroupSet;
@@ -165,8 +167,9 @@ impl Stores {
 
     /// The stores that have just got tasks, and whether one thread should do them all.
     pub(super) fn take_assigned(&mut self) -> (ShardSet, bool) {
-        let has_many =
-            std::mem::take(&mut self.effects) >= PARALLEL_EFFECTS_MIN && self.is_parallel;
+        let effects = std::mem::take(&mut self.effects);
+        let has_many = self.is_parallel
+            && effects >= PARALLEL_EFFECTS_MIN.max(self.pending * PARALLEL_EFFECTS_PER_STORE_MIN);
         let is_light =
             std::mem::take(&mut self.added_bytes) < BORROWED_ROUND_BYTES_MAX && !has_many;
         (std::mem::take(&mut self.assigned), is_light)
