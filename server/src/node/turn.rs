@@ -244,10 +244,11 @@ impl<W: Wire> Turn<W> {
             self.has_pending_maintenance = true;
         }
         // Links stay open until the thread exits. A transaction continues even if its client has
-        // disconnected.
+        // disconnected, and a script that has gone to its home may yet become one.
         let clients = self.wire.connections() - self.shard.env.links.all.len();
         let is_drained = self.shard.worker.clients().count == 0
             && clients == 0
+            && self.shard.awaited() == 0
             && self.shard.worker.transactions().len() == 0
             && self.shard.parts.join_count() == 0
             && self.shard.env.has_flushed_messages()
