@@ -150,7 +150,7 @@ fn a_script_at_home_has_the_permissions_of_its_client() {
     assert_eq!(node.request(client, "AUTH worker any\r\nCLIENT SETNAME mailer"), "+OK +OK");
     let denied = format!("EVAL \"redis.call('get', 'secret')\" 2 {} {}", key(HOME), key(OTHER));
     let reply = node.request(client, &denied);
-    assert!(reply.starts_with('-') && reply.contains("permission"), "{reply}");
+    assert!(reply.starts_with("-ERR The user executing the script can't access"), "{reply}");
     let log = node.request(operator, "ACL LOG");
     assert!(log.contains("secret") && log.contains("name=mailer"), "{log}");
 }

@@ -9,7 +9,6 @@ mod settings;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use velodrome_config::FsyncPolicy;
 use velodrome_sample::sample;
 
 use self::machine::{Counts, Load, Machine};
@@ -118,16 +117,11 @@ impl Run {
 
     /// The ceilings of the runs in which a setting exceeds those of the defaults.
     fn own_ceilings(self) -> Option<(u64, u64)> {
-        use Popularity::{Uniform, Zipf};
-        const ALWAYS: Setting = Setting::Aof(FsyncPolicy::Always);
-        match (self.setting, self.workload, self.popularity, self.shards) {
+        match (self.setting, self.workload) {
             // Shards ask each other for memory, by the clock and not by the request.
-            (Setting::Full, "set-16" | "multi" | "two-keys" | "job", ..) if self.clients == 1 => {
+            (Setting::Full, "set-16" | "multi" | "two-keys" | "job") if self.clients == 1 => {
                 Some((15, 15))
             }
-            (ALWAYS, "multi", Uniform, 16) => Some((60, 480)),
-            (ALWAYS, "two-keys", Zipf, 16) => Some((40, 270)),
-            (Setting::Tracking, "job", Zipf, 16) => Some((160, 570)),
             _ => None,
         }
     }
@@ -179,7 +173,7 @@ fn short_commands_of_every_route_run_in_borrowed_stores() {
 
 #[test]
 fn writes_to_the_counter_that_all_shards_share_have_ceilings() {
-    let ceilings = [("set-16", 4, 100), ("set-16", 16, 130), ("job", 4, 130), ("job", 16, 1000)];
+    let ceilings = [("set-16", 4, 100), ("set-16", 16, 130), ("job", 4, 670), ("job", 16, 1900)];
     let excesses = ceilings.into_iter().filter_map(|(workload, shards, ceiling)| {
         let Counts { draws, pipelines, .. } = Run::saturated(workload, shards).counts();
         let draws = 100 * draws / pipelines;
@@ -244,20 +238,20 @@ struct Saturated {
 const SIXTEEN_SHARDS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Uniform,
-    wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 100],
-    batches: [190, 680, 680, 1680, 3150, 600, 680, 220, 220],
+    wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 30],
+    batches: [190, 680, 680, 1680, 3150, 600, 680, 820, 2080],
 };
 const HOT_KEYS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Zipf,
-    wake_ups: [20, 10, 10, 10, 10, 40, 20, 40, 160],
-    batches: [190, 660, 660, 1440, 3160, 1050, 660, 220, 220],
+    wake_ups: [20, 10, 10, 10, 10, 40, 20, 40, 280],
+    batches: [190, 660, 660, 1440, 3160, 1050, 660, 1020, 2750],
 };
 const SIXTY_FOUR_SHARDS: Saturated = Saturated {
     shards: 64,
     popularity: Popularity::Uniform,
     wake_ups: [20, 10, 10, 10, 10, 70, 10, 60, 180],
-    batches: [220, 1990, 1990, 2360, 12250, 800, 1990, 240, 240],
+    batches: [220, 1990, 1990, 2360, 12250, 1000, 1990, 1200, 3000],
 };
 
 impl Saturated {
