@@ -70,7 +70,7 @@ pub(super) struct Spilled {
 #[derive(Debug)]
 pub(super) struct LogRing {
     /// A node without files or replicas never needs its memory.
-    ring: CachePadded<LazyLock<Ring>>,
+    ring: LazyLock<Ring>,
     spilled: SegQueue<(u64, Spilled)>,
     /// Writes wait unless this is 0. It counts the records that have overflowed and are still unread,
     /// and one more while the replicas are too far behind.
@@ -80,7 +80,7 @@ pub(super) struct LogRing {
 impl Default for LogRing {
     fn default() -> Self {
         let ring: LazyLock<Ring> = LazyLock::new(|| Ring::new(LOG_RING_LINES));
-        Self { ring: ring.into(), spilled: SegQueue::new(), congestion: CachePadded::default() }
+        Self { ring, spilled: SegQueue::new(), congestion: CachePadded::default() }
     }
 }
 
@@ -144,10 +144,9 @@ impl Reader {
 
     /// The record behind [`Reader::offset`], unless its writer has yet to finish it.
     pub(super) fn next(&mut self, log: &LogRing, flat: &mut Vec<u8>) -> Option<Record> {
-        if let Some(record) = log.ring.first() {
+        if let Some(record) = log.ring.record_at(self.offset) {
             flat.clear();
             log.ring.read(&record, flat);
-            log.ring.remove([record]);
             self.offset = record.end();
             return Some(Record::Flat(Kind::decode(record.kind, record.label)));
         }
@@ -159,12 +158,18 @@ impl Reader {
             self.early.entry(self.offset + 1).or_insert_with(Spilled::empty);
         }
         let spilled = self.early.remove(&(self.offset + 1))?;
-        log.ring.remove_gap();
+        log.ring.remove_gap(self.offset);
         self.offset += 1;
         if spilled.is_overflow {
             log.add_congestion(-1);
         }
         Some(Record::Spilled(spilled))
+    }
+
+    /// Gives writers the space of all that has been read. After each record, that would take the ring's
+    /// tail from them.
+    pub(super) fn free(&self, log: &LogRing) {
+        log.ring.remove_until(self.offset);
     }
 }
 

@@ -51,7 +51,7 @@ impl Sequencer {
 
     /// Reads the records so far, up to the first that is unfinished.
     pub(super) fn read(&mut self) {
-        let last = self.ring.last_offset();
+        let (first, last) = (self.reader.offset(), self.ring.last_offset());
         while let before = self.reader.offset()
             && before < last
             && let Some(record) = self.reader.next(&self.ring, &mut self.flat)
@@ -71,6 +71,9 @@ impl Sequencer {
                     self.queue_record(kind, entry, items);
                 }
             }
+        }
+        if self.reader.offset() > first {
+            self.reader.free(&self.ring);
         }
         self.queue_merged(self.reader.offset());
     }

@@ -250,7 +250,6 @@ impl<W: Wire> Turn<W> {
             && clients == 0
             && self.shard.awaited() == 0
             && self.shard.worker.transactions().len() == 0
-            && self.shard.parts.join_count() == 0
             && self.shard.env.has_flushed_messages()
             && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {

@@ -42,7 +42,7 @@ impl Shard {
             && keys.iter().all(|(key, _)| routes.is_local(routes.shard_of_key(db, key)))
             && !self.needs_own_shard(session)
             // Each script of a pipeline would wait for an fsync of its own.
-            && !(self.prefers_coordinator() && self.is_within_pipeline(session));
+            && !self.prefers_coordinator();
         if !may_leave {
             return None;
         }
@@ -171,12 +171,6 @@ impl Shard {
     /// Only its coordinator learns of a script's commit, and can go on before the fsync.
     fn prefers_coordinator(&self) -> bool {
         self.store.promise() == Some(Durability::Synced) && !self.env.routes.is_clustered()
-    }
-
-    /// Whether the current request is behind one without a reply, or was left by an earlier turn.
-    fn is_within_pipeline(&self, session: &Session) -> bool {
-        let poll = self.env.metrics.poll_times.latest;
-        !session.replies().is_empty() || session.inbound().leftover.since_ns(poll) < poll.since_ns
     }
 }
 

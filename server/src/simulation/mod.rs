@@ -36,4 +36,5 @@ mod search;
 mod seeds;
 mod slot_atomicity;
 pub(crate) mod test_client;
+mod watches;
 mod wire;

@@ -210,7 +210,7 @@ pub(crate) struct Journal {
     /// How many of its effects count as changes.
     pub(crate) changes: u64,
     /// Keys of its slots that were evicted, by store, each with the number of entries before that.
-    evicted: HashMap<(u8, Box<[u8]>), usize>,
+    evicted: BTreeMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,
     pub(crate) ready_keys: Vec<DbKey>,
     /// What the running operation has for the undo log.

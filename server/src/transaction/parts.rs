@@ -105,6 +105,7 @@ pub(crate) struct LockedPart {
 
 impl Parts {
     /// How many commands of this shard's clients are under way.
+    #[cfg(test)]
     pub(crate) fn join_count(&self) -> usize {
         self.joins.len() - self.free.len()
     }

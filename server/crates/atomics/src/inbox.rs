@@ -37,21 +37,15 @@ pub struct Inboxes<T> {
 
 #[derive(Debug)]
 struct Shard {
-    inbox: CachePadded<Inbox>,
+    inbox: Inbox,
     /// It will look into its inbox before it sleeps. A busy shard never writes this line.
     is_awake: CachePadded<AtomicBool>,
     sending: CachePadded<BatchNumber>,
     has_port: AtomicBool,
 }
 
-#[derive(Debug)]
-struct Inbox {
-    ring: Ring,
-    /// Batches for its store that are being sent or have not been received.
-    store_batches: AtomicUsize,
-}
-
-const _: () = assert!(cfg!(test) || size_of::<Inbox>() <= 64, "a sender moves one cache line");
+/// With the number of batches for its shard's store that are being sent or have not been received.
+type Inbox = Ring<AtomicUsize>;
 
 /// A received batch.
 #[derive(Debug)]
@@ -93,7 +87,7 @@ impl<T> Inboxes<T> {
     pub fn new(shards: usize, lines: usize) -> Self {
         assert!(lines >= shards, "each sender has a spare line");
         let shard = |_| Shard {
-            inbox: Inbox { ring: Ring::new(lines), store_batches: AtomicUsize::new(0) }.into(),
+            inbox: Inbox::new(lines),
             is_awake: CachePadded::default(),
             sending: CachePadded::default(),
             has_port: AtomicBool::new(false),
@@ -115,12 +109,12 @@ impl<T> Inboxes<T> {
     /// are below one that the caller has drawn.
     #[inline]
     pub fn has_store_batches(&self, shard: u16) -> bool {
-        self.shard(shard).inbox.store_batches.load(Acquire) > 0
+        self.shard(shard).inbox.attached().load(Acquire) > 0
     }
 
     /// The number of a record in `ring`; `None` while its send is not complete.
     #[inline]
-    fn number_of(&self, ring: &Ring, record: &Record) -> Option<u64> {
+    fn number_of(&self, ring: &Inbox, record: &Record) -> Option<u64> {
         if record.label < UNNUMBERED {
             return Some(record.label);
         }
@@ -138,7 +132,7 @@ impl<T> Inboxes<T> {
 impl<T> Drop for Inboxes<T> {
     fn drop(&mut self) {
         let mut bytes = Vec::new();
-        for Inbox { ring, .. } in self.shards.iter().map(|shard| &*shard.inbox) {
+        for Shard { inbox: ring, .. } in &self.shards {
             // SAFETY: no port is left, and each record is listed once.
             ring.records().for_each(|it| drop(unsafe { read_body::<T>(ring, &it, &mut bytes) }));
         }
@@ -157,7 +151,7 @@ impl<T> Port<T> {
     #[inline]
     pub fn filled(&mut self) -> impl ExactSizeIterator<Item = u16> {
         if !self.filled.is_empty() {
-            self.filled.retain(|(to, end)| self.inboxes.shard(*to).inbox.ring.head() < *end);
+            self.filled.retain(|(to, end)| self.inboxes.shard(*to).inbox.head() < *end);
         }
         self.filled.iter().map(|(to, _)| *to)
     }
@@ -175,10 +169,10 @@ impl<T> Port<T> {
         if self.unnumbered.is_empty() {
             self.inboxes.shard(self.id).sending.begin();
         }
-        let Inbox { ring, store_batches } = &*self.inboxes.shard(to).inbox;
+        let ring = &self.inboxes.shard(to).inbox;
         let (label, mut kind) = (UNNUMBERED | u64::from(self.id), u32::from(self.id));
         if concerns_store {
-            store_batches.fetch_add(1, Release);
+            ring.attached().fetch_add(1, Release);
             kind |= CONCERNS_STORE;
         }
         let spare_lines = self.inboxes.shards.len();
@@ -217,7 +211,7 @@ impl<T> Port<T> {
         let inboxes = &*self.inboxes;
         let number = inboxes.shard(self.id).sending.complete(self.sends, &inboxes.counter);
         for (to, record) in &self.unnumbered {
-            inboxes.shard(*to).inbox.ring.relabel(record, number);
+            inboxes.shard(*to).inbox.relabel(record, number);
         }
         // Either a receiver that goes to sleep sees the number, or this sees its announcement.
         fence(SeqCst);
@@ -244,7 +238,7 @@ impl<T> Port<T> {
     /// Whether the next [`Port::receive`] would find a batch.
     #[inline]
     pub fn has_batches(&self) -> bool {
-        let ring = &self.inboxes.shard(self.id).inbox.ring;
+        let ring = &self.inboxes.shard(self.id).inbox;
         ring.records().any(|record| self.inboxes.number_of(ring, &record).is_some())
     }
 
@@ -252,7 +246,7 @@ impl<T> Port<T> {
     #[inline]
     pub fn receive(&mut self, mut take: impl FnMut(Letter<'_, T>)) -> u64 {
         let horizon = self.inboxes.counter.draw();
-        let Inbox { ring, store_batches } = &*self.inboxes.shard(self.id).inbox;
+        let ring = &self.inboxes.shard(self.id).inbox;
         assert!(self.due.is_empty(), "no record is taken again after a panic");
         for record in ring.records() {
             // A batch that has no number yet will get one above the horizon.
@@ -274,7 +268,7 @@ impl<T> Port<T> {
         }
         let for_store = self.due.iter().filter(|(_, it)| it.kind & CONCERNS_STORE != 0).count();
         if for_store > 0 {
-            store_batches.fetch_sub(for_store, Release);
+            ring.attached().fetch_sub(for_store, Release);
         }
         if !is_in_order {
             self.due.sort_unstable_by_key(|(_, record)| record.start);
@@ -289,7 +283,7 @@ impl<T> Port<T> {
 /// # Safety
 /// [`Port::push`] of a `Port<T>` has written the record, and it is read only once.
 #[inline]
-unsafe fn read_body<'a, T>(ring: &Ring, record: &Record, bytes: &'a mut Vec<u8>) -> Body<'a, T> {
+unsafe fn read_body<'a, T>(ring: &Inbox, record: &Record, bytes: &'a mut Vec<u8>) -> Body<'a, T> {
     bytes.clear();
     ring.read(record, bytes);
     if record.kind & BOXED == 0 {

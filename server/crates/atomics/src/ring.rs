@@ -9,6 +9,8 @@
 //! record can be mistaken for a header, and the reader finds the records behind one whose writer
 //! was preempted before it had written anything. Positions count lines, and never wrap.
 
+use crossbeam_utils::CachePadded;
+
 use crate::atomic::AtomicU64;
 use crate::atomic::Ordering::{Acquire, Relaxed, Release};
 
@@ -31,17 +33,22 @@ struct Line {
     words: [AtomicU64; WORDS_PER_LINE],
 }
 
-/// The ring. Writers and the reader need all of its fields together, so its owner should keep it in
-/// one cache line.
+/// The ring. `T` is what its user keeps in the cache line that every writer takes anyway.
 #[derive(Debug)]
-pub struct Ring {
+pub struct Ring<T = ()> {
+    ends: CachePadded<Ends<T>>,
+    lines: Box<[Line]>,
+}
+
+#[derive(Debug, Default)]
+struct Ends<T> {
     /// The position behind the last reserved line.
     tail: AtomicU64,
     /// The position of the first line that is not free. Only the reader writes it.
     head: AtomicU64,
     /// The position behind the last record that is marked as removed. Only the reader uses it.
     marked_end: AtomicU64,
-    lines: Box<[Line]>,
+    attached: T,
 }
 
 /// Lines that a writer must fill with [`Ring::write`]. Until then, no later line is reused.
@@ -76,46 +83,50 @@ impl Ring {
     /// The highest label of a record.
     pub const LABEL_MAX: u64 = REMOVED - 1;
 
-    /// A ring with this many lines of 64 bytes, which must be a power of two.
-    pub fn new(lines: usize) -> Self {
-        assert!(lines.is_power_of_two(), "positions are masked");
-        Self {
-            tail: AtomicU64::new(0),
-            head: AtomicU64::new(0),
-            marked_end: AtomicU64::new(0),
-            lines: (0..lines).map(|_| Line::default()).collect(),
-        }
-    }
-
     /// The number of lines that a record of `len` bytes takes.
     #[inline]
     pub const fn lines_for(len: usize) -> usize {
         (WORD_BYTES + len).div_ceil(LINE_BYTES)
     }
+}
+
+impl<T: Default> Ring<T> {
+    /// A ring with this many lines of 64 bytes, which must be a power of two.
+    pub fn new(lines: usize) -> Self {
+        assert!(lines.is_power_of_two(), "positions are masked");
+        Self { ends: CachePadded::default(), lines: (0..lines).map(|_| Line::default()).collect() }
+    }
+
+    /// What the ring's user keeps beside the tail.
+    #[inline]
+    pub fn attached(&self) -> &T {
+        &self.ends.attached
+    }
 
     /// Reserves room for `len` bytes, if that leaves `spare_lines` free.
     #[inline]
     pub fn try_reserve(&self, len: usize, spare_lines: usize) -> Option<Reservation> {
-        let lines = Self::lines_for(len) as u64;
+        let lines = Ring::lines_for(len) as u64;
         let limit = self.lines.len().checked_sub(spare_lines)? as u64;
         // The head is read after the tail, so a refusal is never due to an outdated head alone.
         let fits = |end: &u64| *end <= self.head() + limit;
-        let reserved = self.tail.try_update(Release, Acquire, |at| Some(at + lines).filter(fits));
+        let reserved =
+            self.ends.tail.try_update(Release, Acquire, |at| Some(at + lines).filter(fits));
         Some(Reservation { start: reserved.ok()?, len: len as u32 })
     }
 
     /// Reserves a position for something that travels beside the ring, even if that is full. A
-    /// ring with such gaps must be read with [`Ring::first`].
+    /// ring with such gaps must be read with [`Ring::record_at`].
     #[inline]
     pub fn reserve_gap(&self) -> u64 {
-        self.tail.fetch_add(1, Release)
+        self.ends.tail.fetch_add(1, Release)
     }
 
     /// Fills reserved lines with as many bytes as they were reserved for.
     #[inline]
     pub fn write(&self, reservation: Reservation, label: u64, kind: u32, bytes: &[u8]) -> Record {
         let Reservation { start, len } = reservation;
-        assert!(bytes.len() == len as usize && label <= Self::LABEL_MAX);
+        assert!(bytes.len() == len as usize && label <= Ring::LABEL_MAX);
         let (first_bytes, rest) = bytes.split_at(bytes.len().min(FIRST_LINE_BYTES));
         let first = self.line(start);
         let [meta, first_words @ ..] = &first.words;
@@ -134,7 +145,7 @@ impl Ring {
     /// written with its old label.
     #[inline]
     pub fn relabel(&self, record: &Record, label: u64) {
-        assert!(label <= Self::LABEL_MAX);
+        assert!(label <= Ring::LABEL_MAX);
         let [old, new] = [record.label, label].map(|label| self.header(record.start, label));
         // Its line may have been reused, and must then stay as it is.
         _ = self.line(record.start).header.compare_exchange(old, new, Release, Relaxed);
@@ -143,13 +154,13 @@ impl Ring {
     /// The position below which all records have been removed.
     #[inline]
     pub fn head(&self) -> u64 {
-        self.head.load(Acquire)
+        self.ends.head.load(Acquire)
     }
 
     /// The position behind all that has been reserved.
     #[inline]
     pub fn tail(&self) -> u64 {
-        self.tail.load(Acquire)
+        self.ends.tail.load(Acquire)
     }
 
     /// For the reader: the finished records, in the order of their reservations. Those that are
@@ -169,20 +180,18 @@ impl Ring {
         })
     }
 
-    /// For a reader that removes records in their order: the next one. `None` if there is none, if it
-    /// is unfinished, or if a gap comes first.
+    /// For a reader that goes through the records in their order: frees the lines before `position`.
     #[inline]
-    pub fn first(&self) -> Option<Record> {
-        self.record_at(self.head.load(Relaxed))
+    pub fn remove_until(&self, position: u64) {
+        self.ends.head.store(position, Release);
     }
 
-    /// For that reader: removes the gap that comes first.
+    /// For that reader: frees the lines before the gap at `position`, and the gap.
     #[inline]
-    pub fn remove_gap(&self) {
-        let head = self.head.load(Relaxed);
+    pub fn remove_gap(&self, position: u64) {
         // No writer has rewritten this header, which would be valid again in the next lap.
-        self.line(head).header.store(0, Relaxed);
-        self.head.store(head + 1, Release);
+        self.line(position).header.store(0, Relaxed);
+        self.remove_until(position + 1);
     }
 
     /// For the reader: the present label of a record that it has not removed.
@@ -207,25 +216,27 @@ impl Ring {
     /// become free once all earlier records have been removed too.
     #[inline]
     pub fn remove(&self, records: impl IntoIterator<Item = Record>) {
-        let before = self.head.load(Relaxed);
+        let before = self.ends.head.load(Relaxed);
         let mut head = before;
         for record in records {
             if record.start == head {
                 head = self.skip_removed(record.end());
             } else {
                 self.line(record.start).header.store(self.header(record.start, REMOVED), Relaxed);
-                self.marked_end.store(self.marked_end.load(Relaxed).max(record.end()), Relaxed);
+                self.ends
+                    .marked_end
+                    .store(self.ends.marked_end.load(Relaxed).max(record.end()), Relaxed);
             }
         }
         if head != before {
-            self.head.store(head, Release);
+            self.ends.head.store(head, Release);
         }
     }
 
     /// The position behind the removed records that begin at `position`.
     #[inline]
     fn skip_removed(&self, mut position: u64) -> u64 {
-        while position < self.marked_end.load(Relaxed)
+        while position < self.ends.marked_end.load(Relaxed)
             && let Some(record) = self.record_at(position).filter(|it| it.label == REMOVED)
         {
             position = record.end();
@@ -233,9 +244,9 @@ impl Ring {
         position
     }
 
-    /// The finished record that starts at a reserved position.
+    /// For the reader: the finished record that starts at a position, which is at most a lap after the head.
     #[inline]
-    fn record_at(&self, start: u64) -> Option<Record> {
+    pub fn record_at(&self, start: u64) -> Option<Record> {
         let line = self.line(start);
         let header = line.header.load(Acquire);
         if header & LAP_MASK != self.header(start, 0) {
@@ -316,7 +327,7 @@ mod tests {
         let mut model = loom::model::Builder::new();
         model.preemption_bound = Some(2);
         model.check(|| {
-            let ring = Arc::new(Ring::new(2));
+            let ring = Arc::new(<Ring>::new(2));
             assert!(push(&ring, 1));
             let writers = [2, 49].map(|len| {
                 let ring = ring.clone();
@@ -336,7 +347,7 @@ mod tests {
     fn bytes_of_every_length_are_read_as_they_were_written() {
         for len in 0..=2 * LINE_BYTES as u8 {
             loom::model(move || {
-                let (ring, bytes, mut read) = (Ring::new(4), Vec::from_iter(1..=len), Vec::new());
+                let (ring, bytes, mut read) = (<Ring>::new(4), Vec::from_iter(1..=len), Vec::new());
                 let reservation = ring.try_reserve(bytes.len(), 0).expect("the ring is empty");
                 ring.read(&ring.write(reservation, 0, 0, &bytes), &mut read);
                 assert_eq!(read, bytes);
@@ -347,7 +358,7 @@ mod tests {
     #[test]
     fn an_unfinished_record_is_skipped_and_keeps_later_lines_in_use() {
         loom::model(|| {
-            let ring = Ring::new(4);
+            let ring = <Ring>::new(4);
             // Leaves headers of the last lap where the unfinished record will be.
             assert!((0..4).all(|len| push(&ring, len)) && drain(&ring) == [0, 1, 2, 3]);
             let unfinished = ring.try_reserve(60, 0).expect("the ring is empty");
@@ -364,26 +375,26 @@ mod tests {
     #[test]
     fn a_gap_in_a_full_ring_keeps_its_place_and_revives_no_record() {
         loom::model(|| {
-            let ring = Arc::new(Ring::new(1));
+            let ring = Arc::new(<Ring>::new(1));
             assert!(push(&ring, 1));
             assert_eq!(ring.reserve_gap(), 1);
             let writer = thread::spawn({
                 let ring = ring.clone();
                 move || push(&ring, 2)
             });
-            ring.remove(ring.first());
-            assert_eq!((ring.head(), ring.first()), (1, None));
-            ring.remove_gap();
-            assert!(ring.first().is_none_or(|it| it.kind == 2));
+            ring.remove_until(1);
+            assert_eq!((ring.head(), ring.record_at(1)), (1, None));
+            ring.remove_gap(1);
+            assert!(ring.record_at(2).is_none_or(|it| it.kind == 2));
             assert!(writer.join().unwrap() || push(&ring, 2));
-            assert_eq!(ring.first().map(|it| (it.start, it.kind)), Some((2, 2)));
+            assert_eq!(ring.record_at(2).map(|it| (it.start, it.kind)), Some((2, 2)));
         });
     }
 
     #[test]
     fn a_late_label_does_not_reach_the_next_record_in_its_line() {
         loom::model(|| {
-            let ring = Ring::new(1);
+            let ring = <Ring>::new(1);
             let first = ring.write(ring.try_reserve(0, 0).unwrap(), 9, 0, &[]);
             ring.relabel(&first, 0);
             assert_eq!((ring.label(&first), drain(&ring)), (0, vec![0]));

@@ -5,6 +5,7 @@
 //! place only the overwritten ranges are saved, and for a packed value the inverse splices. Rolling
 //! back is rare, and may copy whole values.
 
+use std::cell::OnceCell;
 use std::hash::BuildHasher;
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -41,7 +42,8 @@ pub struct Undo {
     /// Indexes into `entries`, with their hashes so that growing reads no key. Empty up to
     /// `LINEAR_KEYS_MAX` keys.
     index: HashTable<(usize, u64)>,
-    hasher: DefaultHashBuilder,
+    /// Made with the index, because each new one writes to a seed that all threads share.
+    hasher: OnceCell<DefaultHashBuilder>,
     is_incomplete: bool,
 }
 
@@ -241,7 +243,7 @@ impl Undo {
         if self.index.is_empty() {
             return self.entries.iter().position(is_match);
         }
-        let hash = self.hasher.hash_one((db, key));
+        let hash = self.hasher.get()?.hash_one((db, key));
         self.index.find(hash, |(index, _)| is_match(&self.entries[*index])).map(|(index, _)| *index)
     }
 
@@ -250,6 +252,7 @@ impl Undo {
         let Self { entries, bytes, index, hasher, .. } = self;
         entries.push(Entry { db: key.db, slot: key.slot, key: append(bytes, key.bytes), before });
         if entries.len() > LINEAR_KEYS_MAX {
+            let hasher = hasher.get_or_init(DefaultHashBuilder::default);
             for (at, Entry { db, key, .. }) in entries.iter().enumerate().skip(index.len()) {
                 let hash = hasher.hash_one((*db, &bytes[key.clone()]));
                 index.insert_unique(hash, (at, hash), |(_, hash)| *hash);
