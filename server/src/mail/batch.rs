@@ -334,6 +334,9 @@ pub(crate) enum Message {
     /// A large value among the results of a part, which follow.
     #[serde(skip)]
     PartValue { id: PartId, value: ZeroCopyValue },
+    /// A forwarded script has committed, and its reply waits for an fsync.
+    #[serde(skip)]
+    ScriptCommitted { conn: ConnId, reply_index: u32 },
     /// Ends a transaction on the receiver.
     #[serde(skip)]
     End { transaction: TransactionId, ending: Ending },
@@ -497,6 +500,7 @@ impl Message {
             self,
             Self::StepResults(_)
                 | Self::PartValue { .. }
+                | Self::ScriptCommitted { .. }
                 | Self::Claim { .. }
                 | Self::Release { .. }
                 | Self::Publish { .. }

@@ -46,6 +46,7 @@ macro_rules! never_sent {
             | Message::Step(_)
             | Message::StepResults(_)
             | Message::PartValue { .. }
+            | Message::ScriptCommitted { .. }
             | Message::End { .. }
             | Message::OnConnection { .. }
             | Message::Park(_)

@@ -8,7 +8,6 @@ use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::ArgumentRange;
 use velodrome_transactions::Call;
 
-use crate::durability::aof::Durability;
 use crate::limits::PARKED_REQUEST_BYTES_MAX;
 use crate::mail::batch::{Message, MessageBatch, NO_SLOT, Request};
 use crate::planted::Bug;
@@ -40,9 +39,7 @@ impl Shard {
             && self.loans.may_head_borrow()
             && may_wait_for_stores(call)
             && keys.iter().all(|(key, _)| routes.is_local(routes.shard_of_key(db, key)))
-            && !self.needs_own_shard(session)
-            // Each script of a pipeline would wait for an fsync of its own.
-            && !self.prefers_coordinator();
+            && !self.needs_own_shard(session);
         if !may_leave {
             return None;
         }
@@ -97,9 +94,8 @@ impl Shard {
             return false;
         }
         let is_own = home == self.env.id;
-        let is_sent = !(is_own || self.prefers_coordinator())
-            || !(is_own && self.is_in_order(session))
-                && self.pipelines_script(session, &call.command, keys);
+        let is_sent = !is_own
+            || !self.is_in_order(session) && self.pipelines_script(session, &call.command, keys);
         if is_sent {
             self.send_script(session, call, keys, (home, first));
         }
@@ -166,11 +162,6 @@ impl Shard {
     fn needs_own_shard(&self, session: &Session) -> bool {
         self.env.routes.is_clustered() && session.tracking().is_some()
             || self.env.thresholds.is_monitored
-    }
-
-    /// Only its coordinator learns of a script's commit, and can go on before the fsync.
-    fn prefers_coordinator(&self) -> bool {
-        self.store.promise() == Some(Durability::Synced) && !self.env.routes.is_clustered()
     }
 }
 

@@ -145,6 +145,7 @@ impl Shard {
         self.charge_client(client, call.spec, wire.now_ns().saturating_sub(began_ns));
         match ran {
             Ok((mut reply, Some(deferral))) => {
+                self.report_commit(from, request);
                 // Only a client of this node can share the values of a deferred reply.
                 self.flatten_reply(&mut reply, request.caller.proto, only_reads);
                 self.defer_reply(from, request, reply, deferral);

@@ -55,6 +55,11 @@ impl Session {
         self.wait != Wait::Replies && !std::mem::replace(&mut self.is_draining, true)
     }
 
+    /// Lets the next command go on without those replies, because the positions of their requests are final.
+    pub(crate) fn end_drain(&mut self) {
+        self.is_draining = false;
+    }
+
     pub(crate) fn wait_for_replies(&mut self) {
         self.begin_wait(Wait::Replies);
         self.is_draining = false;

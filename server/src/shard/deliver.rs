@@ -408,6 +408,9 @@ impl Shard {
         match message {
             Message::Step(step) => self.accept_step(step, local_base(), wire),
             Message::StepResults(results) => self.take_step_results(from, results),
+            Message::ScriptCommitted { conn, reply_index } => {
+                self.continue_behind_script(conn, reply_index)
+            }
             Message::PartValue { id, value } => self.take_part_value(id, value),
             Message::End { transaction, ending } => {
                 self.end_participant(self.own_store(), transaction, ending, wire)

@@ -239,19 +239,19 @@ const SIXTEEN_SHARDS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Uniform,
     wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 30],
-    batches: [190, 680, 680, 1680, 3150, 600, 680, 820, 2080],
+    batches: [190, 680, 680, 700, 950, 500, 680, 820, 2080],
 };
 const HOT_KEYS: Saturated = Saturated {
     shards: 16,
     popularity: Popularity::Zipf,
     wake_ups: [20, 10, 10, 10, 10, 40, 20, 40, 280],
-    batches: [190, 660, 660, 1440, 3160, 1050, 660, 1020, 2750],
+    batches: [190, 660, 660, 700, 950, 650, 660, 1020, 2750],
 };
 const SIXTY_FOUR_SHARDS: Saturated = Saturated {
     shards: 64,
     popularity: Popularity::Uniform,
     wake_ups: [20, 10, 10, 10, 10, 70, 10, 60, 180],
-    batches: [220, 1990, 1990, 2360, 12250, 1000, 1990, 1200, 3000],
+    batches: [220, 1990, 1990, 1600, 2600, 1000, 1990, 1200, 3000],
 };
 
 impl Saturated {

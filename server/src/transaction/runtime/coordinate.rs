@@ -387,6 +387,11 @@ impl Shard {
     fn record_commit(&mut self, id: TransactionId, side_effects: &mut SideEffects) {
         self.worker.transaction(id).has_committed = true;
         let job = self.worker.transaction(id).job.clone();
+        if let Recipient::Shard { from, request } = self.worker.transaction(id).recipient
+            && job.spec().is_some_and(|spec| spec.flags.contains(flags::RUNS_SCRIPT))
+        {
+            self.report_commit(from, &request);
+        }
         let exec = match &job.work {
             Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
             _ => None,

@@ -12,9 +12,12 @@
 //! In a cluster a failover can still abort it then, so the connection waits for the reply. So it does
 //! while the node has a monitor, which would see later commands before those of the transaction.
 
+use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, Keys, Spec};
 
+use crate::durability::aof::Durability;
 use crate::limits::{PIPELINED_REPLIES_MAX, REPLY_COPIED_BYTES_MAX};
+use crate::mail::batch::{Message, Request};
 use crate::planted::Bug;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
@@ -68,6 +71,26 @@ impl Shard {
             session.end_transaction();
             session.pipeline_mut().ran_transaction = false;
         }
+    }
+
+    /// Tells a shard of this node that its client's script has committed, if the reply now waits for an
+    /// fsync. Otherwise each script of a pipeline would wait for one of its own.
+    pub(crate) fn report_commit(&mut self, to: u16, request: &Request) {
+        if self.store.promise() == Some(Durability::Synced) && !self.env.routes.is_clustered() {
+            let (conn, reply_index) = request.reply_place();
+            self.env.send(to, Message::ScriptCommitted { conn, reply_index });
+        }
+    }
+
+    /// Lets a connection go on whose last request is a script that has committed on another shard.
+    pub(crate) fn continue_behind_script(&mut self, conn: ConnId, reply_index: u32) {
+        let Some(mut session) = self.worker.take_session(conn) else { return };
+        let is_last = session.replies().next_index() == reply_index.wrapping_add(1);
+        if is_last && self.may_run_ahead(&session) {
+            session.end_drain();
+        }
+        self.worker.put_session(session);
+        self.worker.wake(conn);
     }
 
     pub(crate) fn may_run_ahead(&self, session: &Session) -> bool {
