@@ -131,6 +131,7 @@ pub(super) struct Reader {
 }
 
 /// A record that has been read.
+#[expect(clippy::large_enum_variant, reason = "it is returned, and never stored")]
 pub(super) enum Record {
     /// Its bytes are in the reader's buffer.
     Flat(Kind),

@@ -310,17 +310,22 @@ impl Loans {
     /// to send must have its position, or the next user's messages could overtake it.
     pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<u16>, wire: &mut impl Wire) {
         let (mut borrowed, mut woken) = (std::mem::take(&mut self.borrowed), Woken::default());
-        for shard in borrowed.extract_if(.., |shard| Some(*shard) != kept) {
-            let mut store = self.stores[usize::from(shard)].take().expect("it is borrowed");
-            let nudged = store.end_loan(env);
-            self.put_back(env, store, nudged, &mut woken);
+        for &shard in &borrowed {
+            if Some(shard) != kept {
+                let mut store = self.stores[usize::from(shard)].take().expect("it is borrowed");
+                let nudged = store.end_loan(env);
+                self.put_back(env, store, nudged, &mut woken);
+            }
         }
+        borrowed.clear();
+        borrowed.extend(kept.filter(|shard| self.get(*shard).is_some()));
         self.borrowed = borrowed;
         // Only now, because a woken thread may preempt this one.
         self.wake(env, woken, |waker| wire.wake(waker));
     }
 
     /// Ends a loan, and nudges the shards that have waited for it and those in `nudged`.
+    #[inline]
     fn put_back(&self, env: &Env, store: Box<Store>, mut nudged: ShardSet, woken: &mut Woken) {
         let id = store.id();
         let returned = self.lending.cell(id).give_back(store);

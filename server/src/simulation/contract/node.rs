@@ -77,7 +77,7 @@ impl Node {
     pub(super) fn reseed(&mut self, seed: u64) {
         (self.rng, self.steps, self.sleeps) = (SmallRng::seed_from_u64(seed), 0, 0);
         self.lending_quarters = [0, 3, 4, 4][self.rng.random_range(0..4)];
-        self.turns[0].shard.loans.set_paused(seed % PAUSED_SEEDS == 0);
+        self.turns[0].shard.loans.set_paused(seed.is_multiple_of(PAUSED_SEEDS));
         let step_ns = CLOCK_STEPS_NS[self.rng.random_range(0..CLOCK_STEPS_NS.len())];
         for turn in &mut self.turns {
             turn.wire = std::mem::take(&mut turn.wire).with_clock_step(step_ns);

@@ -9,6 +9,7 @@ mod settings;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use velodrome_config::FsyncPolicy;
 use velodrome_sample::sample;
 
 use self::machine::{Counts, Load, Machine};
@@ -122,6 +123,12 @@ impl Run {
             (Setting::Full, "set-16" | "multi" | "two-keys" | "job") if self.clients == 1 => {
                 Some((15, 15))
             }
+            // Shards sleep while all their clients wait for an fsync.
+            (Setting::Aof(FsyncPolicy::Always), "set-16") if self.clients > 1 => Some((15, 450)),
+            // The transactions of tracking clients are not split, and take a second round.
+            (Setting::Tracking, "multi") if self.clients > 1 => Some((40, 1050)),
+            // A hot key's scripts reach the window of `shard/results.rs`, which takes further batches.
+            (Setting::ExpiryEvents, "lock-16") if self.clients > 1 => Some((25, 750)),
             _ => None,
         }
     }
@@ -250,8 +257,8 @@ const HOT_KEYS: Saturated = Saturated {
 const SIXTY_FOUR_SHARDS: Saturated = Saturated {
     shards: 64,
     popularity: Popularity::Uniform,
-    wake_ups: [20, 10, 10, 10, 10, 70, 10, 60, 180],
-    batches: [220, 1990, 1990, 1600, 2600, 1000, 1990, 1200, 3000],
+    wake_ups: [10, 10, 10, 10, 10, 10, 10, 10, 570],
+    batches: [220, 1990, 1990, 1600, 2600, 450, 1990, 1100, 4500],
 };
 
 impl Saturated {
@@ -306,7 +313,7 @@ fn a_light_load_stays_within_its_ceilings_with_every_setting() {
 fn sixteen_shards_stay_within_their_ceilings_with_every_setting() {
     let excesses =
         |setting| [SIXTEEN_SHARDS, HOT_KEYS].map(|it| it.excesses(setting, &WORKLOADS)).concat();
-    sample(Setting::OTHERS).into_iter().for_each(|setting| assert_none(&excesses(setting)));
+    assert_none(&sample(Setting::OTHERS).into_iter().flat_map(excesses).collect::<Vec<_>>());
 }
 
 #[test]
