@@ -50,7 +50,7 @@ pub(super) fn purge() {
 }
 
 /// Sets whether all threads return each page as soon as it is free.
-pub(super) fn purge_at_once(is_on: bool) {
+pub(crate) fn purge_at_once(is_on: bool) {
     // SAFETY: it takes no pointer, and the option exists.
     static USUAL_MS: LazyLock<c_long> = LazyLock::new(|| unsafe { mi_option_get(PURGE_DELAY) });
     let usual_ms = *USUAL_MS;

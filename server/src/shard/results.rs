@@ -23,6 +23,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, SearchCommand, Spec};
 use velodrome_protocol::resp::Args;
 
+use crate::allocator::mimalloc::purge_at_once;
 use crate::cluster::links::Link;
 use crate::limits::{
     LARGE_RESULT_BYTES, MEASURED_KEYS_MAX, REPLY_POLL_MS, RESULT_RESERVATION_MS_MAX,
@@ -47,6 +48,8 @@ pub(crate) struct Results {
     /// Memory may be short, so reads must ask before they run. Otherwise the output budget of a turn
     /// is limit enough.
     pub(crate) is_checked: bool,
+    /// This shard has told the allocator to keep no free pages, because memory was short.
+    is_purging: bool,
     /// Forwarded commands that have their locks, oldest first. No queue is empty.
     locked: BTreeMap<ReplyNeed, VecDeque<LockedRequest>>,
     reservations: Vec<Reservation>,
@@ -89,6 +92,7 @@ impl Default for Results {
     fn default() -> Self {
         Self {
             is_checked: false,
+            is_purging: false,
             locked: BTreeMap::new(),
             reservations: Vec::new(),
             large_bytes: 0,
@@ -412,6 +416,11 @@ impl Shard {
         let is_behind = capacity.links.iter().any(|(_, class)| *class < ReplyClass::Huge);
         let is_short = accepted < ReplyClass::Huge;
         self.results.is_checked = is_tight || is_short || is_behind || has_waiters;
+        if is_tight {
+            // The buffers of sent replies would otherwise stay resident in the heap of every shard.
+            self.results.is_purging = true;
+            purge_at_once(true);
+        }
         if self.waiting_needs().any(|it| capacity.admits(it)) {
             self.resume_reads(wire);
             Some(now_ms)
@@ -423,6 +432,9 @@ impl Shard {
 
     /// Shrinks a window that is not used, and forgets the lengths of old replies. Call it at each tick.
     pub(super) fn age_results(&mut self) {
+        if !self.results.is_checked && std::mem::take(&mut self.results.is_purging) {
+            purge_at_once(false);
+        }
         self.env.budget.age_replies();
         self.release_produced(None);
         let is_used = 2 * self.results.medium_count >= self.results.window;
