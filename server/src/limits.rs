@@ -162,8 +162,8 @@ pub(crate) const BATCH_CAPACITY_KEPT_BYTES: usize = 64 << 10;
 pub(crate) const IDLE_JOINS_MAX: usize = 128;
 pub(crate) const JOIN_CAPACITY_KEPT_BYTES: usize = 8 << 10;
 
-/// Empty message batches that a shard keeps for reuse.
-pub(crate) const EMPTY_BATCHES_MAX: usize = 128;
+/// The memory of the empty message batches that a shard keeps for reuse.
+pub(crate) const EMPTY_BATCHES_BYTES_MAX: usize = 256 << 10;
 
 /// How long the scripts of a shard wait for busy stores, while none gets them, before they take locks.
 pub(crate) const STORE_PATIENCE_MS: u64 = 5;

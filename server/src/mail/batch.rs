@@ -779,6 +779,16 @@ impl MessageBatch {
         self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
     }
 
+    /// About how much memory it takes with its buffers.
+    #[inline]
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.args.memory_bytes()
+            + self.reply_bytes.capacity()
+            + self.requests.capacity() * size_of::<ForwardedRequest>()
+            + self.entries.capacity() * size_of::<BatchEntry>()
+    }
+
     /// Empties the batch for reuse.
     #[inline]
     pub(crate) fn clear(&mut self) {

@@ -33,7 +33,7 @@ use std::ops::Range;
 use velodrome_transactions::Position;
 
 use crate::allocator::mimalloc::RemoteFrees;
-use crate::limits::EMPTY_BATCHES_MAX;
+use crate::limits::EMPTY_BATCHES_BYTES_MAX;
 use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;
@@ -59,6 +59,7 @@ pub(crate) struct Mail {
     /// Empty batches whose buffers are reused.
     #[expect(clippy::vec_box, reason = "deliveries take them by pointer")]
     empty_batches: Vec<Box<MessageBatch>>,
+    empty_batches_bytes: usize,
     /// Reply buffers that are too large to reuse and are freed by their receivers.
     pub(crate) remote_frees: RemoteFrees,
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
@@ -90,15 +91,27 @@ impl Mail {
 
     #[inline]
     pub(crate) fn take_empty_batch(&mut self) -> Box<MessageBatch> {
-        self.empty_batches.pop().unwrap_or_default()
+        let Some(batch) = self.empty_batches.pop() else { return Box::default() };
+        self.empty_batches_bytes -= batch.memory_bytes();
+        batch
     }
 
     /// Keeps the buffers of a batch that has been processed.
     #[inline]
-    pub(crate) fn recycle(&mut self, batch: Box<MessageBatch>) {
-        if self.empty_batches.len() < EMPTY_BATCHES_MAX {
-            self.empty_batches.push_mut(batch).clear();
+    pub(crate) fn recycle(&mut self, mut batch: Box<MessageBatch>) {
+        if self.empty_batches_bytes + batch.memory_bytes() <= EMPTY_BATCHES_BYTES_MAX {
+            batch.clear();
+            self.empty_batches_bytes += batch.memory_bytes();
+            self.empty_batches.push(batch);
         }
+    }
+
+    /// Frees the buffers of empty batches. Call it at each tick: they come from the heaps of other
+    /// shards, where each would keep a page of deleted data resident.
+    pub(crate) fn free_idle_buffers(&mut self) {
+        self.outbox.free_idle_buffers();
+        self.empty_batches.clear();
+        self.empty_batches_bytes = 0;
     }
 
     /// Delivers the restricted requests of other nodes again, before all later ones.

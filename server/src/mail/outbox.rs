@@ -51,6 +51,13 @@ impl Outbox {
         self.written = ShardSet::default();
     }
 
+    /// Frees the buffers of empty batches.
+    pub(super) fn free_idle_buffers(&mut self) {
+        for batch in self.batches.iter_mut().filter(|batch| batch.is_empty()) {
+            *batch = MessageBatch::default();
+        }
+    }
+
     /// How many batches have entries.
     #[cfg(test)]
     pub(crate) fn unsent(&self) -> usize {

@@ -198,8 +198,10 @@ impl Shard {
                 }
             }
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
-            Plan::Scatter => return self.scatter_keys(session, call, wire),
-            Plan::Transaction => return self.transact(session, call, wire),
+            Plan::Scatter if let Some(outcome) = self.scatter_keys(session, call, wire) => {
+                return outcome;
+            }
+            Plan::Scatter | Plan::Transaction => return self.transact(session, call, wire),
             Plan::Block => return self.block(session, call, wire),
             Plan::Multi => return self.run_multi_command(session, call, wire),
             Plan::Connection => self.run_connection_command(session, call, wire),

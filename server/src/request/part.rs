@@ -13,7 +13,7 @@ use velodrome_protocol::command::{Command, Expiry, HashCommand, HashRead, Spec};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::{LockSet, Mode, Position};
 
-use crate::limits::VALUE_BYTES_PER_OP_MAX;
+use crate::limits::LARGE_RESULT_BYTES;
 use crate::mail::batch::{Caller, Message, NO_SLOT};
 use crate::mail::part::{
     PartId, PartKind, PartMessage, PartOutcome, PartRequest, PartResult, take_command,
@@ -229,7 +229,7 @@ impl Shard {
         let is_confirmed =
             |it: &Permit| it.dependency.log.is_none() || Bug::UnconfirmedPart.is_planted();
         let Some(permit) = entered.filter(is_confirmed) else { return false };
-        survey.copied_bytes <= VALUE_BYTES_PER_OP_MAX
+        survey.copied_bytes <= LARGE_RESULT_BYTES
             && !calls.iter().any(|(spec, command)| {
                 self.is_long(permit, command, caller.db)
                     || self.results.is_checked && self.may_lack_memory(from, (spec, command), wire)
@@ -251,7 +251,13 @@ impl Shard {
         let (mut size, mut lookups) = (ReplySize::default(), Lookups::default());
         let mut permit = Permit::default();
         permit.add(self.own_store());
+        // Only a coordinator keeps long replies within the memory for clients.
+        let is_refused =
+            |results: &[u8]| kind == PartKind::Read && results.len() > LARGE_RESULT_BYTES;
         for (spec, command) in calls {
+            if is_refused(&results) {
+                break;
+            }
             let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: true };
             let (start, began_ns) =
                 (PartResult::begin(&mut results), is_timed.then(|| wire.now_ns()));
@@ -295,8 +301,11 @@ impl Shard {
         let (hits, misses, is_incomplete) =
             (lookups.hits as u32, lookups.misses as u32, size.is_incomplete());
         let outcome = PartOutcome { id, now_ms, valid_until_ms, hits, misses, is_incomplete };
-        self.answer_part(from, PartMessage::Done(outcome), &results, wire);
-        if results.capacity() <= VALUE_BYTES_PER_OP_MAX {
+        match is_refused(&results) {
+            true => self.answer_part(from, PartMessage::Refused { id }, &[], wire),
+            false => self.answer_part(from, PartMessage::Done(outcome), &results, wire),
+        }
+        if results.capacity() <= LARGE_RESULT_BYTES {
             results.clear();
             self.parts.results = results;
         }

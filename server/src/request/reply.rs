@@ -14,6 +14,7 @@ use crate::session::output::{flush_replies, reply, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::worker::lost_replies::LOST_RESULT;
+use crate::shard::worker::slow_clients::enforce_output_limit;
 
 impl Shard {
     /// Sends the reply to the current request, or defers it. The connection's next commands run
@@ -38,6 +39,17 @@ impl Shard {
         } else {
             reply_with(session, wire, ready);
         }
+    }
+
+    /// Sends a connection's replies that are ready, and lets it go on.
+    #[inline]
+    pub(crate) fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
+        let conn = session.conn();
+        flush_replies(&mut session, wire);
+        enforce_output_limit(&self.env, &session, wire);
+        session.inbound_mut().output_stalled &= !session.replies().is_empty();
+        self.worker.put_session(session);
+        self.worker.wake(conn);
     }
 
     /// Sends a reply to shard `to` once it has its acknowledgements.

@@ -14,6 +14,9 @@
 //! The append-only log and a snapshot must get a write whole. On a node with files, its parts therefore
 //! keep their locks until the client's shard has reserved one entry for all.
 //!
+//! A read whose keys on this shard suggest a long reply keeps the coordinator, which reserves the
+//! memory for it (`shard/results.rs`).
+//!
 //! A part of a write cannot fail, because the others may have run. So all that could make it fail is
 //! checked here, and keeps the coordinator.
 
@@ -24,7 +27,7 @@ use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_transactions::{Call, Mode};
 
-use crate::limits::TRANSACTION_CORK_US_MAX;
+use crate::limits::{LARGE_RESULT_BYTES, TRANSACTION_CORK_US_MAX};
 use crate::mail::part::{PartId, PartKind, PartMessage, PartRequest, end_command, put_argument};
 use crate::planted::Bug;
 use crate::request::record::Outcome;
@@ -36,18 +39,16 @@ use crate::transaction::job::mode_of;
 use crate::transaction::parts::{Answers, Join, JoinBuffers, SentPart, Shape};
 
 impl Shard {
-    /// Sends the parts of a command on the keys of several shards, or makes it a transaction.
+    /// Sends the parts of a command on the keys of several shards. `None` if it needs a coordinator.
     #[inline(never)]
     pub(super) fn scatter_keys(
         &mut self,
         session: &mut Session,
         call: &Call<'_>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
         let Call { spec, ref command, args, .. } = *call;
-        let Some((shape, keys)) = self.shape_of(call) else {
-            return self.transact(session, call, wire);
-        };
+        let (shape, keys) = self.shape_of(call)?;
         let (routes, db) = (&self.env.routes, session.db());
         let mut buffers = self.parts.take_buffers();
         let shards = keys.iter().map(|(key, _)| Some(routes.shard_of_key(db, key)));
@@ -55,14 +56,18 @@ impl Shard {
             && self.deal(shards, mode_of(spec), &mut buffers))
         {
             self.parts.keep_buffers(buffers);
-            return self.transact(session, call, wire);
+            return None;
         }
         if commands::returns_data(spec, command) {
+            if self.reply_len(self.env.id, db, spec, command) >= LARGE_RESULT_BYTES {
+                self.parts.keep_buffers(buffers);
+                return None;
+            }
             if self.results.checks_transactions()
                 && self.parks_read(session, (spec, command), true, wire)
             {
                 self.parts.keep_buffers(buffers);
-                return Outcome::Ran;
+                return Some(Outcome::Ran);
             }
             self.reserve_for_other_shards(session);
         }
@@ -80,7 +85,7 @@ impl Shard {
         buffers.commands.add(spec, range);
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
         self.send_parts(session, (spec, shape, weight), buffers);
-        Outcome::Pending
+        Some(Outcome::Pending)
     }
 
     /// The keys of a command that does the same to each, unless it is long or may fail half way.
@@ -113,6 +118,8 @@ impl Shard {
             || mode == Mode::Exclusive && (queued.may_be_long || queued.may_amplify)
             || !self.may_scatter(session, mode, queued.args.len_bytes())
             || !self.is_permitted(session, queued)
+            || mode == Mode::Shared
+                && self.exec_reply_len(self.env.id, db, queued.calls()) >= LARGE_RESULT_BYTES
         {
             return false;
         }

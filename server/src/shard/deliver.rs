@@ -16,12 +16,12 @@ use crate::mail::store_queue::Awaited;
 use crate::mail::waiting::Reason;
 use crate::pubsub::receipts::Transit;
 use crate::session::Session;
-use crate::session::output::{flush_replies, send_ready};
+use crate::session::output::send_ready;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
-use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
+use crate::shard::worker::slow_clients::close_if_flooded;
 use crate::shard::worker::subscriber_counts::{take_counts, take_counts_version};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
@@ -314,17 +314,6 @@ impl Shard {
         close_if_flooded(&self.env, &session, true, wire);
         session.replies_mut().fill(index, reply);
         self.resume_answered(session, wire);
-    }
-
-    /// Sends a connection's replies that are ready, and lets it go on.
-    #[inline]
-    pub(crate) fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
-        let conn = session.conn();
-        flush_replies(&mut session, wire);
-        enforce_output_limit(&self.env, &session, wire);
-        session.inbound_mut().output_stalled &= !session.replies().is_empty();
-        self.worker.put_session(session);
-        self.worker.wake(conn);
     }
 
     /// Relays the next replies to requests that this shard forwarded.

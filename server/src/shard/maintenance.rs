@@ -84,6 +84,7 @@ impl Shard {
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
         self.age_results();
+        self.env.mail.free_idle_buffers();
         self.worker.resume(&mut self.env, |_| true);
         self.env.mail.store_queue.resume(|_| true);
         self.worker.close_hung_up_waiters(wire);

@@ -55,6 +55,9 @@ impl Shard {
             }
             self.run_transactions(wire);
             self.run_participants(wire);
+            while let Some(part) = self.parts.granted.pop_front() {
+                self.part_has_locks(part, wire);
+            }
             if self.store.consumers().waiters.is_touched() {
                 self.serve_touched(Start::Later, wire);
             }

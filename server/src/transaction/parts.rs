@@ -1,6 +1,7 @@
 //! One shard's state for commands that are split into parts (`request/scatter.rs`): those of its own
 //! clients, and the parts that have locks on its keys.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
@@ -23,6 +24,8 @@ pub(crate) struct Parts {
     free: Vec<u32>,
     /// The buffers of joins that have ended.
     idle: Vec<JoinBuffers>,
+    /// The parts that have just got their locks, and run before the turn goes on.
+    pub(crate) granted: VecDeque<Box<LockedPart>>,
     /// The parts that wait for their clock, by their client's shard.
     pub(crate) locked: HashMap<(u16, PartId), Box<LockedPart>>,
     /// The commands and the results of the part that runs.

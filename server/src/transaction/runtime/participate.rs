@@ -119,7 +119,7 @@ impl Shard {
                     self.store.locks_granted(&self.env, &mut participant);
                     self.advance(self.own_store(), id, participant, wire);
                 }
-                LockWaiter::Part(part) => self.part_has_locks(part, wire),
+                LockWaiter::Part(part) => self.parts.granted.push_back(part),
                 LockWaiter::Snapshot => {
                     self.store.participants().release(position);
                     self.collect_entry();
