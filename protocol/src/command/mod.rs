@@ -6,11 +6,13 @@
 pub mod flags;
 pub mod help;
 pub mod metadata;
+pub mod traits;
 
 mod error;
 mod expiry;
 mod keys;
 mod name;
+mod order;
 mod route;
 mod spec;
 mod syntax;
@@ -23,6 +25,7 @@ pub use expiry::{ExpireCondition, Expiry, ExpiryOverflow};
 pub use flags::Flags;
 pub use keys::{Keys, is_pattern, keys_of};
 pub use metadata::CATEGORIES;
+pub use order::Order;
 pub use route::Route;
 pub use spec::{FindKeys, KeySpec, Spec};
 pub use syntax::Arg;

@@ -6,10 +6,14 @@ use super::flags::{
     ADMIN, BLOCKING, FAST, Flags, LOADING, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, STALE,
     WRITE,
 };
-use super::{Arg, Command, CommandError, Decoded, name, syntax};
+use super::traits::Traits;
+use super::{Arg, Command, CommandError, Decoded, Order, name, syntax};
 
 /// Decodes a request whose name and arity have been checked.
 pub(super) type Decode = for<'a> fn(Args<'a>) -> Decoded<'a>;
+
+/// Finds the first argument of a request that is a secret.
+type FindSecret = fn(Args<'_>) -> Option<usize>;
 
 /// The table entry of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +29,12 @@ pub struct Spec {
     pub arity: i32,
     /// The command flags.
     pub flags: Flags,
+    traits: Traits,
+    /// `None` only for a command that does not write.
+    order: Option<Order>,
+    /// The keyspace notification for the keys that it writes; empty if there is none.
+    pub event: &'static str,
+    find_secret: Option<FindSecret>,
     /// The key specifications.
     pub keys: &'static [KeySpec],
     /// Whether a single-key request can be routed straight to the shard that owns the key.
@@ -65,6 +75,10 @@ impl Spec {
             full_name,
             arity,
             flags,
+            traits: Traits::NONE,
+            order: None,
+            event: subcommand_name(full_name),
+            find_secret: None,
             keys: &[],
             routes_by_key: true,
             categories: &[],
@@ -145,6 +159,27 @@ impl Spec {
         self
     }
 
+    pub(super) const fn traits(mut self, traits: Traits) -> Self {
+        self.traits = self.traits.and(traits);
+        self
+    }
+
+    pub(super) const fn ordered(mut self, order: Order) -> Self {
+        self.order = Some(order);
+        self
+    }
+
+    /// Overrides the default keyspace notification, which is named like the command.
+    pub(super) const fn notifies(mut self, event: &'static str) -> Self {
+        self.event = event;
+        self
+    }
+
+    pub(super) const fn secret(mut self, find: FindSecret) -> Self {
+        self.find_secret = Some(find);
+        self
+    }
+
     /// Marks a command that is not simply forwarded to the shard that owns its key.
     pub(super) const fn not_routed_by_key(mut self) -> Self {
         self.routes_by_key = false;
@@ -161,6 +196,11 @@ impl Spec {
         self
     }
 
+    /// A subcommand with the traits of its container.
+    pub(super) const fn within(self, container: &Self) -> Self {
+        self.traits(container.traits)
+    }
+
     /// Fills in what follows from the entry's position in the table: ID, group and default ACL
     /// categories.
     pub(super) const fn with_table_position(
@@ -169,7 +209,9 @@ impl Spec {
         group: &'static str,
         categories: &'static [&'static str],
     ) -> Self {
-        (self.id, self.group) = (id as u16, group);
+        assert!(self.order.is_some() || !self.flags.contains(WRITE), "a write must be `ordered`");
+        self.id = id as u16;
+        self.group = group;
         if self.categories.is_empty() && self.subcommands.is_empty() {
             self.categories = categories;
         }
@@ -194,6 +236,26 @@ impl Spec {
     #[must_use]
     pub fn args(&self) -> Vec<Arg> {
         syntax::parse(self.syntax, self.keys)
+    }
+
+    /// Whether it has all these traits.
+    #[inline]
+    #[must_use]
+    pub const fn has(&self, traits: Traits) -> bool {
+        self.traits.contains(traits)
+    }
+
+    /// How it is ordered in a pipeline.
+    #[inline]
+    #[must_use]
+    pub fn order(&self) -> &Order {
+        self.order.as_ref().unwrap_or(&Order::PARALLEL)
+    }
+
+    /// The index of the first argument that logs and monitors must redact.
+    #[must_use]
+    pub fn first_secret_arg(&self, args: Args<'_>) -> Option<usize> {
+        self.find_secret?(args)
     }
 
     /// Whether it reads or changes data.

@@ -9,10 +9,18 @@ use super::number::parse_i64;
 pub struct Encoded<'a>(pub &'a [u8]);
 
 impl<'a> Encoded<'a> {
+    /// The text of an error, with the end of its line.
+    #[inline]
+    #[must_use]
+    pub fn error(self) -> Option<&'a [u8]> {
+        if let [b'-', text @ ..] = self.0 { Some(text) } else { None }
+    }
+
     /// Whether it is an error.
+    #[inline]
     #[must_use]
     pub fn is_error(self) -> bool {
-        self.0.first() == Some(&b'-')
+        self.error().is_some()
     }
 
     /// The value of an integer reply.

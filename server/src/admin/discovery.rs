@@ -14,7 +14,7 @@
 //! | INFO, then CLUSTER INFO | ioredis, as a cluster client or to probe | neither an error nor a state |
 
 use velodrome_config::{ClusterMode, Config};
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Command, Spec, traits};
 use velodrome_protocol::resp::{Args, Proto};
 
 use crate::mail::batch::Scope;
@@ -30,7 +30,7 @@ pub(super) enum ClusterInfo {
 
 /// Notes what a command about the connection or the node reveals about the client, even if it is denied.
 pub(crate) fn observe_command(session: &mut Session, spec: &Spec) {
-    if matches!(spec.full_name, "config|get" | "client|id") {
+    if spec.has(traits::INSPECTS) {
         session.profile_mut().activity.has_inspected = true;
     }
 }
@@ -38,8 +38,10 @@ pub(crate) fn observe_command(session: &mut Session, spec: &Spec) {
 /// Notes what an INFO reveals that is refused, for example because its user may not run it.
 #[cold]
 pub(crate) fn observe_refusal(session: &mut Session, spec: Option<&Spec>, args: Args<'_>) {
-    if spec.is_some_and(|spec| spec.full_name == "info") {
-        observe_info(session, args.slice(1));
+    if let Some(spec) = spec.filter(|it| it.accepts_arity(args.len()))
+        && let Ok(Command::Info { sections }) = spec.decode(args)
+    {
+        observe_info(session, sections);
     }
 }
 

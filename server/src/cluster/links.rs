@@ -16,6 +16,7 @@
 
 use std::collections::BTreeSet;
 
+use velodrome_commands::LOST_READ;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::Member;
@@ -32,8 +33,6 @@ use crate::session::wire::Wire;
 pub(crate) const HEADER_LEN: usize = 8;
 const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
     may or may not have run";
-pub(crate) const LOST_READ: &str =
-    "TRYAGAIN The node that has this key stopped responding; try again";
 
 /// The links that end at one shard.
 #[derive(Debug)]

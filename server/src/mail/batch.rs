@@ -15,7 +15,7 @@ use velodrome_config::Consistency;
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{Spec, flags, traits};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::replication::Promise;
 use velodrome_transactions::Reply;
@@ -430,7 +430,7 @@ impl ForwardedRequest {
 /// Whether a command is a script or `EXEC`, whose calls are checked and recorded for its client.
 #[inline]
 pub(crate) fn makes_calls(spec: &Spec) -> bool {
-    !spec.routes_by_key && (spec.flags.contains(flags::RUNS_SCRIPT) || spec.name == "exec")
+    !spec.routes_by_key && (spec.flags.contains(flags::RUNS_SCRIPT) || spec.has(traits::RUNS_QUEUE))
 }
 
 impl Request {

@@ -9,6 +9,7 @@
 //! ```
 
 use serde::{Deserialize, Serialize};
+use velodrome_commands::WRITES_DELAYED;
 use velodrome_config::Consistency;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::replication::Member;
@@ -116,6 +117,7 @@ impl From<Abort> for Veto {
             Abort::TooLate | Abort::Conflict => Self::Conflict,
             Abort::Evicted => Self::Evicted,
             Abort::Unserved | Abort::NodeLost | Abort::Vetoed => Self::Unserved,
+            Abort::Delayed => Self::Refused(WRITES_DELAYED.into()),
             Abort::WatchedKeyChanged => Self::WatchedKeyChanged,
             Abort::Refused(text) => Self::Refused(text.into()),
         }

@@ -8,7 +8,7 @@
 //! cannot be mistaken for one.
 
 use smallvec::SmallVec;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, traits};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::SLOT_COUNT;
 
@@ -33,7 +33,7 @@ pub(crate) fn pack<'a>(
 /// The row of `EXEC` and the slot, if this request is a packed transaction.
 pub(crate) fn recognise(args: Args<'_>) -> Option<(&'static Spec, u16)> {
     let slot = u16::from_le_bytes(*args.try_get(1)?.first_chunk()?);
-    let spec = Spec::lookup(args).filter(|spec| spec.name == "exec")?;
+    let spec = Spec::lookup(args).filter(|spec| spec.has(traits::RUNS_QUEUE))?;
     let mut slots = watched(args).map(|(_, slot)| slot).chain([slot]);
     slots.all(|it| usize::from(it) < SLOT_COUNT).then_some((spec, slot))
 }
@@ -59,7 +59,7 @@ pub(crate) fn unpack(args: Args<'_>, mut visit: impl FnMut(&'static Spec, Args<'
 /// The arguments that a forwarded request is decoded from: all, but for a packed `EXEC`.
 #[inline]
 pub(crate) fn command_of<'a>(spec: &Spec, args: Args<'a>) -> Args<'a> {
-    if spec.routes_by_key || spec.name != "exec" { args } else { args.range(0..1) }
+    if spec.has(traits::RUNS_QUEUE) { args.range(0..1) } else { args }
 }
 
 #[cfg(test)]

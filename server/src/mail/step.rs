@@ -13,7 +13,7 @@ use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_commands::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
+use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags, traits};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
 use velodrome_transactions::{LockSet, Position};
 
@@ -72,8 +72,9 @@ impl TransactionStep {
 
     /// Whether it needs nothing of its shard but the store, so that a borrower can run it.
     pub(crate) fn needs_only_store(&self) -> bool {
-        let is_on_keys =
-            |spec: &Spec| spec.touches_keys() && !spec.keys.is_empty() || spec.name == "watch";
+        let is_on_keys = |spec: &Spec| {
+            spec.touches_keys() && !spec.keys.is_empty() || spec.has(traits::WATCHES_KEYS)
+        };
         let is_light = |op: &Op| match &op.task {
             _ if op.request.caller.reports_cost => false,
             Task::Run => op.spec.is_some_and(is_on_keys),
@@ -236,6 +237,8 @@ pub(crate) enum Abort {
     Evicted,
     /// A key is not served at the moment.
     Unserved,
+    /// Another node delays writes, for example during `CLIENT PAUSE`.
+    Delayed,
     WatchedKeyChanged,
     /// The link to a node that takes part has closed.
     NodeLost,

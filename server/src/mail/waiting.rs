@@ -11,7 +11,7 @@ use std::ops::Range;
 use hashbrown::HashSet;
 use velodrome_net::ConnId;
 
-use crate::mail::batch::MessageBatch;
+use crate::mail::batch::{Message, MessageBatch};
 use crate::mail::reply_memory::ReplyNeed;
 
 /// Why a request has not run yet.
@@ -77,8 +77,19 @@ impl Waiting {
 
     /// Adds a request of another node's connection that must not be overtaken.
     pub(crate) fn push_restricted(&mut self, from: u16, conn: ConnId, batch: MessageBatch) {
-        self.restricted_bytes += memory_bytes_of(&batch);
         self.restricted_conns.insert((from, conn));
+        self.push_restricted_batch(from, batch);
+    }
+
+    /// Adds a step of another node's transaction, whose connection sends nothing meanwhile.
+    pub(crate) fn push_restricted_step(&mut self, from: u16, step: Message) {
+        let mut batch = MessageBatch::default();
+        batch.push_message(step);
+        self.push_restricted_batch(from, batch);
+    }
+
+    fn push_restricted_batch(&mut self, from: u16, batch: MessageBatch) {
+        self.restricted_bytes += memory_bytes_of(&batch);
         self.push(Reason::Restriction, Waiter::Forwarded(from, Box::new(batch)));
     }
 
@@ -89,7 +100,7 @@ impl Waiting {
 
     #[inline]
     pub(crate) fn has_restricted(&self) -> bool {
-        !self.restricted_conns.is_empty()
+        self.restricted_bytes > 0
     }
 
     pub(crate) fn is_restricted(&self, from: u16, conn: ConnId) -> bool {

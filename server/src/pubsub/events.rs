@@ -77,40 +77,8 @@ impl Events {
         self.pending.is_empty()
     }
 
-    /// Selects the keyspace notification names for a command that is about to run. Most are named
-    /// like the command.
+    /// Selects the keyspace notification names for a command that is about to run.
     pub(crate) fn begin(&mut self, spec: &'static Spec, command: Option<&Command<'_>>) {
-        let written = match spec.name {
-            "incr" | "decr" | "decrby" => "incrby",
-            "setex" | "psetex" | "setnx" | "getset" | "mset" | "msetnx" | "msetex" | "bitop" => {
-                "set"
-            }
-            "hmset" | "hsetnx" => "hset",
-            "lpushx" => "lpush",
-            "rpushx" => "rpush",
-            "zincrby" => "zincr",
-            "geoadd" => "zadd",
-            "georadius" | "georadiusbymember" => "georadiusstore",
-            "sort" => "sortstore",
-            "pfmerge" => "pfadd",
-            "restore-asking" => "restore",
-            "create" => "xgroup-create",
-            "setid" => "xgroup-setid",
-            "destroy" => "xgroup-destroy",
-            "createconsumer" => "xgroup-createconsumer",
-            "delconsumer" => "xgroup-delconsumer",
-            // Consumer operations emit no event.
-            "xack" | "xnack" | "xackdel" | "xdelex" | "xcfgset" | "xidmprecord" | "xclaim"
-            | "xautoclaim" | "xreadgroup" => "",
-            // Scripts and memcached commands.
-            "eval" | "evalsha" | "mcset" | "mctouch" | "mcdelete" => "set",
-            "mccount" => "incrby",
-            "bitfield" => "setbit",
-            "copy" => "copy_to",
-            "move" => "move_to",
-            "rename" | "renamenx" => "rename_to",
-            name => name,
-        };
         let without = [Expiry::None, Expiry::Keep, Expiry::Persist];
         self.sets_ttl = match command {
             Some(Command::Set(set)) => !without.contains(&set.expiry),
@@ -126,7 +94,7 @@ impl Events {
             Some(Command::MultiPop { sorted: false, .. }) => "rpop",
             Some(Command::MultiPop { end: End::First, .. }) => "zpopmin",
             Some(Command::MultiPop { .. }) => "zpopmax",
-            _ => written,
+            _ => spec.event,
         };
         self.written = Some(written);
         self.replaces = written == "set" || written.ends_with("store") || copies_key(written);

@@ -1,30 +1,30 @@
 //! Whether a client's request runs, is queued, waits or is refused.
 //!
-//! The client's own shard looks at the client, its permissions, the node and the disk. Another node
-//! that gets the request looks at itself and its disk too. Locks and replicas have their say where the
-//! keys are.
+//! The client's own shard looks at the client, its permissions and the node's restrictions
+//! (`shard/restrictions.rs`). Another node that gets the request applies its own restrictions too. Locks
+//! and replicas have their say where the keys are.
 
 use velodrome_acl::RateLimit;
 use velodrome_commands as commands;
 use velodrome_control::status::JOIN_WAIT_MS_MAX;
-use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
+use velodrome_protocol::command::{
+    ClientCommand, Command, CommandError, Flags, MemcachedCommand, Spec, flags, traits,
+};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
-use velodrome_transactions::NO_REPLICAS;
 
-use crate::durability::aof::Backpressure;
 use crate::limits::LARGE_WRITE_BYTES;
 use crate::mail::batch::{MessageBatch, Request};
 use crate::mail::packed_exec;
 use crate::mail::waiting::Reason;
 use crate::planted::Bug;
-use crate::request::connection::is_subscription;
 use crate::request::reply::rejection_of;
 use crate::request::serve::client_of;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::parsed::LocatedKey;
+use crate::shard::restrictions::{Demand, Refusal, Restriction};
 use crate::shard::store::operations::EXCEEDS_REPLICAS;
 use crate::transaction::job::uses_closed;
 
@@ -50,21 +50,6 @@ const TOO_MANY_DELAYED: &str =
 const ONLY_SENTINEL: &str =
     "ERR unknown command on the Sentinel port: ask it for the master, or use the Redis port";
 
-/// The commands of the Sentinel port. All but the administrative ones need no password there.
-fn serves_sentinel_clients(spec: &Spec) -> bool {
-    match spec.full_name.split_once('|').unwrap_or((spec.full_name, "")) {
-        ("client", name) => matches!(name, "getname" | "id" | "info" | "setinfo" | "setname"),
-        ("auth" | "command" | "hello" | "info" | "ping" | "quit" | "role" | "sentinel", _) => true,
-        (name, _) => matches!(name, "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe"),
-    }
-}
-
-/// Commands that run at once even within MULTI.
-fn runs_within_multi(spec: &Spec) -> bool {
-    spec.flags.contains(flags::NOSCRIPT)
-        && matches!(spec.full_name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
-}
-
 /// Whether a command, or one `within` an `EXEC`, is a write. A script is judged by its calls.
 fn writes_itself(spec: &Spec, within: Option<&MultiQueue>) -> bool {
     let writes =
@@ -86,29 +71,17 @@ fn serves_listeners(command: Result<&Command<'_>, &CommandError>) -> bool {
 }
 
 /// Whether the reply to a request, or the right to send it, depends on what only the cluster knows.
-/// The exceptions set up a connection, watch over the node, or recover the cluster.
 fn needs_cluster(spec: &Spec, command: Result<&Command<'_>, &CommandError>) -> bool {
-    match (command, spec.full_name.split('|').next().unwrap_or_default()) {
-        (Ok(Command::Hello(hello)), _) => hello.auth.is_some(),
-        (Ok(Command::Memcached(command)), _) => !matches!(
+    match command {
+        Ok(Command::Hello(hello)) => hello.auth.is_some(),
+        Ok(Command::Memcached(command)) => !matches!(
             command,
             MemcachedCommand::Version
                 | MemcachedCommand::FixedReply(_)
                 | MemcachedCommand::Mechanisms
                 | MemcachedCommand::Quit
         ),
-        (_, "client") => spec.flags.contains(flags::ADMIN) || spec.full_name == "client|tracking",
-        (_, "cluster") => {
-            !["cluster|status", "cluster|forget", "cluster|myid"].contains(&spec.full_name)
-        }
-        // Without MULTI, the rest of a transaction would run one by one once the node has joined.
-        (_, "multi" | "exec" | "discard") => false,
-        (
-            _,
-            "command" | "echo" | "info" | "ping" | "quit" | "readonly" | "readwrite" | "reset"
-            | "select" | "shutdown" | "time",
-        ) => false,
-        _ => true,
+        _ => !spec.has(traits::BEFORE_JOIN),
     }
 }
 
@@ -132,7 +105,7 @@ impl Shard {
         let is_unchecked = session.is_unrestricted()
             && session.queued().is_none()
             && session.topics().is_none()
-            && !self.restricted;
+            && !self.restrictions.need_checks();
         match spec {
             Some(spec) if is_unchecked => Verdict::Runs(spec),
             _ => self.check(session, spec, args),
@@ -150,7 +123,7 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
     ) -> Option<Verdict> {
         let (does, len) = match session.queued() {
-            Some(queued) if spec.name == "exec" => (queued.flags, queued.args.len_bytes()),
+            Some(queued) if spec.has(traits::RUNS_QUEUE) => (queued.flags, queued.args.len_bytes()),
             Some(_) => (Flags::NONE, 0),
             None => (spec.flags, args.total_len_max()),
         };
@@ -188,11 +161,12 @@ impl Shard {
             Ok(spec) => spec,
             Err(error) => return Verdict::Refused(Spec::lookup(args), error),
         };
-        if session.profile().is_on_sentinel_port && !serves_sentinel_clients(spec) {
+        if session.profile().is_on_sentinel_port && !spec.has(traits::ON_SENTINEL_PORT) {
             return Verdict::Refused(Some(spec), CommandError::Static(ONLY_SENTINEL));
         }
-        let queues = session.queued().is_some() && !runs_within_multi(spec);
-        let has_obstacles = self.restricted || session.topics().is_some() || session.is_limited();
+        let queues = session.queued().is_some() && !spec.has(traits::NEVER_QUEUED);
+        let has_obstacles =
+            self.restrictions.need_checks() || session.topics().is_some() || session.is_limited();
         let verdict = if has_obstacles {
             self.find_obstacle(session, (spec, args), queues)
         } else {
@@ -242,7 +216,7 @@ impl Shard {
             Verdict::Refused(Some(spec), CommandError::Formatted(text.into()))
         } else if profile.is_monitor && spec.touches_keys() {
             refused(MONITORS)
-        } else if self.store.is_starved(&self.env)
+        } else if self.restrictions.has(Restriction::OutOfMemory)
             && queues
             && !spec.flags.contains(flags::NO_MULTI)
         {
@@ -267,28 +241,39 @@ impl Shard {
         within: Option<&MultiQueue>,
         knows_busy: bool,
     ) -> Option<Verdict> {
+        let busy = self.env.node_state.busy_scripts.busy_error(spec, command);
+        let refusal = match busy.filter(|_| knows_busy) {
+            Some(text) => Refusal::Error(text),
+            None if self.restrictions.is_empty() => return None,
+            None => self.restrictions.admit(self.demand_of(spec, command, within)).err()?,
+        };
+        Some(match refusal {
+            Refusal::Delay => Verdict::Waits,
+            Refusal::Error(text) => Verdict::Refused(Some(spec), CommandError::Static(text)),
+        })
+    }
+
+    fn demand_of(
+        &self,
+        spec: &Spec,
+        command: Option<&Command<'_>>,
+        within: Option<&MultiQueue>,
+    ) -> Demand {
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
-        // A replica needs no disk to forward a write.
-        let writes_here = does.contains(flags::WRITE) && self.env.routes.has_own_slots();
-        let disk = writes_here.then(|| self.store.aof_backpressure());
-        let refused = |text| Some(Verdict::Refused(Some(spec), CommandError::Static(text)));
-        if knows_busy && let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command)
-        {
-            refused(text)
-        } else if self.store.is_starved(&self.env) && does.contains(flags::DENYOOM) {
-            refused(commands::OUT_OF_MEMORY)
-        } else if disk == Some(Backpressure::Delay)
-            || self.worker.is_pausing(&self.env)
-                && match within {
-                    Some(queued) => self.is_paused_for_exec(queued),
-                    None => self.is_paused_for(spec, command),
-                }
-        {
-            Some(Verdict::Waits)
-        } else if self.env.lacks_replicas && writes_itself(spec, within) {
-            refused(NO_REPLICAS)
-        } else {
-            self.store.write_error().filter(|_| writes_here).and_then(refused)
+        let may_change =
+            |(spec, args): (&Spec, _)| self.may_change_data(spec, spec.decode(args).ok().as_ref());
+        Demand {
+            grows: does.contains(flags::DENYOOM),
+            // A replica needs no disk to forward a write.
+            uses_disk: does.contains(flags::WRITE) && self.env.routes.has_own_slots(),
+            needs_replicas: writes_itself(spec, within),
+            is_paused_with_writes: match within {
+                Some(queued) => queued.calls().any(may_change),
+                None => self.may_change_data(spec, command),
+            },
+            // A pause that began meanwhile would prolong the stricter mode.
+            is_paused_with_all: !spec.has(traits::NEVER_PAUSED)
+                || matches!(command, Some(Command::Client(ClientCommand::Pause { .. }))),
         }
     }
 
@@ -305,12 +290,10 @@ impl Shard {
         let verdict = if self.env.mail.waiting.is_restricted(from, conn) {
             Some(Verdict::Waits)
         } else if routes.is_local(from) {
-            // Its client's shard has admitted it, but a pause may have begun while it waited for stores.
-            let is_paused = batch.waited.has_queued
-                && !Bug::UnpausedScript.is_planted()
-                && self.worker.is_pausing(&self.env)
-                && self.is_paused_for(spec, spec.decode(args).ok().as_ref());
-            is_paused.then_some(Verdict::Waits)
+            // Its client's shard has admitted it, but a restriction may have begun while it waited for stores.
+            let is_late = batch.waited.has_queued && !Bug::UnpausedScript.is_planted();
+            let command = spec.decode(args).ok();
+            is_late.then(|| self.node_obstacle(spec, command.as_ref(), None, false)).flatten()
         } else if !routes.is_local(routes.shard_of(request.slot)) {
             None
         } else {
@@ -337,55 +320,21 @@ impl Shard {
                 return false;
             }
         };
-        if spec.name == "exec" {
+        if spec.has(traits::RUNS_QUEUE) {
             self.end_watch(&packed_exec::watched(args).collect::<Vec<_>>(), request.caller.client);
         }
         self.answer_rejection(from, request, Some(spec), &rejection_of(Some(spec), &refused));
         false
     }
 
-    /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
-    pub(crate) fn restrict(&mut self) {
-        self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));
-        self.restricted = self.worker.is_pausing(&self.env)
-            || self.store.is_starved(&self.env)
-            || self.env.thresholds.is_monitored
-            || self.env.mail.waiting.has_restricted()
-            || self.store.aof_backpressure() != Backpressure::Admit
-            || self.store.write_error().is_some()
-            || self.env.lacks_replicas
-            || self.env.node_state.is_loading()
-            || self.env.routes.awaits_cluster()
-            || !self.env.routes.colocation.closed().is_empty()
-            || self.env.node_state.busy_scripts.is_any_busy();
-    }
-
-    /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
-    /// for dead.
-    fn is_paused_for(&self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
-        match self.worker.clients().pause.writes_only {
-            true if spec.flags.contains(flags::WRITE) => {
-                !command.is_some_and(|it| self.has_no_writes(it))
-            }
-            true => spec.flags.contains(flags::MAY_REPLICATE),
-            false => {
-                let family = spec.full_name.split('|').next().unwrap_or_default();
-                // A pause that began meanwhile would prolong the stricter mode.
-                spec.full_name == "client|pause"
-                    || !["client", "config", "info", "ping", "shutdown"].contains(&family)
-            }
-        }
-    }
-
-    fn is_paused_for_exec(&self, queued: &MultiQueue) -> bool {
-        let is_paused = |(spec, args)| self.is_paused_for(spec, spec.decode(args).ok().as_ref());
-        !self.worker.clients().pause.writes_only || queued.calls().any(is_paused)
-    }
-
-    /// Whether a command runs a script or function with the flag `no-writes`.
-    fn has_no_writes(&self, command: &Command<'_>) -> bool {
-        matches!(command, Command::Eval { .. })
-            && self.worker.host().script_of(command).is_ok_and(|script| script.read_only)
+    /// Whether a command writes or publishes. A script with the flag `no-writes` does neither.
+    fn may_change_data(&self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
+        let has_no_writes = |command: &Command<'_>| {
+            matches!(command, Command::Eval { .. })
+                && self.worker.host().script_of(command).is_ok_and(|script| script.read_only)
+        };
+        spec.flags.contains(flags::WRITE) && !command.is_some_and(has_no_writes)
+            || spec.flags.contains(flags::MAY_REPLICATE)
     }
 
     /// Counts a request against its user's limit, and says so if it is one too many.
@@ -406,7 +355,7 @@ impl Shard {
 #[cold]
 fn overtakes_subscription(session: &Session, spec: &Spec) -> bool {
     session.pipeline().confirmation.is_some_and(|index| session.replies().awaits(index))
-        && !is_subscription(spec)
+        && !spec.has(traits::CHANGES_SUBSCRIPTIONS)
 }
 
 /// Whether a command in a cluster may run before its connection's earlier ones have their replies.
@@ -425,7 +374,7 @@ fn keeps_write_order(
         let mut slots = spec.keys_in(args).map(|(key, _)| slots.of(key));
         slots.next().filter(|first| slots.all(|slot| slot == *first))
     };
-    let is_queued = session.queued().is_some() && spec.name != "exec";
+    let is_queued = session.queued().is_some() && !spec.has(traits::RUNS_QUEUE);
     let write_order = &mut session.pipeline_mut().write_order;
     is_queued
         || write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))

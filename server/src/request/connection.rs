@@ -3,8 +3,8 @@
 
 use velodrome_acl::users::Edit;
 use velodrome_control::Operation;
-use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand, Spec};
-use velodrome_protocol::resp::{Encoder, Proto, SimpleReply};
+use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand, traits};
+use velodrome_protocol::resp::{Encoded, Encoder, Proto, SimpleReply};
 use velodrome_transactions::Call;
 
 use crate::admin::{self, After};
@@ -62,7 +62,7 @@ impl Shard {
         let mut reply = self.new_reply();
         let out = &mut reply.encoder(session.proto());
         let reserve = |shard: &mut Self, session: &mut Session| {
-            if is_subscription(call.spec) {
+            if call.spec.has(traits::CHANGES_SUBSCRIPTIONS) {
                 return shard.reserve_confirmation(session);
             }
             // The rest of a pipeline must see the change.
@@ -74,7 +74,9 @@ impl Shard {
         match call.command {
             _ if reply.bytes.is_empty() => {}
             // To Redis a confirmation is a message, which CLIENT REPLY does not concern.
-            Command::Subscribe { .. } | Command::Unsubscribe { .. } if reply.bytes[0] != b'-' => {
+            Command::Subscribe { .. } | Command::Unsubscribe { .. }
+                if !Encoded(&reply.bytes).is_error() =>
+            {
                 push(session, wire, |out| out.encoded(&reply.bytes));
             }
             _ => self.send_reply(session, reply, None, wire),
@@ -152,7 +154,9 @@ impl Shard {
             return self.env.send(0, Message::SubscriptionsChanged { changes, reply });
         }
         let awaited = match command {
-            _ if !bytes.starts_with(b"+") => return out.encoded(&bytes),
+            // Without a reply, the client is a monitor already.
+            _ if bytes.is_empty() || Encoded(&bytes).is_error() => return out.encoded(&bytes),
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } => return out.encoded(&bytes),
             Command::Monitor
                 if session.options().scope == Scope::Cluster && self.env.routes.is_clustered() =>
             {
@@ -244,11 +248,6 @@ impl Shard {
             _ => false,
         }
     }
-}
-
-/// Whether a command is one of the SUBSCRIBE and UNSUBSCRIBE families.
-pub(super) fn is_subscription(spec: &Spec) -> bool {
-    spec.name.ends_with("subscribe")
 }
 
 /// Whether a command changes which messages, commands or invalidations other shards must send.

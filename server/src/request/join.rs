@@ -11,7 +11,7 @@ use crate::mail::batch::{NO_SLOT, Request, Ticket};
 use crate::mail::part::{PartId, PartKind, PartMessage, PartResult};
 use crate::mail::records::Timing;
 use crate::request::confirm::Deferral;
-use crate::request::record::{Outcome, REQUEST_NS};
+use crate::request::record::{Progress, REQUEST_NS};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::Confirms;
@@ -224,7 +224,7 @@ impl Shard {
             Shape::Exec => Work::Exec { queued: Box::new(commands), watched: Vec::new() },
             _ => Work::Command { spec, args: Arguments::Copied(commands.args) },
         };
-        if self.coordinate_from(&mut session, work, (Start::Later, None), wire) == Outcome::Ran {
+        if self.coordinate_from(&mut session, work, (Start::Later, None), wire) == Progress::Ran {
             self.count_call(spec);
         }
         // The coordinator has reserved a place of its own.

@@ -55,7 +55,7 @@ use velodrome_transactions::Call;
 use crate::admin;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
-use crate::request::record::{Outcome, is_about_node};
+use crate::request::record::{Progress, is_about_node};
 use crate::request::step::Step;
 use crate::session::Session;
 use crate::session::output::reply_with_tail;
@@ -82,11 +82,11 @@ impl Shard {
         match self.admit(session, spec, args, key) {
             Verdict::Runs(spec) => {
                 let is_shown = self.shows_on_arrival(session, spec, args);
-                let outcome = self.run_admitted(session, spec, args, key, wire);
+                let progress = self.run_admitted(session, spec, args, key, wire);
                 if session.must_retry() {
                     return false;
                 }
-                self.record_request(session, (spec, args), outcome, is_shown);
+                self.record_request(session, (spec, args), progress, is_shown);
             }
             Verdict::Queues(spec) => self.queue(session, spec, args, wire),
             Verdict::Waits => return false,
@@ -112,7 +112,7 @@ impl Shard {
         args: Args<'_>,
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let Some(key) = key.filter(|key| spec.routes_by_key && !self.is_awaited_slot(key.slot))
         else {
             return self.decode_and_run(session, spec, args, key, wire);
@@ -129,7 +129,7 @@ impl Shard {
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
             _ => debug_assert!(session.must_retry()),
         }
-        Outcome::Ran
+        Progress::Ran
     }
 
     #[inline(never)]
@@ -140,12 +140,12 @@ impl Shard {
         args: Args<'_>,
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let call = match &spec.decode(args) {
             Ok(command) => Call::of_client(spec, command, args),
             Err(error) => {
                 self.reject_arguments(session, spec, error, wire);
-                return Outcome::Ran;
+                return Progress::Ran;
             }
         };
         let located;
@@ -160,18 +160,18 @@ impl Shard {
         };
         // The command may delete its own user.
         let auditee = is_audited(spec).then(|| session.client(self.env.id).clone());
-        let outcome = self.dispatch(session, &call, key, wire);
+        let progress = self.dispatch(session, &call, key, wire);
         if let Some(client) = auditee.filter(|_| !session.must_retry()) {
             self.audit(&client, spec, call.source);
         }
         if key.is_none() && self.env.routes.are_together() && !session.must_retry() {
             self.count_if_cross_slot(slots_of(&call.command, self.env.routes.slots(session.db())));
         }
-        match outcome {
-            Outcome::Ran if session.profile().is_http && is_about_node(&call.command) => {
-                Outcome::Internal
+        match progress {
+            Progress::Ran if session.profile().is_http && is_about_node(&call.command) => {
+                Progress::Internal
             }
-            outcome => outcome,
+            progress => progress,
         }
     }
 
@@ -183,7 +183,7 @@ impl Shard {
         call: &Call<'_>,
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let Call { spec, ref command, args, .. } = *call;
         match self.plan(session, call, key) {
             Plan::Step(permit) => {
@@ -198,8 +198,8 @@ impl Shard {
                 }
             }
             Plan::Forward { shard, slot } => self.forward(session, shard, slot, spec, args),
-            Plan::Scatter if let Some(outcome) = self.scatter_keys(session, call, wire) => {
-                return outcome;
+            Plan::Scatter if let Some(progress) = self.scatter_keys(session, call, wire) => {
+                return progress;
             }
             Plan::Scatter | Plan::Transaction => return self.transact(session, call, wire),
             Plan::Block => return self.block(session, call, wire),
@@ -207,7 +207,7 @@ impl Shard {
             Plan::Connection => self.run_connection_command(session, call, wire),
             Plan::Wait => debug_assert!(session.must_retry()),
         }
-        Outcome::Ran
+        Progress::Ran
     }
 
     /// Runs a client's command on one key. It is [`Shard::step`] for when nothing observes the
@@ -243,13 +243,19 @@ impl Shard {
         if may_wait || session.tracking().is_some() || store.names_events() {
             return self.step(session, (spec, command), Some(key), permit, wire);
         }
-        let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
-        let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
+        let step = Step::new(&session.caller(), spec, command).with_key(Some(key));
+        let engine = store.engine_mut();
         reply_with_tail(session, wire, |out| {
-            let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
-            let reply = (out.written_from(start), tail.as_ref());
-            record::reply(&mut env.metrics, &mut env.budget, spec, reply);
-            tail
+            let start = out.written_len();
+            let outcome = step.run(&env.ctx, &mut env.budget, engine, out);
+            record::reply(
+                &mut env.metrics,
+                &mut env.budget,
+                spec,
+                out.written_from(start),
+                &outcome,
+            );
+            outcome.value
         });
         if store.consumers().waiters.is_touched() {
             self.adopt_touched_keys(shard);

@@ -16,7 +16,7 @@ use crate::mail::packed_exec;
 use crate::pubsub::receipts::Sender;
 use crate::request::confirm::Deferral;
 use crate::request::plan::exceeds_step;
-use crate::request::record::{Outcome, REQUEST_NS};
+use crate::request::record::{Progress, REQUEST_NS};
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
@@ -48,7 +48,7 @@ impl Shard {
         session: &mut Session,
         call: &Call<'_>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let (spec, queueing) = (call.spec, session.queued().is_some());
         match call.command {
             Command::Multi if queueing => self.fail(session, spec, NESTED_MULTI, wire),
@@ -72,7 +72,7 @@ impl Shard {
                 reply(session, wire, |out| out.ok());
             }
         }
-        Outcome::Ran
+        Progress::Ran
     }
 
     /// Queues a command after MULTI.
@@ -114,7 +114,7 @@ impl Shard {
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
     }
 
-    fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
+    fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Progress {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
         self.count_if_cross_slot(queued.slots());
@@ -125,23 +125,23 @@ impl Shard {
         match entered {
             Ok(_) if self.results.is_checked && self.parks_exec(session, &queued, false, wire) => {
                 *session.queued_mut() = Some(queued);
-                return Outcome::Ran;
+                return Progress::Ran;
             }
             Ok(permit) => {
                 self.exec_at_once(session, (call.spec, &queued), permit, wire);
                 self.worker.clients_mut().keep_queue(queued);
-                return Outcome::Ran;
+                return Progress::Ran;
             }
             Err(_) if session.wait_if_ahead() => {
                 *session.queued_mut() = Some(queued);
-                return Outcome::Ran;
+                return Progress::Ran;
             }
             Err(_) => {}
         }
         if queued.has_error {
             self.unwatch(session);
             self.fail(session, call.spec, ABORTED, wire);
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         if self.env.routes.is_clustered()
             && (queued.needs_coordinator && self.waits_for_receipt(session, Sender::Own)
@@ -153,16 +153,16 @@ impl Shard {
                 self.unwatch(session);
                 self.worker.clients_mut().keep_queue(queued);
             }
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         if self.results.checks_transactions() && self.parks_exec(session, &queued, true, wire) {
             *session.queued_mut() = Some(queued);
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         let is_self_contained = self.is_self_contained(&queued, session.db());
         if is_self_contained && self.scatter_exec(session, call, &mut queued, wire) {
             self.worker.clients_mut().keep_queue(queued);
-            return Outcome::Pending;
+            return Progress::Pending;
         }
         queued.keeps_position = is_self_contained && self.pipelines_exec(session, &queued);
         let watched = std::mem::take(session.watching_mut());

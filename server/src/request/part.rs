@@ -7,7 +7,7 @@
 
 use smallvec::SmallVec;
 use velodrome_collections::{Kind, View};
-use velodrome_commands::{ExecContext, ZeroCopyValue, hash_key};
+use velodrome_commands::{ExecContext, hash_key};
 use velodrome_engine::{Item, Key, Lookups, ValueRef};
 use velodrome_protocol::command::{Command, Expiry, HashCommand, HashRead, Spec};
 use velodrome_protocol::resp::Encoder;
@@ -25,6 +25,7 @@ use crate::session::MultiQueue;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::gate::{Access, Needs, Permit, Reach};
+use crate::shard::outcome::Outcome;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{LockWaiter, Participant};
 use crate::transaction::parts::LockedPart;
@@ -246,7 +247,6 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let PartRequest { id, ref caller, kind, is_timed, .. } = *request;
-        let ctx = &ExecContext { now_ms, ..self.env.context_of(caller) };
         let mut results = std::mem::take(&mut self.parts.results);
         let (mut size, mut lookups) = (ReplySize::default(), Lookups::default());
         let mut permit = Permit::default();
@@ -258,22 +258,23 @@ impl Shard {
             if is_refused(&results) {
                 break;
             }
-            let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: true };
+            let step = Step::new(caller, spec, command).at(now_ms).admitted();
             let (start, began_ns) =
                 (PartResult::begin(&mut results), is_timed.then(|| wire.now_ns()));
             let out = &mut Encoder::new(&mut results, caller.proto);
             let mut value = if kind == PartKind::Read {
-                let run = |engine: &mut _| step.run(&mut self.env.budget, engine, out);
-                let (value, withheld) = self.store.engine_mut().withhold_lookups(run);
+                let run =
+                    |engine: &mut _| step.run(&self.env.ctx, &mut self.env.budget, engine, out);
+                let (outcome, withheld) = self.store.engine_mut().withhold_lookups(run);
                 lookups = lookups + withheld;
-                value
+                outcome.value
             } else if let Some(participant) = &mut participant {
-                self.run_logged((from, caller), participant, &step, out)
+                self.run_logged((from, caller), participant, (spec, command), now_ms, out).value
             } else {
-                self.run_step(&step, permit, caller, out)
+                self.call(permit, &step, out).value
             };
             if let Err(over) =
-                size.add_reply(out.written_from(start), value.as_ref(), ctx.result_limit)
+                size.add_reply(out.written_from(start), value.as_ref(), self.env.ctx.result_limit)
             {
                 out.bytes().truncate(start);
                 over.write(out);
@@ -316,12 +317,13 @@ impl Shard {
         &mut self,
         (client_shard, caller): (u16, &Caller),
         participant: &mut Participant,
-        step: &Step<'_>,
+        (spec, command): (&'static Spec, &Command<'_>),
+        now_ms: u64,
         out: &mut Encoder<'_>,
-    ) -> Option<ZeroCopyValue> {
-        let op = Op::direct((*caller, client_shard), NO_SLOT, Some(step.spec));
-        let (store, command) = (self.env_and_store(self.own_store()), (step.spec, step.command));
-        let ran = run_data_command(store, participant, &op, command, (step.ctx, false), out);
+    ) -> Outcome {
+        let op = Op::direct((*caller, client_shard), NO_SLOT, Some(spec));
+        let store = self.env_and_store(self.own_store());
+        let ran = run_data_command(store, participant, &op, (spec, command), (now_ms, false), out);
         ran.ok().flatten().expect("a standalone node runs any command on keys")
     }
 

@@ -193,7 +193,8 @@ impl Shard {
         let size = |shard: &mut Self, permit: Permit| {
             let is_long = shard.is_long(permit, command, db)
                 || permit.only() != Some(shard.own_store())
-                    && shard.reads_much(permit, command, db);
+                    && shard.reads_much(permit, command, db)
+                || permit.only().is_none() && shard.may_meet_promises(permit, command);
             match written_bytes {
                 _ if is_long => Size::Long,
                 Some(bytes) => Size::Grows(bytes as u64),
@@ -273,6 +274,14 @@ impl Shard {
             && call.spec.flags.contains(flags::WRITE)
             && !matches!(proto, Proto::Memcached(_))
             && keys_of(&call.command).any(|key| self.is_awaited_slot(slots.of(key)))
+    }
+
+    /// Whether a move between two stores could take an element that is promised to a blocked client.
+    /// Only a transaction can leave that.
+    #[inline]
+    fn may_meet_promises(&mut self, permit: Permit, command: &Command<'_>) -> bool {
+        matches!(command, Command::ListMove { .. })
+            && permit.stores().any(|at| self.store_of(at).consumers().waiters.has_woken())
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.

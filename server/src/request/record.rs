@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use velodrome_acl::permission::Denial;
-use velodrome_commands::ZeroCopyValue;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
-use velodrome_protocol::command::{Command, CommandLog, Route, Spec, find_full, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_protocol::command::{
+    Command, CommandLog, Route, ScriptRef, Spec, find_full, flags, traits,
+};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded};
 use velodrome_ring::group_of;
 use velodrome_transactions::{Reply, Source};
 
@@ -31,6 +32,7 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
+use crate::shard::outcome::Outcome;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::worker::monitors::MonitorBuffer;
 use crate::transaction::side_effects::{Announcement, Notable, RareEffects, SideEffects};
@@ -40,7 +42,7 @@ pub(super) const REQUEST_NS: u64 = 1000;
 
 /// When a request is counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum Progress {
     /// It counts now, unless its session says that it must be tried again.
     Ran,
     /// It is a transaction that waits, and counts at its end.
@@ -56,11 +58,19 @@ pub(crate) fn reply(
     metrics: &mut Metrics,
     budget: &mut TurnBudget,
     spec: &Spec,
-    (bytes, tail): (&[u8], Option<&ZeroCopyValue>),
+    bytes: &[u8],
+    outcome: &Outcome,
 ) {
-    metrics.calls.record_reply(spec, bytes);
-    metrics.reply_bytes = bytes.len() + tail.map_or(0, |tail| tail.value.len());
+    if outcome.error.is_some() {
+        metrics.calls.failed(spec, error_text(bytes));
+    }
+    metrics.reply_bytes = bytes.len() + outcome.value_len();
     budget.add_output(bytes.len());
+}
+
+/// The text of a reply that is known to be an error.
+fn error_text(reply: &[u8]) -> &[u8] {
+    Encoded(reply).error().expect("its outcome has an error")
 }
 
 /// Whether a command is about the node. What the HTTP thread asks of that, for the dashboard above
@@ -90,10 +100,10 @@ impl Shard {
         &mut self,
         session: &mut Session,
         (spec, args): (&Spec, Args<'_>),
-        outcome: Outcome,
+        progress: Progress,
         is_shown: bool,
     ) {
-        if outcome == Outcome::Ran {
+        if progress == Progress::Ran {
             self.count_call(spec);
         }
         if is_shown {
@@ -110,7 +120,7 @@ impl Shard {
     /// Like [`reply`], for one that has been assembled for a client of shard `to`.
     #[inline]
     pub(crate) fn record_reply(&mut self, to: u16, spec: &'static Spec, assembled: &Reply) {
-        if let [b'-', error @ ..] = &assembled.bytes[..] {
+        if let Some(error) = Encoded(&assembled.bytes).error() {
             self.record_error(to, Counted::Failed(Name(Some(spec))), error);
         }
         self.env.metrics.reply_bytes = assembled.len_bytes();
@@ -124,13 +134,17 @@ impl Shard {
         to: u16,
         spec: &'static Spec,
         start: usize,
-        tail: Option<&ZeroCopyValue>,
+        outcome: &Outcome,
     ) {
         let bytes = &self.env.mail.outbox[to].reply_bytes[start..];
-        self.env.metrics.reply_bytes = bytes.len() + tail.map_or(0, |tail| tail.value.len());
+        self.env.metrics.reply_bytes = bytes.len() + outcome.value_len();
         self.env.budget.add_output(bytes.len());
-        if let [b'-', error @ ..] = bytes {
-            self.record_error(to, Counted::Failed(Name(Some(spec))), &error_prefix(error));
+        if outcome.error.is_some() {
+            self.record_error(
+                to,
+                Counted::Failed(Name(Some(spec))),
+                &error_prefix(error_text(bytes)),
+            );
         }
     }
 
@@ -297,7 +311,7 @@ impl Shard {
         }
         let (took_ns, times) = (now_ns.saturating_sub(began_ns), &self.env.metrics.command_times);
         let queued_ns = began_ns.saturating_sub(times.since_ns);
-        if let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost") {
+        if let Some(client) = times.cost_client.filter(|_| !spec.has(traits::UNCOSTED)) {
             self.env.metrics.costs.add(client, queued_ns, took_ns);
         }
         self.record_timing(to, spec, Timing { queued_ns, took_ns, weight });
@@ -335,7 +349,7 @@ impl Shard {
         let now_ns = wire.now_ns();
         self.env.budget.check_time(now_ns);
         let took_ns = now_ns.saturating_sub(began_ns);
-        let is_counted = is_separate && op.spec.is_some_and(|spec| spec.full_name != "client|cost");
+        let is_counted = is_separate && op.spec.is_some_and(|spec| !spec.has(traits::UNCOSTED));
         if let Some(client) = op.request.caller.cost_client().filter(|_| is_counted) {
             self.env.metrics.costs.add(client, 0, took_ns);
         }
@@ -471,7 +485,8 @@ impl Shard {
 
     /// EVALSHA with the beginning of its script behind the name, which says little to people.
     fn with_first_line(&self, spec: &Spec, args: Args<'_>) -> Option<ArgumentBuffer> {
-        let sha1 = args.try_get(1).filter(|_| spec.name.starts_with("evalsha"))?;
+        let script = Some(spec).filter(|it| it.flags.contains(flags::RUNS_SCRIPT))?.decode(args);
+        let Ok(Command::Eval { script: ScriptRef::Sha1(sha1), .. }) = script else { return None };
         let text = self.env.node_state.scripts.get(sha1, &self.env.node_state.script_store)?;
         let line = text.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty())?;
         let named = [sha1, b": ", line.trim_ascii()].concat();

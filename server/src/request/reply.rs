@@ -1,6 +1,6 @@
 //! Replies that no command writes itself: errors, and those that are deferred.
 
-use velodrome_protocol::command::{CommandError, Spec};
+use velodrome_protocol::command::{CommandError, Spec, traits};
 use velodrome_protocol::resp::{ArgumentRange, Proto, ProtocolError};
 use velodrome_transactions::Reply;
 
@@ -129,7 +129,7 @@ impl Shard {
             return hang_up(session, wire);
         }
         let text = rejection_of(spec, refused);
-        if spec.is_some_and(|spec| spec.name == "exec") {
+        if spec.is_some_and(|spec| spec.has(traits::RUNS_QUEUE)) {
             *session.queued_mut() = None;
             self.unwatch(session);
         } else if let Some(queued) = session.queued_mut() {
@@ -194,7 +194,7 @@ impl Shard {
 /// The error of a request that does not run.
 pub(super) fn rejection_of(spec: Option<&Spec>, refused: &CommandError) -> String {
     let text = refused.to_string();
-    if spec.is_none_or(|spec| spec.name != "exec") {
+    if spec.is_none_or(|spec| !spec.has(traits::RUNS_QUEUE)) {
         return text;
     }
     let why = text.strip_prefix("ERR ").unwrap_or(&text);

@@ -30,7 +30,7 @@ use velodrome_transactions::{Call, Mode};
 use crate::limits::{LARGE_RESULT_BYTES, TRANSACTION_CORK_US_MAX};
 use crate::mail::part::{PartId, PartKind, PartMessage, PartRequest, end_command, put_argument};
 use crate::planted::Bug;
-use crate::request::record::Outcome;
+use crate::request::record::Progress;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, ReplyMode, Session};
 use crate::shard::Shard;
@@ -46,7 +46,7 @@ impl Shard {
         session: &mut Session,
         call: &Call<'_>,
         wire: &mut impl Wire,
-    ) -> Option<Outcome> {
+    ) -> Option<Progress> {
         let Call { spec, ref command, args, .. } = *call;
         let (shape, keys) = self.shape_of(call)?;
         let (routes, db) = (&self.env.routes, session.db());
@@ -67,7 +67,7 @@ impl Shard {
                 && self.parks_read(session, (spec, command), true, wire)
             {
                 self.parts.keep_buffers(buffers);
-                return Some(Outcome::Ran);
+                return Some(Progress::Ran);
             }
             self.reserve_for_other_shards(session);
         }
@@ -85,7 +85,7 @@ impl Shard {
         buffers.commands.add(spec, range);
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
         self.send_parts(session, (spec, shape, weight), buffers);
-        Some(Outcome::Pending)
+        Some(Progress::Pending)
     }
 
     /// The keys of a command that does the same to each, unless it is long or may fail half way.
@@ -183,7 +183,7 @@ impl Shard {
         is_possible
             && env.allowed_routes.direct
             && env.node_state.shard_count() > 1
-            && !(self.restricted || is_observed || caller.reports_cost)
+            && !(self.restrictions.need_checks() || is_observed || caller.reports_cost)
     }
 
     /// Gives each key or command to the part for its shard. Returns false if one has no such shard.

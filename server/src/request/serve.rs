@@ -244,10 +244,8 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         let permit = self.enter_step(caller, call, keys, Reach::Any)?;
-        let (ctx, mut reply) = (&self.env.context_of(caller), self.new_reply());
-        let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
-        let tail = self.run_step(&step, permit, caller, &mut reply.encoder(caller.proto));
-        reply.extend(b"", tail);
+        let mut reply = self.new_reply();
+        self.call_into(permit, &Step::new(caller, spec, command), &mut reply);
         self.record_reply(*client_shard, spec, &reply);
         let writes = spec.flags.contains(flags::WRITE);
         let written = if writes { permit } else { Permit::depending_on(permit.dependency) };
@@ -356,7 +354,7 @@ impl Shard {
             || self.is_long_in(self.own_store(), command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.store.owns(&self.env, request.slot)
-                && self.store.may_run(&mut self.env, request, (spec, command)).is_ok();
+                && self.store.admit_command(&mut self.env, request, (spec, command)).is_ok();
         if needs_transaction
             && (self.worker.forwarding().must_queue(from, request)
                 || !self.store.owns(&self.env, request.slot))
@@ -439,7 +437,7 @@ impl Shard {
     ) {
         let admitted = match self.must_retry(from, request, spec, args) {
             true => Err(Unavailable::Retry),
-            false => self.store.may_run(&mut self.env, request, (spec, command)),
+            false => self.store.admit_command(&mut self.env, request, (spec, command)),
         };
         match (admitted, command) {
             (Ok(()), Command::Scan(scan)) => self.scan_slot(from, request, (spec, scan), args),
@@ -474,15 +472,15 @@ impl Shard {
         }
         // A SWAPDB may have run since the key was hashed.
         let key = key.filter(|it| store.engine().hasher().is_in(it, it.db));
-        let ctx = &env.context_of(caller);
-        let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
+        let step = Step::new(caller, spec, command).with_key(key);
         let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
-        let (start, tail) =
-            (out.written_len(), step.run(&mut env.budget, store.engine_mut(), &mut out));
+        let start = out.written_len();
+        let outcome = step.run(&env.ctx, &mut env.budget, store.engine_mut(), &mut out);
         if is_observed {
             store.consumers_mut().readers.set_writer(None);
         }
-        self.record_batched_reply(from, spec, start, tail.as_ref());
+        self.record_batched_reply(from, spec, start, &outcome);
+        let tail = outcome.value;
         let (env, store) = self.env_and_store(at);
         // A large value for another node is copied into the link.
         if let Some(tail) = &tail

@@ -10,7 +10,7 @@ use velodrome_transactions::Call;
 
 use crate::admin;
 use crate::pubsub::receipts::Sender;
-use crate::request::record::Outcome;
+use crate::request::record::Progress;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -26,17 +26,17 @@ impl Shard {
         session: &mut Session,
         call: &Call<'_>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         if self.env.routes.is_clustered()
             && (call.is_script() && self.waits_for_receipt(session, Sender::Own)
                 || self.forward_whole(session, call))
         {
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         if self.results.checks_transactions()
             && self.parks_read(session, (call.spec, &call.command), true, wire)
         {
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         let (mut begun, mut obstacle) = (None, None);
         if is_usually_short(&call.command) && self.is_in_order(session) {
@@ -44,7 +44,7 @@ impl Shard {
             match self.run_direct(call, &origin, wire) {
                 Ok((reply, deferral)) => {
                     self.send_reply(session, reply, deferral, wire);
-                    return Outcome::Ran;
+                    return Progress::Ran;
                 }
                 Err(Interrupted { obstacle: met, script }) => {
                     (begun, obstacle) = (script, Some(met))
@@ -59,11 +59,11 @@ impl Shard {
             if waits || destination.is_some() {
                 begun.into_iter().for_each(|it| self.roll_back_direct(it.parts));
                 destination.into_iter().for_each(|it| self.send_home(session, call, it));
-                return Outcome::Ran;
+                return Progress::Ran;
             }
         }
         if begun.is_none() && !self.coordinates(session, call, wire) {
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         self.coordinate(session, self.work_of(call.spec, call.args), begun, wire)
     }
@@ -74,9 +74,9 @@ impl Shard {
         session: &mut Session,
         call: &Call<'_>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         if !self.coordinates(session, call, wire) {
-            return Outcome::Ran;
+            return Progress::Ran;
         }
         let work = self.work_of(call.spec, call.args);
         self.coordinate_from(session, work, (Start::Parked, None), wire)

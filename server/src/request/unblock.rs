@@ -26,7 +26,9 @@ impl Shard {
             return;
         }
         let may_step = self.env.allowed_routes.direct && !Bug::LateServing.is_planted();
-        for _ in 0..if may_step && !self.restricted { UNBLOCKING_STEPS_MAX } else { 0 } {
+        for _ in
+            0..if may_step && !self.restrictions.need_checks() { UNBLOCKING_STEPS_MAX } else { 0 }
+        {
             let Some(key) = self.store.consumers().waiters.first_touched().cloned() else { break };
             if self.unblock_first(&key, wire).is_none() {
                 break;
@@ -71,11 +73,12 @@ impl Shard {
         let (env, store) = self.env_and_store(at);
         store.unblocked(env, env.id, caller.client);
 
-        let (Call { spec, command, .. }, ctx) = (&call, &self.env.context_of(&caller));
-        let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: true };
         let mut reply = Reply::default();
-        let tail = self.run_step(&step, permit, &caller, &mut reply.encoder(caller.proto));
-        reply.extend(b"", tail);
+        self.call_into(
+            permit,
+            &Step::new(&caller, call.spec, &call.command).admitted(),
+            &mut reply,
+        );
         match self.end_direct(permit, &caller) {
             None => self.worker.release(id, Some(reply)),
             Some(deferral) => {

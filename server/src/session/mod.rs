@@ -28,7 +28,7 @@ use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Command, Flags, Spec, flags};
+use velodrome_protocol::command::{Command, Flags, Spec, flags, traits};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
@@ -404,7 +404,7 @@ impl Session {
         if let Some(tracking) = &mut self.tracking
             && self.queued.is_none()
             && !matches!(self.wait, Wait::Transaction { .. })
-            && !self.last_command.is_some_and(|spec| spec.full_name.starts_with("client|"))
+            && !self.last_command.is_some_and(|spec| spec.has(traits::KEEPS_CACHING))
         {
             tracking.caching = false;
         }

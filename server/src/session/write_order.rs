@@ -1,7 +1,7 @@
 //! The order of a pipeline in a cluster, where groups replicate and fail independently.
 //!
 //! Full program order would take a round trip for each command, so plain reads and writes stay
-//! parallel. Three rules keep what clients rely on:
+//! parallel. A command's row in the table says which of three rules apply to it:
 //!
 //! - A *signal* runs after the connection's earlier writes are acknowledged. It is a command by
 //!   which other clients learn that these are done: a push, `XADD`, `PUBLISH`, a delete, or any
@@ -16,8 +16,7 @@
 //! Nor does a command wait for those that are already in this node's shared log, provided that it runs
 //! at once and so follows them there. It then *runs ahead* of their replies.
 
-use velodrome_protocol::command::{Command, MemcachedCommand, Spec, flags};
-use velodrome_protocol::memcached::{KeyRequest, Mode, Operation};
+use velodrome_protocol::command::{Spec, flags, traits};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::group_of;
 
@@ -71,10 +70,8 @@ impl WriteOrder {
         let is_on_keys = spec.touches_keys()
             && !spec.keys.is_empty()
             && !spec.flags.contains(flags::BLOCKING)
-            && !spec.flags.contains(flags::RUNS_SCRIPT)
-            && spec.name != "watch";
-        self.runs_ahead = self.outside_log == 0
-            && (is_on_keys || matches!(spec.name, "eval" | "evalsha" | "multi" | "exec"));
+            && !spec.flags.contains(flags::RUNS_SCRIPT);
+        self.runs_ahead = self.outside_log == 0 && (is_on_keys || spec.has(traits::REPEATABLE));
         if self.runs_ahead {
             (self.writes, self.guards) = (Slots::Several, Slots::Several);
             (self.delays_fences, self.written_groups) = (true, GroupSet::ALL);
@@ -103,10 +100,10 @@ impl WriteOrder {
         self.runs_ahead = false;
         let writes = spec.flags.contains(flags::WRITE);
         let is_on_keys = writes || spec.flags.contains(flags::READONLY);
-        let is_script =
-            spec.flags.contains(flags::RUNS_SCRIPT) && !Bug::OvertakingScript.is_planted();
-        let slot = if is_on_keys && !is_script { slot() } else { None };
-        let is_fence = slot.is_none() && (is_on_keys || matches!(spec.name, "exec" | "watch"));
+        let is_always_fence = spec.order().is_fence()
+            && !(Bug::OvertakingScript.is_planted() && spec.flags.contains(flags::RUNS_SCRIPT));
+        let slot = if is_on_keys && !is_always_fence { slot() } else { None };
+        let is_fence = is_always_fence || is_on_keys && slot.is_none();
         let slots = slot.map_or(Slots::Several, Slots::One);
         let overtakes = |earlier| earlier != Slots::None && (earlier != slots || slot.is_none());
         if is_fence && self.delays_fences
@@ -118,13 +115,13 @@ impl WriteOrder {
         self.delays_fences |= is_on_keys || is_fence || is_signal(spec, args);
         match slot {
             Some(slot) if writes => self.written_groups.add(group_of(slot)),
-            None if writes || spec.name == "exec" => self.written_groups = GroupSet::ALL,
+            None if writes || spec.has(traits::RUNS_QUEUE) => self.written_groups = GroupSet::ALL,
             _ => {}
         }
         if writes {
             self.writes = if overtakes(self.writes) { Slots::Several } else { slots };
         }
-        if is_fence || writes && is_conditional(spec, args) {
+        if is_fence || writes && spec.order().is_conditional(args) {
             self.guards = slots;
         }
         true
@@ -132,38 +129,7 @@ impl WriteOrder {
 }
 
 fn is_signal(spec: &Spec, args: Args<'_>) -> bool {
-    match spec.name {
-        "lpush" | "rpush" | "lpushx" | "rpushx" | "linsert" | "xadd" => true,
-        "del" | "unlink" | "getdel" | "delex" | "delifeq" | "mcdelete" => true,
-        "publish" | "spublish" => true,
-        "set" | "mcset" => false,
-        _ => spec.flags.contains(flags::WRITE) && spec.only_key(args).is_none(),
-    }
-}
-
-/// Whether a write depends on a condition. A value that looks like one only costs a round trip.
-fn is_conditional(spec: &Spec, args: Args<'_>) -> bool {
-    const CONDITIONS: [&str; 11] =
-        ["NX", "XX", "GT", "LT", "FNX", "FXX", "IFEQ", "IFNE", "IFDEQ", "IFDNE", "IFVERSION"];
-    let has_condition = |first: usize, count: usize| {
-        let mut options = args.iter().skip(first).take(count);
-        options.any(|option| CONDITIONS.iter().any(|it| option.eq_ignore_ascii_case(it.as_bytes())))
-    };
-    match spec.name {
-        "set" | "msetex" => has_condition(3, usize::MAX),
-        "setnx" | "msetnx" | "hsetnx" | "renamenx" | "delifeq" => true,
-        "zadd" | "geoadd" | "hsetex" | "delex" => has_condition(2, 4),
-        "expire" | "pexpire" | "expireat" | "pexpireat" => has_condition(3, 1),
-        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => has_condition(3, 1),
-        "mcset" => matches!(
-            spec.decode(args),
-            Ok(Command::Memcached(MemcachedCommand::Key(KeyRequest {
-                operation: Operation::Store(store),
-                ..
-            }))) if store.cas.is_some() || matches!(store.mode, Mode::Add | Mode::Replace)
-        ),
-        _ => false,
-    }
+    spec.order().is_signal() || spec.flags.contains(flags::WRITE) && spec.only_key(args).is_none()
 }
 
 #[cfg(test)]
@@ -185,7 +151,15 @@ mod tests {
 
     #[test]
     fn signals_wait_for_writes_to_other_slots() {
-        for signal in ["LPUSH bb 1", "XADD bb * a 1", "DEL bb", "PUBLISH a 1", "SPUBLISH a 1"] {
+        for signal in [
+            "LPUSH bb 1",
+            "XADD bb * a 1",
+            "DEL bb",
+            "JSON.DEL bb",
+            "MOVE bb 1",
+            "PUBLISH a 1",
+            "SPUBLISH a 1",
+        ] {
             assert!(!runs_at_once(&["SET a 1", signal]), "{signal}");
             assert!(runs_at_once(&["GET a", signal]), "{signal}");
         }
@@ -216,6 +190,9 @@ mod tests {
             "ZADD a CH NX 1 m",
             "HSETEX a EX 5 FNX FIELDS 1 f v",
             "PEXPIRE a 5 XX",
+            "JSON.SET a $ 1 NX",
+            "INCREX a UBOUND 5",
+            "LPUSHX a 1",
         ] {
             assert!(!runs_at_once(&[write, "GET bb"]), "{write}");
         }

@@ -15,7 +15,7 @@ impl Shard {
     /// its commands.
     #[inline]
     pub(crate) fn shares_stores(&self) -> bool {
-        self.env.allowed_routes.borrow && !self.restricted
+        self.env.allowed_routes.borrow && !self.restrictions.need_checks()
     }
 
     /// Whether a borrower would overtake what waits here: a message to this shard, a request that is

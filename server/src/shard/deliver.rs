@@ -9,9 +9,10 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::{MONITOR_LEASE_MS, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Ticket};
+use crate::mail::distributed::RemoteStep;
 use crate::mail::endpoint::Endpoint;
 use crate::mail::part::PartMessage;
-use crate::mail::step::OpResult;
+use crate::mail::step::{OpResult, Rollback};
 use crate::mail::store_queue::Awaited;
 use crate::mail::waiting::Reason;
 use crate::pubsub::receipts::Transit;
@@ -406,6 +407,17 @@ impl Shard {
             }
             Message::OnConnection { transaction, part, args } => {
                 self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
+            }
+            Message::RemoteStep(RemoteStep {
+                transaction,
+                rollback: Rollback::Never,
+                ref batch,
+                ..
+            })
+            | Message::Run { transaction, ref batch, .. }
+                if self.must_delay(transaction, batch) =>
+            {
+                self.env.mail.waiting.push_restricted_step(from, message)
             }
             Message::RemoteStep(step) => self.accept_remote_step(step, wire),
             Message::LockShards(request) => self.accept_lock_shards(request),

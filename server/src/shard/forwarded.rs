@@ -135,7 +135,7 @@ impl Shard {
         let command = &spec.decode(packed_exec::command_of(spec, args));
         let home = forwarded.core.map_or(self.env.id, u16::from);
         if home == self.env.id
-            && self.restricted
+            && self.restrictions.need_checks()
             && !self.admit_forwarded(sender, request, spec, args)
         {
             return;

@@ -20,6 +20,7 @@ use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::loans::{AcquiredStores, Obstacle};
 use crate::shard::store::Store;
+use crate::shard::store::admission::Intent;
 
 /// What a command, an `EXEC` or a call of a script needs in order to run at once.
 pub(crate) struct Needs<A, S> {
@@ -218,7 +219,7 @@ impl Shard {
 
     #[inline]
     fn borrow_within(&mut self, reach: Reach, shard: u16) -> Result<(), Obstacle> {
-        if self.restricted {
+        if self.restrictions.need_checks() {
             return Err(Obstacle::Other);
         } else if reach == Reach::Own {
             return Err(Obstacle::OutOfReach);
@@ -364,9 +365,11 @@ impl Dependency {
         (slot, mode): (u16, Mode),
     ) -> Result<Self, Obstacle> {
         self.slot_bits = (self.slot_bits.0 | slot, self.slot_bits.1 | !slot);
+        let intent = Intent::of_mode(mode);
         let is_sure = caller.consistency.is_none()
             && (store.is_settled(env, slot)
-                || Bug::UnconfirmedRead.is_planted() && store.may_use(env, caller, slot, mode));
+                || Bug::UnconfirmedRead.is_planted()
+                    && store.admit(env, caller, slot, intent).is_ok());
         if !env.routes.colocation.closed().is_empty() {
             return Err(Obstacle::Other);
         } else if is_sure && mode == Mode::Shared {
@@ -376,7 +379,7 @@ impl Dependency {
         let log = store.replication().log_of(group_of(slot));
         let is_one_log = self.log.get_or_insert((log, slot, StorePermit(store.id()))).0 == log
             || Bug::TwoDependencies.is_planted();
-        if is_one_log && store.may_use(env, caller, slot, mode) {
+        if is_one_log && store.admit(env, caller, slot, intent).is_ok() {
             Ok(self)
         } else {
             Err(Obstacle::Other)

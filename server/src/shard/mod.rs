@@ -38,11 +38,14 @@ mod log;
 pub(crate) mod maintenance;
 pub(crate) mod memory_pool;
 pub(crate) mod node_state;
+pub(crate) mod outcome;
 pub(crate) mod parsed;
 mod phases;
+pub(crate) mod promises;
 mod publishing;
 mod queues;
 pub(crate) mod replication;
+pub(crate) mod restrictions;
 mod results;
 pub(crate) mod scripts;
 pub(crate) mod search;
@@ -54,6 +57,7 @@ use std::sync::Arc;
 use velodrome_config::Config;
 use velodrome_engine::TtlEstimates;
 use velodrome_net::ConnId;
+use velodrome_protocol::command::traits;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
@@ -69,6 +73,7 @@ use crate::shard::env::Env;
 use crate::shard::loans::{Lending, Loans, OwnStore};
 use crate::shard::node_state::NodeState;
 use crate::shard::parsed::BatchBuffers;
+use crate::shard::restrictions::Restrictions;
 use crate::shard::results::Results;
 use crate::shard::store::Store;
 use crate::shard::worker::Worker;
@@ -85,8 +90,7 @@ pub(crate) struct Shard {
     pub(crate) parts: Parts,
     pub(crate) batch_buffers: BatchBuffers,
     ttl_estimates: TtlEstimates,
-    /// Commands must be checked before they run; see `Shard::restrict`.
-    pub(crate) restricted: bool,
+    pub(crate) restrictions: Restrictions,
     /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
     pub(crate) has_awaited_slots: bool,
     /// This shard has done work for another shard since the last tick.
@@ -115,7 +119,7 @@ impl Shard {
             parts: Parts::default(),
             batch_buffers: BatchBuffers::default(),
             ttl_estimates: TtlEstimates::default(),
-            restricted: false,
+            restrictions: Restrictions::default(),
             has_awaited_slots: false,
             served_other_shard: false,
         }
@@ -239,7 +243,9 @@ impl Shard {
     pub(crate) fn ran_all(&mut self, conn: ConnId) -> bool {
         let has_none = |session: &mut Session| {
             let is_waiting = session.transaction().is_some()
-                && session.last_command().is_some_and(|spec| spec.name.starts_with("wait"));
+                && session
+                    .last_command()
+                    .is_some_and(|spec| spec.has(traits::AWAITS_ACKNOWLEDGEMENTS));
             session.inbound().pending.is_empty() || session.inbound().awaits_bytes || is_waiting
         };
         self.worker.session(conn).is_none_or(has_none) || self.answered_all(conn)

@@ -1,6 +1,5 @@
 //! The shard's own steps at the beginning and the end of a turn.
 
-use crate::durability::aof::Backpressure;
 use crate::limits::SELF_DELIVERY_ROUNDS_MAX;
 use crate::mail::waiting::Reason;
 use crate::session::wire::Wire;
@@ -21,10 +20,6 @@ impl Shard {
         if self.store.update_backpressure(&self.env, now_ns) {
             self.worker.resume(&mut self.env, Reason::is_long);
         }
-        if self.env.mail.waiting.has_restricted() {
-            let is_behind = self.store.aof_backpressure() == Backpressure::Delay;
-            self.env.mail.resume_restricted(is_behind || self.worker.is_pausing(&self.env));
-        }
         let nudges = self.env.mailboxes.take_nudges(self.env.id);
         if !nudges.is_empty() {
             self.worker.transactions_mut().resume_delayed();
@@ -33,6 +28,9 @@ impl Shard {
         self.store.begin_turn(now_ms);
         self.env.coalescing.begin_turn();
         self.restrict();
+        if self.env.mail.waiting.has_restricted() {
+            self.env.mail.resume_restricted(self.restrictions.cause_delays());
+        }
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
         if self.env.log.is_aof_due() {
@@ -45,6 +43,13 @@ impl Shard {
         if self.env.has_undelivered() {
             self.deliver_waiting(wire);
         }
+    }
+
+    /// Finds the restrictions that are in force now, and whether reads remove expired keys.
+    #[inline]
+    pub(crate) fn restrict(&mut self) {
+        self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));
+        self.restrictions.review(&self.env, &self.store, &self.worker);
     }
 
     /// Continues transactions, and queues the messages that this turn's commands have caused.

@@ -201,7 +201,7 @@ async fn run_for_client(
     }
     let Some((caller, client)) = attempt.exchange.get().connection.take() else { return };
     match &call.command {
-        _ if answer.starts_with(b"-") => {}
+        _ if Encoded(&answer).is_error() => {}
         Command::Select { .. } => attempt.origin.caller.db = caller.db,
         Command::Client(ClientCommand::Caching { .. }) => {
             attempt.origin.caller.tracks = caller.tracks

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use velodrome_acl::user::User;
 use velodrome_commands::{
-    EachKey, ExecContext, Failure, FastPaths, ItemTransfer, KEPT_FULL, Keyspace, OUT_OF_MEMORY,
-    Operation, Output, ZeroCopyValue, write_long_reply,
+    EachKey, ErrorKind, ExecContext, Failure, FastPaths, ItemTransfer, KEPT_FULL, Keyspace,
+    OUT_OF_MEMORY, Operation, Output, ZeroCopyValue, write_long_reply,
 };
 use velodrome_engine::LargeRequest;
 use velodrome_metrics::slow_log::Measured;
-use velodrome_protocol::command::{Command, Keys, Route, Spec, Topic, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
+use velodrome_protocol::command::{Command, Keys, Route, Spec, Topic, flags, traits};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
 use velodrome_ring::indexes::IndexDefinitions;
 use velodrome_ring::replication::Member;
@@ -250,7 +250,7 @@ fn reply_of(result: OpResult) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
 
 /// The text of an error reply.
 pub(super) fn failure_of(reply: &[u8]) -> Option<Failure> {
-    let text = reply.strip_prefix(b"-")?;
+    let text = Encoded(reply).error()?;
     Some(String::from_utf8_lossy(text).trim_end().to_owned().into())
 }
 
@@ -332,7 +332,7 @@ impl Transaction for Attempt {
     fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {
         let view = self.rounds.view();
         // Only the limit of a kept database refuses `MOVE`.
-        let takes_memory = || spec.full_name != "move";
+        let takes_memory = || !spec.has(traits::MOVES_KEY);
         if view.is_starved || !view.can_reject_writes {
             return (view.is_starved && takes_memory()).then_some(OUT_OF_MEMORY);
         }
@@ -564,7 +564,7 @@ impl Attempt {
             self.serving.claimed.push_back(Parked(client.clone()));
         }
         self.run_round().await;
-        let mut answers = (0..).map(|index| self.take_reply(index).0 == b"+OK\r\n");
+        let mut answers = (0..).map(|index| Encoded(&self.take_reply(index).0).integer() == 1);
         let (claimed, gone): (Vec<_>, Vec<_>) =
             clients.into_iter().partition(|_| answers.next() == Some(true));
         self.serving.claimed = claimed.iter().cloned().collect();
@@ -607,7 +607,10 @@ impl Attempt {
 
     /// Aborts the attempt if a shard was not ready for it, so that it is tried again later.
     pub(super) async fn retry_if_unserved(&self, replies: &[Vec<u8>]) {
-        if replies.iter().any(|reply| reply.starts_with(b"-TRYAGAIN")) {
+        if replies
+            .iter()
+            .any(|reply| ErrorKind::of_reply(reply).is_some_and(ErrorKind::is_retryable))
+        {
             self.exchange.abort::<()>(Abort::Unserved).await;
         }
     }

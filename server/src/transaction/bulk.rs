@@ -3,7 +3,7 @@
 //! Every pass over the keys is made in steps, so a command on many does not stall its shard.
 
 use velodrome_collections::steps;
-use velodrome_commands::{EachKey, Failure, ZeroCopyValue};
+use velodrome_commands::{EachKey, ErrorKind, Failure, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Encoded, Encoder};
@@ -95,7 +95,7 @@ pub(super) async fn write_values(
         steps::pause_if_long(keys.len()).await;
         // A key that a cluster cannot serve fails alone.
         failure_of(bytes)
-            .filter(|it| indices.len() > 1 || it.starts_with("ERR"))
+            .filter(|it| indices.len() > 1 || is_about_request(it))
             .map_or(Ok(()), Err)?;
         indices.iter().for_each(|index| piece_of[*index as usize] = at);
         unwritten.push(Encoded(bytes).elements());
@@ -116,6 +116,11 @@ pub(super) async fn write_values(
     };
     steps::for_each(keys.len(), piece_of.into_iter(), write).await;
     Ok(large_values)
+}
+
+/// Whether an error would be the same for any key.
+fn is_about_request(failure: &Failure) -> bool {
+    matches!(ErrorKind::of(failure.as_bytes()), ErrorKind::Invalid | ErrorKind::OverBudget)
 }
 
 /// Deals keys to their shards, in pieces that take about equally long.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use velodrome_commands::{self as commands, Keyspace};
+use velodrome_commands::{self as commands, ErrorKind, Keyspace};
 use velodrome_config::Consistency;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::ArgumentBuffer;
@@ -46,8 +46,6 @@ const INCOMPLETE_READ: &str =
     "CLUSTERDOWN Some keys have no reachable primary at the moment; try again";
 const INCOMPLETE_WRITE: &str = "UNCERTAIN Some keys have no reachable primary at the moment: the \
                                 command may have missed them; send it again";
-/// Errors that pass, so that a blocked client goes on waiting.
-const PASSING: [&[u8]; 4] = [b"-TRYAGAIN", b"-CLUSTERDOWN", b"-NOQUORUM", b"-LOADING"];
 
 /// Runs one job.
 pub(crate) struct Coordinator {
@@ -111,7 +109,7 @@ impl Continuation {
 }
 
 /// What a committed attempt has come to.
-enum Outcome {
+enum Conclusion {
     Reply(Reply),
     /// The client is blocked with this command.
     Parked(Parked),
@@ -139,8 +137,8 @@ impl Coordinator {
             return reply;
         }
         match self.transact(&job, continuation).await {
-            Outcome::Reply(reply) => reply,
-            Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
+            Conclusion::Reply(reply) => reply,
+            Conclusion::Parked(_) => unreachable!("only `block` runs blocking commands"),
         }
     }
 
@@ -154,13 +152,13 @@ impl Coordinator {
                 Work::Command { args, .. } if parks => {
                     let parked = self.parked(&job, ArgumentBuffer::of(args.all()));
                     self.exchange.push(Action::Park(parked.clone()));
-                    Outcome::Parked(parked)
+                    Conclusion::Parked(parked)
                 }
                 // Boxed, because thousands of clients may be parked.
                 _ => Box::pin(self.transact(&job, None)).await,
             };
             let is_registered = match outcome {
-                Outcome::Parked(Parked(blocked)) => {
+                Conclusion::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
                     if !self.exchange.get().may_park {
                         self.exchange.perform(Action::AwaitAnnouncement).await;
@@ -168,14 +166,12 @@ impl Coordinator {
                     }
                     true
                 }
-                Outcome::Reply(reply) => {
-                    let is_wrong_type = reply.bytes.starts_with(b"-WRONGTYPE");
-                    let passes = PASSING.iter().any(|code| reply.bytes.starts_with(code));
-                    if !(passes || is_wrong_type && !fails_on_wrong_type) {
-                        return reply;
-                    }
-                    false
-                }
+                Conclusion::Reply(reply) => match ErrorKind::of_reply(&reply.bytes) {
+                    // These errors pass, so the client goes on waiting.
+                    Some(error) if error.is_retryable() || error == ErrorKind::Unavailable => false,
+                    Some(ErrorKind::WrongType) if !fails_on_wrong_type => false,
+                    _ => return reply,
+                },
             };
             self.exchange.perform(Action::WaitForKeys { is_registered }).await;
             let wake = self.exchange.get().wake.take();
@@ -189,10 +185,11 @@ impl Coordinator {
     }
 
     /// Makes attempts until one commits, or the job fails.
-    async fn transact(&self, job: &Job, mut continuation: Option<Box<Continuation>>) -> Outcome {
+    async fn transact(&self, job: &Job, mut continuation: Option<Box<Continuation>>) -> Conclusion {
         let (mut learnt, mut restarts, mut deadline_ms) = (LockSet::default(), 0, None);
         let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
-        let error = |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
+        let error =
+            |text: &str| Conclusion::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
         loop {
             self.exchange.get().begin_attempt();
             let rollback = match has_lost_key || job.has_independent_keys() || job.keeps_position()
@@ -227,7 +224,7 @@ impl Coordinator {
                 }
                 Abort::NodeLost if !job.is_on_all_keys() => {
                     let bytes = node_lost_reply(job.may_write(), job.caller.proto);
-                    return Outcome::Reply(Reply { bytes, values: Vec::new() });
+                    return Conclusion::Reply(Reply { bytes, values: Vec::new() });
                 }
                 Abort::Unserved | Abort::NodeLost => {
                     let mut exchange = self.exchange.get();
@@ -245,10 +242,16 @@ impl Coordinator {
                     (learnt, restarts) = (LockSet::default(), 0);
                     Action::Delay
                 }
+                Abort::Delayed if job.is_repeated() => return error(UNSERVED),
+                // Like a plain write, it waits for as long as the restriction lasts.
+                Abort::Delayed => {
+                    deadline_ms = None;
+                    Action::Delay
+                }
                 Abort::WatchedKeyChanged => {
                     // Monitors see the EXEC.
                     self.exchange.push(Action::Commit(SideEffects::default()));
-                    return Outcome::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
+                    return Conclusion::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
                 }
                 Abort::Refused(REPLICA_DOWN) if deadline_ms.is_some() && job.is_on_all_keys() => {
                     return error(INCOMPLETE_FLUSH);
@@ -270,7 +273,7 @@ impl Coordinator {
         (learnt, locking): (&mut LockSet, Locking),
         rollback: Rollback,
         continuation: Option<Box<Continuation>>,
-    ) -> Result<Outcome, Abort> {
+    ) -> Result<Conclusion, Abort> {
         let slots = self.exchange.get().view.routes.slots(job.caller.db);
         let mut declared = job.declared(slots).await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.exchange.get().view)?;
@@ -305,9 +308,11 @@ impl Coordinator {
 
     /// Whether a client may not park yet, so that its command runs again and must count only then.
     /// With replicas it commits all the same, which confirms what it has read.
-    fn is_repeated(&self, outcome: &Outcome) -> bool {
+    fn is_repeated(&self, outcome: &Conclusion) -> bool {
         let exchange = self.exchange.get();
-        matches!(outcome, Outcome::Parked(_)) && !exchange.may_park && !exchange.view.is_replicated
+        matches!(outcome, Conclusion::Parked(_))
+            && !exchange.may_park
+            && !exchange.view.is_replicated
     }
 
     /// Runs the job's commands, and serves the clients that they unblock.
@@ -317,7 +322,7 @@ impl Coordinator {
         job: &Job,
         declared: &Declared,
         script: Option<Interpreter>,
-    ) -> Outcome {
+    ) -> Conclusion {
         if declared.locks_first {
             attempt.rounds.lock().await;
         }
@@ -325,7 +330,7 @@ impl Coordinator {
         if !attempt.serving.keys.is_empty() {
             Box::pin(attempt.serve_blocked()).await;
         }
-        waiting.map_or(Outcome::Reply(reply), |args| Outcome::Parked(self.parked(job, args)))
+        waiting.map_or(Conclusion::Reply(reply), |args| Conclusion::Parked(self.parked(job, args)))
     }
 
     fn parked(&self, job: &Job, args: ArgumentBuffer) -> Parked {
@@ -338,8 +343,8 @@ impl Coordinator {
         &self,
         attempt: &mut Attempt,
         job: &Job,
-        outcome: Outcome,
-    ) -> Result<Outcome, Abort> {
+        outcome: Conclusion,
+    ) -> Result<Conclusion, Abort> {
         // A job that was refused before it ran has nothing to commit.
         if attempt.rounds.is_unused() {
             return Ok(outcome);
@@ -370,7 +375,7 @@ impl Coordinator {
             let reply = error(&client.0.caller).unwrap_or(reply);
             attempt.release(&client, Some(reply));
         }
-        Ok(error(&job.caller).map_or(outcome, Outcome::Reply))
+        Ok(error(&job.caller).map_or(outcome, Conclusion::Reply))
     }
 
     /// Raises the level of a commit to the strictest among the blocked clients that it serves.
@@ -394,7 +399,7 @@ impl Coordinator {
     async fn commit_atomically(
         &self,
         attempt: &mut Attempt,
-        outcome: &Outcome,
+        outcome: &Conclusion,
     ) -> Result<Option<commands::Failure>, Abort> {
         let (commit, commits) = attempt.rounds.decide(attempt.origin.caller).await?;
         match commits {
@@ -414,10 +419,10 @@ impl Coordinator {
     }
 
     /// Sends what must reach the participants before they release their locks.
-    fn announce(&self, attempt: &mut Attempt, outcome: &Outcome) {
+    fn announce(&self, attempt: &mut Attempt, outcome: &Conclusion) {
         attempt.side_effects.is_cross_group_write = attempt.rounds.is_cross_group_write();
         self.exchange.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
-        if let Outcome::Parked(parked) = outcome
+        if let Conclusion::Parked(parked) = outcome
             && self.exchange.get().may_park
         {
             self.exchange.push(Action::Park(parked.clone()));
@@ -509,7 +514,7 @@ fn exec_memory_error<'a>(
 /// The error of a job that is refused whole. For lack of memory, `EXEC` has the same as in Redis.
 fn refusal(job: &Job, text: &str) -> String {
     match job.work {
-        Work::Exec { .. } if text.starts_with("OOM ") => {
+        Work::Exec { .. } if ErrorKind::of(text.as_bytes()).is_out_of_memory() => {
             format!("EXECABORT Transaction discarded because of: {text}")
         }
         _ => text.to_owned(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
-use velodrome_commands::{ExecContext, PairLimits};
+use velodrome_commands::{ErrorKind, ExecContext, PairLimits};
 use velodrome_config::Consistency;
 use velodrome_engine::DatabaseSet;
 use velodrome_metrics::slow_log::Thresholds;
@@ -500,6 +500,9 @@ impl Exchange {
             Veto::Evicted => Abort::Evicted,
             Veto::Unserved => Abort::Unserved,
             Veto::WatchedKeyChanged => Abort::WatchedKeyChanged,
+            Veto::Refused(text) if ErrorKind::of(text.as_bytes()) == ErrorKind::Delayed => {
+                Abort::Delayed
+            }
             Veto::Refused(text) => {
                 self.veto = text;
                 Abort::Vetoed

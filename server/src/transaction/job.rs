@@ -9,7 +9,7 @@ use velodrome_config::cluster_wide;
 use velodrome_engine::{DATABASES_MAX, DatabaseSet, SLOT_COUNT};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
-    Route, ScriptCommand, SearchCommand, Spec, flags,
+    Route, ScriptCommand, SearchCommand, Spec, flags, traits,
 };
 use velodrome_protocol::resp::Args;
 use velodrome_ring::Databases;
@@ -429,7 +429,7 @@ pub(super) fn is_cluster_wide(parameter: &[u8], caller: &Caller) -> bool {
 pub(crate) fn writes_to(full: DatabaseSet, selected: u8, spec: &Spec, args: Args<'_>) -> bool {
     let written =
         || spec.decode(args).map_or(selected, |it| commands::written_database(&it, selected));
-    !full.is_empty() && !commands::moves_element(spec) && full.contains(written())
+    !full.is_empty() && !spec.has(traits::MOVES_ELEMENT) && full.contains(written())
 }
 
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.

@@ -1,7 +1,7 @@
 //! How an attempt is isolated from others, and which locks it takes first.
 
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Command, ConfigCommand, ExportCommand, Route};
+use velodrome_protocol::command::{Command, ConfigCommand, ExportCommand, Route, traits};
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::{LockSet, Mode, Source};
 
@@ -112,6 +112,6 @@ pub(super) fn plan(
 fn is_per_shard(job: &Job, view: &View) -> bool {
     let is_relaxed = view.level_of(&job.caller) == Consistency::One
         || matches!(job.caller.proto, Proto::Memcached(_))
-        || matches!(job.work, Work::Command { spec, .. } if spec.name == "watch");
+        || matches!(job.work, Work::Command { spec, .. } if spec.has(traits::WATCHES_KEYS));
     is_relaxed && job.has_independent_keys() && !job.blocks()
 }

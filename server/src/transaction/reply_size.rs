@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use velodrome_commands::{OverBudget, ResultLimit, ZeroCopyValue};
+use velodrome_protocol::resp::Encoded;
 
 /// A result of any size fits after this many bytes, so that any one key can be read.
 const NEGLIGIBLE_BYTES: usize = 16 << 10;
@@ -64,7 +65,7 @@ impl ReplySize {
         if before > NEGLIGIBLE_BYTES
             && let Err(over) = limit.budget().check(before + len)
             // A participant refuses further reads itself once its step has reached the limit.
-            && (len > SHORT_REPLY_BYTES_MAX || bytes.starts_with(b"-"))
+            && (len > SHORT_REPLY_BYTES_MAX || Encoded(bytes).is_error())
         {
             self.leave_out();
             return Err(over);

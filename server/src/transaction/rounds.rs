@@ -4,9 +4,10 @@
 //! (`mail/distributed.rs`). A command that needs no isolation across shards sends `Run` instead.
 
 use smallvec::SmallVec;
+use velodrome_commands::{ErrorKind, may_need_memory};
 use velodrome_engine::LargeRequest;
-use velodrome_protocol::command::{Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentRange, Proto};
+use velodrome_protocol::command::{Spec, flags, traits};
+use velodrome_protocol::resp::{Args, ArgumentRange, Encoded, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
@@ -277,7 +278,7 @@ impl Rounds {
         let counts_lookups = match &task {
             Task::Apply(operation) => operation.counts_lookups(),
             _ if self.exchange.get().counted_slots.contains(&slot) => false,
-            _ => !spec.is_some_and(|spec| matches!(spec.name, "msetnx" | "msetex")),
+            _ => !spec.is_some_and(|spec| spec.has(traits::PROBES_KEYS)),
         };
         let op = Op { request, spec, client_shard, is_timed, counts_lookups, task };
         self.step(shard).ops.push(op);
@@ -546,13 +547,15 @@ impl Rounds {
             self.stage = Stage::Committed;
         }
         let TransactionStep { transaction, watcher, now_ms, rollback, may_wait, .. } = step;
-        // The other node sees only a push, which its limit would refuse.
-        let moves_job = |op: &Op| {
-            self.view.kept_databases.contains(op.request.caller.db)
-                && op.spec.is_some_and(velodrome_commands::moves_element)
+        // For `SMOVE`, or for `LMOVE` in a kept database, the other node sees only an addition, which it
+        // would refuse when it is full.
+        let takes_no_memory = |op: &Op| {
+            let is_kept = self.view.kept_databases.contains(op.request.caller.db);
+            op.spec
+                .is_some_and(|it| !may_need_memory(it) || is_kept && it.has(traits::MOVES_ELEMENT))
         };
-        let (locks, is_admitted) =
-            ((&step.locks).into(), self.is_admitted || step.ops.iter().all(moves_job));
+        let locks = (&step.locks).into();
+        let is_admitted = self.is_admitted || step.ops.iter().all(takes_no_memory);
         let batch = self.spelling.spell(&self.exchange, step);
         let step = RemoteStep {
             transaction,
@@ -570,9 +573,9 @@ impl Rounds {
 
     /// The abort if replicas have not confirmed a step that has committed at once.
     fn doubt_in_replies(&self) -> Option<Abort> {
-        self.exchange.get().replies().find_map(|reply| match reply {
-            _ if reply.starts_with(b"-UNCERTAIN") => Some(Abort::NodeLost),
-            _ if reply.starts_with(b"-TRYAGAIN") => Some(Abort::Unserved),
+        self.exchange.get().replies().find_map(|reply| match ErrorKind::of_reply(reply)? {
+            error if error.is_in_doubt() => Some(Abort::NodeLost),
+            error if error.is_retryable() => Some(Abort::Unserved),
             _ => None,
         })
     }
@@ -678,7 +681,7 @@ impl Rounds {
         let len = if self.len > 0 { self.run().await } else { 0 };
         self.exchange.get().participants.clear();
         (0..len).find_map(|index| match self.take(index) {
-            OpResult::Reply { bytes, .. } if bytes.starts_with(b"-") => Some(bytes),
+            OpResult::Reply { bytes, .. } if Encoded(&bytes).is_error() => Some(bytes),
             _ => None,
         })
     }

@@ -8,7 +8,7 @@ use velodrome_acl::audit::OBJECT_BYTES_MAX;
 use velodrome_acl::permission::{Context, Denial};
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Spec};
-use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
 use velodrome_transactions::{Call, CallError, Source};
 
 use crate::limits::{
@@ -174,7 +174,7 @@ impl SideEffects {
             Some((_, count)) => *count += 1,
             None => self.calls.push((spec, 1)),
         }
-        if reply.starts_with(b"-") {
+        if Encoded(reply).is_error() {
             self.count_error(Counted::Failed(Name(Some(spec))), reply);
         }
     }
@@ -202,7 +202,7 @@ impl SideEffects {
 
     #[cold]
     fn count_error(&mut self, counted: Counted, reply: &[u8]) {
-        let Some(error) = reply.strip_prefix(b"-") else { return };
+        let Some(error) = Encoded(reply).error() else { return };
         // With the space that ends it, as the statistics expect.
         let code = error.split_inclusive(u8::is_ascii_whitespace).next().unwrap_or_default();
         let errors = &mut self.rare.get_or_insert_default().errors;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use smallvec::SmallVec;
 use velodrome_net::ConnId;
+use velodrome_protocol::command::traits;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Position, Reply};
 
@@ -217,9 +218,7 @@ impl Transaction {
                 matches!(self.state, State::Parked | State::Delayed)
                     && blocking.claim != Claim::Claimed
             }
-            None => {
-                self.job.command().is_some_and(|(spec, _)| matches!(spec.name, "wait" | "waitaof"))
-            }
+            None => self.job.spec().is_some_and(|spec| spec.has(traits::AWAITS_ACKNOWLEDGEMENTS)),
         }
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct ValidatedRead<'a> {
     exchange: &'a ExchangeHandle,
     caller: Caller,
     spec: &'static Spec,
+    /// It is `EXISTS`, which adds up the replies of its pieces.
+    counts_keys: bool,
     keys: Keys<'a>,
     pieces: Vec<Piece>,
     /// For each key, the index of its piece.
@@ -68,9 +70,9 @@ impl Piece {
 impl<'a> ValidatedRead<'a> {
     /// `None` for other jobs, and if the client wants replicas to confirm its reads.
     pub(super) fn of(exchange: &'a ExchangeHandle, job: &'a Job) -> Option<Self> {
-        let (spec, Command::MGet { keys } | Command::Exists { keys }) = job.command()? else {
-            return None;
-        };
+        let (spec, command) = job.command()?;
+        let (Command::MGet { keys } | Command::Exists { keys }) = command else { return None };
+        let counts_keys = matches!(command, Command::Exists { .. });
         let (view, caller) = (&exchange.get().view, job.caller);
         if keys.len() > KEYS_MAX
             || job.client_shard != view.shard
@@ -96,7 +98,7 @@ impl<'a> ValidatedRead<'a> {
         }
         let applies = pieces.iter().any(|it| it.to != view.shard)
             && pieces.iter().all(|it| view.reaches(it.to));
-        applies.then_some(Self { exchange, caller, spec, keys, pieces, piece_of })
+        applies.then_some(Self { exchange, caller, spec, counts_keys, keys, pieces, piece_of })
     }
 
     /// Returns the reply; `None` if the command needs locks.
@@ -165,7 +167,8 @@ impl<'a> ValidatedRead<'a> {
         for (index, at) in asked.enumerate() {
             match self.exchange.get().take_result(index) {
                 OpResult::Reply { bytes, .. }
-                    if bytes.starts_with(b"$") && bytes.len() >= VERSION_LEN =>
+                    if Encoded(&bytes).bulk().len() == size_of::<KeysVersion>()
+                        && bytes.len() >= VERSION_LEN =>
                 {
                     match is_validation {
                         true => has_succeeded &= self.pieces[at].answer.starts_with(&bytes),
@@ -183,7 +186,7 @@ impl<'a> ValidatedRead<'a> {
         if let Some(error) = replies.clone().find(|it| it.is_error()) {
             return out.encoded(error.0);
         }
-        if self.spec.name == "exists" {
+        if self.counts_keys {
             return out.integer(replies.map(Encoded::integer).sum());
         }
         out.bytes().reserve(self.pieces.iter().map(|it| it.answer.len()).sum());

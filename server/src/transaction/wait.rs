@@ -5,6 +5,7 @@
 //! cuts such a round short, so the coordinator repeats it until it has enough replicas or the time
 //! is up.
 
+use velodrome_commands::ErrorKind;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
@@ -103,7 +104,7 @@ impl Wait {
             let mut least = Counts { fsyncs: 1, replicas: i64::MAX };
             for reply in replies {
                 let counts = match reply {
-                    Some(bytes) if bytes.starts_with(b"-") => {
+                    Some(bytes) if Encoded(&bytes).is_error() => {
                         return Reply { bytes, values: Vec::new() };
                     }
                     Some(bytes) => self.counts_in(Encoded(&bytes)),
@@ -176,7 +177,9 @@ impl Wait {
             return None;
         }
         let replies = exchange.get().take_lone_replies(shards.len()).into_iter();
-        Some(replies.map(|it| it.filter(|bytes| !bytes.starts_with(b"-TRYAGAIN"))).collect())
+        let is_final =
+            |bytes: &Vec<u8>| !ErrorKind::of_reply(bytes).is_some_and(ErrorKind::is_retryable);
+        Some(replies.map(|it| it.filter(is_final)).collect())
     }
 
     fn counts_in(self, reply: Encoded<'_>) -> Counts {

@@ -50,6 +50,8 @@ pub(crate) struct Waiters {
     keys: HashMap<DbKey, IndexMap<WaitCondition, Queue, DefaultHashBuilder>>,
     registrations: HashMap<WaiterId, Registration>,
     next_rank: u64,
+    /// How many entries the queues have in `woken`.
+    woken_count: usize,
     /// Keys that may have become ready outside a transaction, in the order in which they changed.
     touched: IndexSet<DbKey, DefaultHashBuilder>,
     /// Databases that were flushed or swapped.
@@ -153,6 +155,7 @@ impl Waiters {
             let Some(queue) = conditions.get_mut(&condition) else { continue };
             queue.parked.remove(&rank);
             let had_reservation = queue.woken.remove(&rank).is_some();
+            self.woken_count -= usize::from(had_reservation);
             if queue.parked.is_empty() && queue.woken.is_empty() {
                 conditions.swap_remove(&condition);
             }
@@ -192,6 +195,12 @@ impl Waiters {
         let element = WaitCondition::Element(velodrome_collections::Kind::List.tag());
         let is_for_list = |it| it == &element || matches!(it, &WaitCondition::ListElements(_));
         (count as u64, queues.keys().any(is_for_list))
+    }
+
+    /// Whether any elements may be promised to clients of other nodes.
+    #[inline(always)]
+    pub(crate) fn has_woken(&self) -> bool {
+        self.woken_count > 0
     }
 
     /// How many of a key's elements a client must leave to earlier ones, which are being woken.
@@ -242,6 +251,11 @@ impl Waiters {
     #[inline]
     pub(crate) fn is_touched(&self) -> bool {
         self.is_touched
+    }
+
+    /// Whether a key has changed since its waiters were last served.
+    pub(crate) fn has_touched(&self, db: u8, key: &[u8]) -> bool {
+        self.touched.contains(&BorrowedKey(db, key))
     }
 
     pub(crate) fn first_touched(&self) -> Option<&DbKey> {
@@ -314,6 +328,7 @@ impl Waiters {
             for (rank, _) in chosen.iter().filter(|(_, it)| matches!(it, Waiter::Remote(_))) {
                 queue.parked.remove(rank);
                 queue.woken.insert(*rank, now_ms);
+                self.woken_count += 1;
             }
             found.extend(chosen);
         }
@@ -414,7 +429,7 @@ mod tests {
         assert_eq!(waiters.take_touched(), [key(b"a")]);
         assert_eq!(wake(&mut waiters, &[1]), [(4, 7)]);
         waiters.remove(WaiterId::Remote { shard: 4, client: 7 });
-        assert!(waiters.is_empty() && waiters.registrations.is_empty());
+        assert!(waiters.is_empty() && waiters.registrations.is_empty() && !waiters.has_woken());
     }
 
     #[test]

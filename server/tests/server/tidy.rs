@@ -89,10 +89,7 @@ const DUTIES: [(&str, &[&str]); 4] = [
         "request/step.rs",
         &["commands::run(", "commands::on_key", "commands::on_shard(", "operation.apply("],
     ),
-    (
-        "request/record.rs",
-        &["calls.count", "calls.failed(", "calls.rejected(", "calls.record_reply("],
-    ),
+    ("request/record.rs", &["calls.count", "calls.failed(", "calls.rejected("]),
     ("shard/worker/users.rs", &["denials.add("]),
     ("mail/client.rs", &["audit::report("]),
 ];

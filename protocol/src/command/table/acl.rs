@@ -50,7 +50,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("6.0.0", "Creates a user or modifies its ACL rules")
     .complexity("O(N) with N the number of rules")
-    .syntax("username [rule...]"),
+    .syntax("username [rule...]")
+    .secret(|_| Some(3)),
     Spec::new("acl|deluser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DelUser { names: args.slice(2) }))
     })

@@ -3,7 +3,7 @@
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{choice, integer, is};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::{Args, parse_i64};
 
 /// The number of bits in a 512 MiB string, the maximum in Redis and under any setting here.
@@ -210,7 +210,8 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("setbit", 4, WRITE.and(DENYOOM), setbit)
         .doc("2.2.0", "Sets or clears the bit at an offset and returns its old value")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .syntax("key offset:int value:int"),
+        .syntax("key offset:int value:int")
+        .ordered(Order::PARALLEL),
     Spec::new("bitcount", -2, READONLY, bitcount)
         .doc("2.6.0", "Counts the set bits in a string or a range of it")
         .complexity("O(N) with N the bytes scanned")
@@ -230,7 +231,9 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "(operation: AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | \
              ONE@8.2.0) destkey:key key...",
-        ),
+        )
+        .ordered(Order::SIGNAL)
+        .notifies("set"),
     Spec::new("bitfield", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::BitField { key: args.get(1), fields: BitFields::read(args.slice(2))? })
     })
@@ -242,7 +245,9 @@ pub(super) const SPECS: &[Spec] = &[
          (write: [OVERFLOW (wrap_sat_fail: WRAP | SAT | FAIL)] \
          (write_operation: SET (encoding_offset_value: encoding offset:int value:int) | \
          INCRBY (encoding_offset_increment: encoding offset:int increment:int)))]...",
-    ),
+    )
+    .ordered(Order::PARALLEL)
+    .notifies("setbit"),
     Spec::new("bitfield_ro", -2, READONLY.and(FAST), bitfield_ro)
         .doc("6.0.0", "Returns integer bit fields of a string; read-only BITFIELD")
         .complexity("O(1) for each operation")

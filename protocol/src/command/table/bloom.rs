@@ -1,6 +1,7 @@
 //! Bloom filters: `BF.*`.
 
 use super::packed::packed;
+use crate::command::Order;
 use crate::command::flags::{DENYOOM, FAST, Flags, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 
@@ -16,17 +17,20 @@ pub(super) const SPECS: &[Spec] = &[
     packed!(TAG, "bf.reserve", -4, ADDS)
         .doc("8.0.0", "Creates an empty Bloom filter")
         .keys(CHANGED)
-        .syntax("key error_rate:double capacity:int [EXPANSION expansion:int] [NONSCALING]"),
+        .syntax("key error_rate:double capacity:int [EXPANSION expansion:int] [NONSCALING]")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "bf.add", 3, ADDS)
         .doc("8.0.0", "Adds an item to a Bloom filter, which is created if necessary")
         .complexity(PER_ITEM)
         .keys(CHANGED)
-        .syntax("key item"),
+        .syntax("key item")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "bf.madd", -3, ADDS)
         .doc("8.0.0", "Adds items to a Bloom filter, which is created if necessary")
         .complexity(PER_ITEM)
         .keys(CHANGED)
-        .syntax("key item..."),
+        .syntax("key item...")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "bf.insert", -4, ADDS)
         .doc("8.0.0", "Adds items to a Bloom filter, with options for creating it")
         .complexity(PER_ITEM)
@@ -34,7 +38,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key [CAPACITY capacity:int] [ERROR error:double] [EXPANSION expansion:int] [NOCREATE] \
              [NONSCALING] (ITEMS) item...",
-        ),
+        )
+        .ordered(Order::PARALLEL),
     packed!(TAG, "bf.exists", 3, READONLY.and(FAST))
         .doc("8.0.0", "Returns whether a Bloom filter may contain an item")
         .complexity(PER_ITEM)
@@ -66,5 +71,6 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Restores a chunk of a Bloom filter that BF.SCANDUMP has returned")
         .complexity("O(N) with N the length of the chunk")
         .keys(CHANGED)
-        .syntax("key iterator:int data"),
+        .syntax("key iterator:int data")
+        .ordered(Order::PARALLEL),
 ];

@@ -3,6 +3,7 @@
 use crate::command::flags::{ADMIN, ANYTIME};
 use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
+use crate::command::traits::{BEFORE_JOIN, INSPECTS, ON_SENTINEL_PORT, UNCOSTED};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
@@ -147,31 +148,38 @@ macro_rules! filters {
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|id", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Id)))
-        .doc("5.0.0", "Returns the ID of the current connection"),
+        .doc("5.0.0", "Returns the ID of the current connection")
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN).and(INSPECTS)),
     Spec::new("client|info", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Info)))
         .doc("6.2.0", "Returns information about the current connection")
-        .tips(&["nondeterministic_output"]),
+        .tips(&["nondeterministic_output"])
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN)),
     Spec::new("client|getname", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetName)))
-        .doc("2.6.9", "Returns the name of the current connection"),
+        .doc("2.6.9", "Returns the name of the current connection")
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN)),
     Spec::new("client|setname", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::SetName { name: client_name(args.get(2))? }))
     })
     .doc("2.6.9", "Sets the name of the current connection")
-    .syntax("connection-name"),
+    .syntax("connection-name")
+    .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN)),
     Spec::new("client|setinfo", 4, ANYTIME, setinfo)
         .doc("7.2.0", "Records the name or version of the client library")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .syntax("(attr: LIB-NAME libname | LIB-VER libver)"),
+        .syntax("(attr: LIB-NAME libname | LIB-VER libver)")
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN)),
     Spec::new("client|capa", -3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Capabilities {
             redirect: args.slice(2).iter().any(|it| is(it, "REDIRECT")),
         }))
     })
     .doc("8.0.0", "Records the capabilities of the client library")
-    .syntax("capability..."),
+    .syntax("capability...")
+    .traits(BEFORE_JOIN),
     Spec::new("client|maint_notifications", -3, ANYTIME, maintenance_notices)
         .doc("8.0.0", "Asks for a MOVING message before the node stops")
-        .syntax("(enabled: ON | OFF) [MOVING-ENDPOINT-TYPE type]"),
+        .syntax("(enabled: ON | OFF) [MOVING-ENDPOINT-TYPE type]")
+        .traits(BEFORE_JOIN),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
         .doc("2.4.0", "Lists the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
@@ -186,7 +194,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::Reply { mode: choice(args.get(2), &modes)? }))
     })
     .doc("3.2.0", "Enables or suppresses replies on the current connection")
-    .syntax("(on_off_skip: ON | OFF | SKIP)"),
+    .syntax("(on_off_skip: ON | OFF | SKIP)")
+    .traits(BEFORE_JOIN),
     Spec::new("client|pause", -3, ANYTIME.and(ADMIN), pause)
         .doc("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
         .syntax("timeout:int [mode: WRITE | ALL]@6.2.0"),
@@ -204,12 +213,14 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::NoTouch { on: on_off(args.get(2))? }))
     })
     .doc("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
-    .syntax("(enabled: ON | OFF)"),
+    .syntax("(enabled: ON | OFF)")
+    .traits(BEFORE_JOIN),
     Spec::new("client|consistency", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Consistency { level: args.get(2) }))
     })
     .doc("7.2.0", "Sets the consistency level of the connection's reads and writes")
-    .syntax("(level: ONE | QUORUM | ALL | DEFAULT)"),
+    .syntax("(level: ONE | QUORUM | ALL | DEFAULT)")
+    .traits(BEFORE_JOIN),
     Spec::new("client|cost", 3, ANYTIME, |args| {
         Ok(Command::Client(match args.get(2) {
             token if is(token, "GET") => ClientCommand::CostGet,
@@ -217,7 +228,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         }))
     })
     .doc("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
-    .syntax("(action: ON | OFF | GET)"),
+    .syntax("(action: ON | OFF | GET)")
+    .traits(BEFORE_JOIN.and(UNCOSTED)),
     Spec::new("client|unblock", -3, ANYTIME.and(ADMIN), unblock)
         .doc("5.0.0", "Unblocks a client that is waiting in a blocking command")
         .syntax("client-id:int [timeout_error: TIMEOUT | ERROR]"),
@@ -233,16 +245,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|trackinginfo", 2, ANYTIME, |_| {
         Ok(Command::Client(ClientCommand::TrackingInfo))
     })
-    .doc("6.2.0", "Returns the connection's client-side caching settings"),
+    .doc("6.2.0", "Returns the connection's client-side caching settings")
+    .traits(BEFORE_JOIN),
     Spec::new("client|caching", 3, ANYTIME, |args| {
         let yes = choice(args.get(2), &[("YES", true), ("NO", false)]).ok();
         Ok(Command::Client(ClientCommand::Caching { yes }))
     })
     .doc("6.0.0", "Controls whether the keys of the next command are tracked")
-    .syntax("(mode: YES | NO)"),
+    .syntax("(mode: YES | NO)")
+    .traits(BEFORE_JOIN),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
-        .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations"),
-    Spec::help("client|help", "5.0.0"),
+        .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations")
+        .traits(BEFORE_JOIN),
+    Spec::help("client|help", "5.0.0").traits(BEFORE_JOIN),
 ];
 
 fn setinfo(args: Args<'_>) -> Decoded<'_> {

@@ -3,6 +3,7 @@
 use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::spec::Spec;
 use crate::command::tokens::{choice, ends_with_option, integer};
+use crate::command::traits::BEFORE_JOIN;
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
@@ -66,10 +67,12 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::container("cluster", "3.0.0", "Inspects and manages the cluster", CLUSTER),
     Spec::new("readonly", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::ReadOnly))
         .doc("3.0.0", "Allows reads from replicas on the current connection")
-        .categories(&["connection"]),
+        .categories(&["connection"])
+        .traits(BEFORE_JOIN),
     Spec::new("readwrite", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::ReadWrite))
         .doc("3.0.0", "Reverts READONLY, so that reads go to primaries")
-        .categories(&["connection"]),
+        .categories(&["connection"])
+        .traits(BEFORE_JOIN),
     Spec::new("asking", 1, FAST, |_| Ok(Command::Asking))
         .doc("3.0.0", "Accepted for cluster clients that follow ASK redirects; has no effect")
         .categories(&["connection"]),
@@ -93,7 +96,8 @@ const CLUSTER: &[Spec] = &[
         .doc("3.0.0", "Returns the state of the cluster")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|myid", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::MyId)))
-        .doc("3.0.0", "Returns the ID of this node"),
+        .doc("3.0.0", "Returns the ID of this node")
+        .traits(BEFORE_JOIN),
     Spec::new("cluster|myshardid", 2, LOADING.and(STALE), |_| {
         Ok(Command::Cluster(ClusterCommand::MyShardId))
     })
@@ -133,7 +137,8 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|status", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Status)))
         .doc("7.2.0", "Returns the nodes, their health and rebalancing progress, as JSON")
         .complexity("O(N) with N the number of nodes")
-        .tips(&["nondeterministic_output"]),
+        .tips(&["nondeterministic_output"])
+        .traits(BEFORE_JOIN),
     Spec::new("cluster|stats", 2, STALE.and(NO_MULTI), |_| {
         Ok(Command::Cluster(ClusterCommand::Stats))
     })
@@ -175,7 +180,8 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::Forget { node: args.get(2) }))
     })
     .doc("3.0.0", "Removes a failed node from the cluster")
-    .syntax("node"),
+    .syntax("node")
+    .traits(BEFORE_JOIN),
     Spec::new("cluster|primaries", 3, ADMIN.and(STALE), |args| {
         let together = choice(args.get(2), &[("TOGETHER", true), ("SPREAD", false)])?;
         Ok(Command::Cluster(ClusterCommand::Primaries { together }))

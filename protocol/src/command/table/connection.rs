@@ -3,6 +3,9 @@
 use crate::command::flags::{ALLOW_BUSY, ANYTIME, FAST, LOADING, NO_AUTH, STALE};
 use crate::command::spec::Spec;
 use crate::command::tokens::{Tokens, database, is};
+use crate::command::traits::{
+    BEFORE_JOIN, KEEPS_CACHING, NEVER_PAUSED, NEVER_QUEUED, ON_SENTINEL_PORT,
+};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, CLIENT_NAME_LEN_MAX_BYTES, Proto, parse_i64};
 
@@ -23,22 +26,28 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("ping", -1, FAST, ping)
         .doc("1.0.0", "Returns PONG or the given message, to test the connection")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .syntax("[message]"),
+        .syntax("[message]")
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN).and(NEVER_PAUSED)),
     Spec::new("echo", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Echo { message: args.get(1) })
     })
     .doc("1.0.0", "Returns the given message")
-    .syntax("message"),
+    .syntax("message")
+    .traits(BEFORE_JOIN),
     Spec::new("quit", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Quit))
-        .doc("1.0.0", "Closes the connection"),
+        .doc("1.0.0", "Closes the connection")
+        .traits(NEVER_QUEUED.and(ON_SENTINEL_PORT).and(BEFORE_JOIN)),
     Spec::new("reset", 1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Reset))
-        .doc("6.2.0", "Resets the connection to its initial state"),
+        .doc("6.2.0", "Resets the connection to its initial state")
+        .traits(NEVER_QUEUED.and(BEFORE_JOIN)),
     Spec::new("hello", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), hello)
         .doc("6.0.0", "Negotiates the RESP version; can also authenticate and set the client name")
         .syntax(
             "[arguments: protover:int [AUTH (username_password: username password)] \
              [SETNAME clientname]]",
-        ),
+        )
+        .traits(ON_SENTINEL_PORT)
+        .secret(|args| Some(args.iter().position(|word| is(word, "AUTH"))? + 1)),
     Spec::new("auth", -2, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |args| {
         match args.len() {
             2 => Ok(Command::Auth { user: None, password: args.get(1) }),
@@ -47,13 +56,17 @@ pub(super) const SPECS: &[Spec] = &[
         }
     })
     .doc("1.0.0", "Authenticates the connection")
-    .syntax("[username]@6.0.0 password"),
+    .syntax("[username]@6.0.0 password")
+    .traits(ON_SENTINEL_PORT)
+    .secret(|_| Some(1)),
     Spec::new("select", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Select { db: database(args.get(1))? })
     })
     .doc("1.0.0", "Selects the database for the current connection")
-    .syntax("index:int"),
-    Spec::container("client", "2.4.0", "Manages client connections", client::SUBCOMMANDS),
+    .syntax("index:int")
+    .traits(BEFORE_JOIN),
+    Spec::container("client", "2.4.0", "Manages client connections", client::SUBCOMMANDS)
+        .traits(NEVER_PAUSED.and(KEEPS_CACHING)),
 ];
 
 fn ping(args: Args<'_>) -> Decoded<'_> {

@@ -3,7 +3,7 @@
 use crate::command::flags::{ALLOW_BUSY, DENYOOM, NOSCRIPT, WRITE};
 use crate::command::spec::Spec;
 use crate::command::tokens::is;
-use crate::command::{Command, CommandError, Decoded};
+use crate::command::{Command, CommandError, Decoded, Order};
 use crate::resp::Args;
 
 use super::server::is_flush_mode;
@@ -47,18 +47,21 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|load", -3, WRITE.and(DENYOOM).and(NOSCRIPT), load)
         .doc("7.0.0", "Loads a function library")
         .tips(BROADCAST_TIPS)
-        .syntax("[REPLACE] function-code"),
+        .syntax("[REPLACE] function-code")
+        .ordered(Order::FENCE),
     Spec::new("function|delete", 3, WRITE.and(NOSCRIPT), |args| {
         Ok(Command::Function(FunctionCommand::Delete { library: args.get(2) }))
     })
     .doc("7.0.0", "Deletes a function library")
     .tips(BROADCAST_TIPS)
-    .syntax("library-name"),
+    .syntax("library-name")
+    .ordered(Order::FENCE),
     Spec::new("function|flush", -2, WRITE.and(NOSCRIPT), flush)
         .doc("7.0.0", "Deletes all function libraries")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
-        .syntax("[flush-type: ASYNC | SYNC]"),
+        .syntax("[flush-type: ASYNC | SYNC]")
+        .ordered(Order::FENCE),
     Spec::new("function|list", -2, NOSCRIPT, list)
         .doc("7.0.0", "Lists the libraries and their functions")
         .complexity("O(N) with N the number of functions")
@@ -80,7 +83,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         .doc("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
-        .syntax("serialized-value [policy: FLUSH | APPEND | REPLACE]"),
+        .syntax("serialized-value [policy: FLUSH | APPEND | REPLACE]")
+        .ordered(Order::FENCE),
     Spec::new("function|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Kill))
     })

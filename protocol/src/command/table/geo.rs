@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is};
-use crate::command::{AddOptions, Command, CommandError, Decoded, Keys};
+use crate::command::{AddOptions, Command, CommandError, Decoded, Keys, Order};
 use crate::resp::{Args, parse_f64};
 
 /// The highest latitude that can be indexed.
@@ -123,7 +123,9 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key [condition: NX | XX]@6.2.0 [CH]@6.2.0 \
              (data: longitude:double latitude:double member)...",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(2, 4))
+        .notifies("zadd"),
     Spec::new("geopos", -2, READONLY, |args| {
         with_key(args, GeoCommand::Positions { members: args.slice(2) })
     })
@@ -183,7 +185,8 @@ pub(super) const SPECS: &[Spec] = &[
          (polygon: BYPOLYGON num-vertices:int \
          (vertex: longitude:double latitude:double)...)@9.0.0) \
          [order: ASC | DESC] [count-block: COUNT count:int [ANY]@6.2.0] [STOREDIST]",
-    ),
+    )
+    .ordered(Order::SIGNAL),
     Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| georadius(args, false, true))
         .doc("3.2.0", "Returns or stores the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
@@ -197,7 +200,9 @@ pub(super) const SPECS: &[Spec] = &[
             "key longitude:double latitude:double radius:double (unit: M | KM | FT | MI) \
              [WITHCOORD] [WITHDIST] [WITHHASH] [count-block: COUNT count:int [ANY]@6.2.0] \
              [order: ASC | DESC] [store: STORE storekey:key | STOREDIST storedistkey:key]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies("georadiusstore"),
     Spec::new("georadius_ro", -6, READONLY, |args| georadius(args, false, false))
         .doc("3.2.10", "Returns the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH")
@@ -221,7 +226,9 @@ pub(super) const SPECS: &[Spec] = &[
             "key member radius:double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
              [count-block: COUNT count:int [ANY]@6.2.0] [order: ASC | DESC] \
              [store: STORE storekey:key | STOREDIST storedistkey:key]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies("georadiusstore"),
     Spec::new("georadiusbymember_ro", -5, READONLY, |args| georadius(args, true, false))
         .doc("3.2.10", "Returns the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH")

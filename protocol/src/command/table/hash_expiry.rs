@@ -4,7 +4,7 @@ use crate::command::expiry::TIMED_OPTIONS;
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{choice, integer, is};
-use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys};
+use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys, Order};
 use crate::resp::{Args, parse_i64};
 
 use super::hashes::{HashCommand, HashRead};
@@ -37,7 +37,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key seconds:int [condition: NX | XX | GT | LT] \
              FIELDS (fields: numfields:int field...)",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(3, 1)),
     Spec::new("hpexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Px))
         .doc("7.4.0", "Sets the TTL of hash fields in milliseconds")
         .complexity(COST)
@@ -45,7 +46,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key milliseconds:int [condition: NX | XX | GT | LT] \
              FIELDS (fields: numfields:int field...)",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(3, 1)),
     Spec::new("hexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::ExAt))
         .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in seconds")
         .complexity(COST)
@@ -53,7 +55,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key unix-time-seconds:time [condition: NX | XX | GT | LT] \
              FIELDS (fields: numfields:int field...)",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(3, 1)),
     Spec::new("hpexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::PxAt))
         .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in milliseconds")
         .complexity(COST)
@@ -61,7 +64,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key unix-time-milliseconds:time [condition: NX | XX | GT | LT] \
              FIELDS (fields: numfields:int field...)",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(3, 1)),
     Spec::new("httl", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Seconds, false))
         .doc("7.4.0", "Returns the remaining TTL of hash fields in seconds")
         .complexity(COST)
@@ -92,7 +96,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("7.4.0", "Removes the TTL of hash fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .syntax("key FIELDS (fields: numfields:int field...)"),
+    .syntax("key FIELDS (fields: numfields:int field...)")
+    .ordered(Order::PARALLEL),
     Spec::new("hgetex", -5, WRITE.and(FAST), get_ex)
         .doc("8.0.0", "Returns the values of hash fields and optionally changes their TTL")
         .complexity(COST)
@@ -100,14 +105,16 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
              PXAT unix-time-milliseconds:time | PERSIST] FIELDS (fields: numfields:int field...)",
-        ),
+        )
+        .ordered(Order::PARALLEL),
     Spec::new("hgetdel", -5, WRITE.and(FAST), |args| {
         field_command(args, FieldCommand::GetDel { fields: counted_fields(args)? })
     })
     .doc("8.0.0", "Returns the values of hash fields and deletes the fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-    .syntax("key FIELDS (fields: numfields:int field...)"),
+    .syntax("key FIELDS (fields: numfields:int field...)")
+    .ordered(Order::PARALLEL),
     Spec::new("hsetex", -6, WRITE.and(DENYOOM).and(FAST), set_ex)
         .doc("8.0.0", "Sets hash fields, with an optional condition and TTL")
         .complexity(COST)
@@ -117,7 +124,8 @@ pub(super) const SPECS: &[Spec] = &[
              [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
              PXAT unix-time-milliseconds:time | KEEPTTL] \
              FIELDS (fields: numfields:int (data: field value)...)",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(2, 4)),
 ];
 
 fn field_command<'a>(args: Args<'a>, command: FieldCommand<'a>) -> Decoded<'a> {

@@ -3,7 +3,7 @@
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{ends_with_option, integer};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 use super::hash_expiry::FieldCommand;
@@ -74,7 +74,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.0.0", "Sets one or more hash fields")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .syntax("key (data: field value)..."),
+    .syntax("key (data: field value)...")
+    .ordered(Order::PARALLEL),
     Spec::new("hmset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::MSet { pairs: pairs(args, "hmset")? })
     })
@@ -82,35 +83,42 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each field")
     .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .syntax("key (data: field value)..."),
+    .syntax("key (data: field value)...")
+    .ordered(Order::PARALLEL)
+    .notifies("hset"),
     Spec::new("hsetnx", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::SetNx { field: args.get(2), value: args.get(3) })
     })
     .doc("2.0.0", "Sets a hash field only if it does not exist")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .syntax("key field value"),
+    .syntax("key field value")
+    .ordered(Order::PARALLEL.conditional())
+    .notifies("hset"),
     Spec::new("hdel", -3, WRITE.and(FAST), |args| {
         write(args, HashWrite::Del { fields: args.slice(2) })
     })
     .doc("2.0.0", "Deletes hash fields, and the key if none remain")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .syntax("key field..."),
+    .syntax("key field...")
+    .ordered(Order::PARALLEL),
     Spec::new("hincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
     })
     .doc("2.0.0", "Increments a hash field by an integer")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key field increment:int"),
+    .syntax("key field increment:int")
+    .ordered(Order::PARALLEL),
     Spec::new("hincrbyfloat", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrByFloat { field: args.get(2), delta: args.get(3) })
     })
     .doc("2.6.0", "Increments a hash field by a floating-point number")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key field increment:double"),
+    .syntax("key field increment:double")
+    .ordered(Order::PARALLEL),
     Spec::new("hget", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Get { field: args.get(2) })
     })

@@ -2,7 +2,7 @@
 
 use crate::command::flags::{DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::{Command, Keys};
+use crate::command::{Command, Keys, Order};
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("pfadd", -2, WRITE.and(DENYOOM).and(FAST), |args| {
@@ -11,7 +11,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.8.9", "Adds elements to a HyperLogLog")
     .complexity("O(1) for each element")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .syntax("key [element...]"),
+    .syntax("key [element...]")
+    .ordered(Order::PARALLEL),
     Spec::new("pfcount", -2, READONLY.and(MAY_REPLICATE), |args| {
         Ok(Command::PfCountOrMerge { keys: Keys::plain(args.slice(1)), stores: false })
     })
@@ -25,5 +26,7 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.8.9", "Merges HyperLogLogs into a destination key")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::one(1, &["RW", "access", "insert"]), KeySpec::to_end(2, 1, &["RO", "access"])])
-    .syntax("destkey:key [sourcekey:key...]"),
+    .syntax("destkey:key [sourcekey:key...]")
+    .ordered(Order::PARALLEL)
+    .notifies("pfadd"),
 ];

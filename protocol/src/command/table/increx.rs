@@ -4,7 +4,7 @@ use crate::command::expiry::TIMED_OPTIONS;
 use crate::command::flags::{DENYOOM, FAST, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
-use crate::command::{Command, CommandError, Decoded, Expiry};
+use crate::command::{Command, CommandError, Decoded, Expiry, Order};
 use crate::resp::{Args, parse_i64};
 
 /// The arguments of INCREX.
@@ -36,7 +36,8 @@ pub(super) const SPECS: &[Spec] = &[Spec::new("increx", -2, WRITE.and(DENYOOM).a
         "key [increment: BYFLOAT float:double | BYINT integer:int] [SATURATE] [LBOUND lowerbound] \
          [UBOUND upperbound] [expiration: EX seconds:int | PX milliseconds:int | \
          EXAT unix-time-seconds:time | PXAT unix-time-milliseconds:time | PERSIST] [ENX]",
-    )];
+    )
+    .ordered(Order::PARALLEL.conditional_from(2))];
 
 fn decode(args: Args<'_>) -> Decoded<'_> {
     let (mut delta, mut is_float, mut lower, mut upper) = (None, false, None, None);

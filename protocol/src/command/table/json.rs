@@ -1,6 +1,7 @@
 //! JSON documents: `JSON.*`.
 
 use super::packed::packed;
+use crate::command::Order;
 use crate::command::flags::{DENYOOM, Flags, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 
@@ -19,17 +20,20 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Sets the JSON values at a path, or creates a document")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path value [condition: NX | XX] [FPHA (fpha: BF16 | FP16 | FP32 | FP64)]"),
+        .syntax("key path value [condition: NX | XX] [FPHA (fpha: BF16 | FP16 | FP32 | FP64)]")
+        .ordered(Order::PARALLEL.conditional_from(4)),
     packed!(TAG, "json.mset", -4, GROWS, values: 2, shared: 0)
         .doc("8.0.0", "Sets JSON values in several keys atomically")
         .complexity(SCANS)
         .keys(&[KeySpec::to_end(1, 3, CHANGES)])
-        .syntax("(triplet: key path value)..."),
+        .syntax("(triplet: key path value)...")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.merge", -4, GROWS)
         .doc("8.0.0", "Applies a JSON merge patch to the values at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path value"),
+        .syntax("key path value")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.get", -2, READONLY)
         .doc("8.0.0", "Returns the values at paths as JSON text")
         .complexity(SCANS)
@@ -44,17 +48,20 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Deletes the JSON values at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key [path]"),
+        .syntax("key [path]")
+        .ordered(Order::SIGNAL),
     packed!(TAG, "json.forget", -2, WRITE)
         .doc("8.0.0", "Deletes the JSON values at a path, like JSON.DEL")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key [path]"),
+        .syntax("key [path]")
+        .ordered(Order::SIGNAL),
     packed!(TAG, "json.clear", -2, WRITE)
         .doc("8.0.0", "Empties the arrays and objects at a path, and sets numbers to 0")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key [path]"),
+        .syntax("key [path]")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.type", -2, READONLY)
         .doc("8.0.0", "Returns the types of the JSON values at a path")
         .complexity(SCANS)
@@ -69,22 +76,26 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Negates the booleans at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path"),
+        .syntax("key path")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.numincrby", 4, WRITE)
         .doc("8.0.0", "Increments the numbers at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path value:double"),
+        .syntax("key path value:double")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.nummultby", 4, WRITE)
         .doc("8.0.0", "Multiplies the numbers at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path value:double"),
+        .syntax("key path value:double")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.strappend", -3, GROWS)
         .doc("8.0.0", "Appends a JSON string to the strings at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key [path] value"),
+        .syntax("key [path] value")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.strlen", -2, READONLY)
         .doc("8.0.0", "Returns the lengths in bytes of the strings at a path")
         .complexity(SCANS)
@@ -94,22 +105,26 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Appends values to the arrays at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path value..."),
+        .syntax("key path value...")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.arrinsert", -5, GROWS)
         .doc("8.0.0", "Inserts values before an index of the arrays at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path index:int value..."),
+        .syntax("key path index:int value...")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.arrpop", -2, WRITE)
         .doc("8.0.0", "Removes and returns an element of the arrays at a path")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key [path: path [index:int]]"),
+        .syntax("key [path: path [index:int]]")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.arrtrim", 5, WRITE)
         .doc("8.0.0", "Trims the arrays at a path to a range of indexes")
         .complexity(SCANS)
         .keys(CHANGED)
-        .syntax("key path start:int stop:int"),
+        .syntax("key path start:int stop:int")
+        .ordered(Order::PARALLEL),
     packed!(TAG, "json.arrindex", -4, READONLY)
         .doc("8.0.0", "Returns the first index of a value in the arrays at a path")
         .complexity(SCANS)

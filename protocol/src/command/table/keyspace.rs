@@ -7,7 +7,11 @@ use crate::command::flags::{
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::table::cluster;
 use crate::command::tokens::{Tokens, database, integer, is, timeout_ms};
-use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys};
+use crate::command::traits::{
+    AWAITS_ACKNOWLEDGEMENTS, BEFORE_JOIN, FOR_BACKUPS, MOVES_KEY, NEVER_QUEUED, REPEATABLE,
+    RUNS_QUEUE, WATCHES_KEYS,
+};
+use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys, Order};
 use crate::resp::Args;
 
 /// The unit of a TTL.
@@ -87,7 +91,8 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
-        .syntax("key..."),
+        .syntax("key...")
+        .ordered(Order::SIGNAL),
     Spec::new("unlink", -2, WRITE.and(FAST), |args| {
         Ok(Command::Del { keys: Keys::plain(args.slice(1)) })
     })
@@ -95,7 +100,8 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
-    .syntax("key..."),
+    .syntax("key...")
+    .ordered(Order::SIGNAL),
     Spec::new("exists", -2, READONLY.and(FAST), |args| {
         Ok(Command::Exists { keys: Keys::plain(args.slice(1)) })
     })
@@ -115,19 +121,23 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("expire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Ex, "expire"))
         .doc("1.0.0", "Sets a key's TTL in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key seconds:int [condition: NX | XX | GT | LT]@7.0.0"),
+        .syntax("key seconds:int [condition: NX | XX | GT | LT]@7.0.0")
+        .ordered(Order::PARALLEL.conditional_from(3)),
     Spec::new("pexpire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Px, "pexpire"))
         .doc("2.6.0", "Sets a key's TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key milliseconds:int [condition: NX | XX | GT | LT]@7.0.0"),
+        .syntax("key milliseconds:int [condition: NX | XX | GT | LT]@7.0.0")
+        .ordered(Order::PARALLEL.conditional_from(3)),
     Spec::new("expireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::ExAt, "expireat"))
         .doc("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key unix-time-seconds:time [condition: NX | XX | GT | LT]@7.0.0"),
+        .syntax("key unix-time-seconds:time [condition: NX | XX | GT | LT]@7.0.0")
+        .ordered(Order::PARALLEL.conditional_from(3)),
     Spec::new("pexpireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::PxAt, "pexpireat"))
         .doc("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key unix-time-milliseconds:time [condition: NX | XX | GT | LT]@7.0.0"),
+        .syntax("key unix-time-milliseconds:time [condition: NX | XX | GT | LT]@7.0.0")
+        .ordered(Order::PARALLEL.conditional_from(3)),
     Spec::new("ttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: false })
     })
@@ -157,7 +167,8 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("persist", 2, WRITE.and(FAST), |args| Ok(Command::Persist { key: args.get(1) }))
         .doc("2.2.0", "Removes a key's TTL")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key"),
+        .syntax("key")
+        .ordered(Order::PARALLEL),
     Spec::new("type", 2, READONLY.and(FAST), |args| Ok(Command::Type { key: args.get(1) }))
         .doc("1.0.0", "Returns the type of a key's value")
         .keys(&[KeySpec::one(1, &["RO"])])
@@ -167,18 +178,24 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("1.0.0", "Renames a key, overwriting any existing destination")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "update"])])
-    .syntax("key newkey:key"),
+    .syntax("key newkey:key")
+    .ordered(Order::SIGNAL)
+    .notifies("rename_to"),
     Spec::new("renamenx", 3, WRITE.and(FAST), |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: true })
     })
     .doc("1.0.0", "Renames a key only if the new name is not in use")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "insert"])])
-    .syntax("key newkey:key"),
+    .syntax("key newkey:key")
+    .ordered(Order::SIGNAL.conditional())
+    .notifies("rename_to"),
     Spec::new("copy", -3, WRITE.and(DENYOOM), copy)
         .doc("6.2.0", "Copies a key's value and TTL to another key")
         .complexity("O(N) with N the bytes of the value")
         .keys(&[KeySpec::one(1, &["RO", "access"]), KeySpec::one(2, &["OW", "update"])])
-        .syntax("source:key destination:key [DB destination-db:int] [REPLACE]"),
+        .syntax("source:key destination:key [DB destination-db:int] [REPLACE]")
+        .ordered(Order::SIGNAL.conditional())
+        .notifies("copy_to"),
     Spec::new("dump", 2, READONLY, |args| Ok(Command::Dump { key: args.get(1) }))
         .doc("2.6.0", "Serialises a key's value in the Redis RDB format")
         .complexity("O(N) with N the bytes of the value")
@@ -190,7 +207,8 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .syntax("key"),
+        .syntax("key")
+        .traits(FOR_BACKUPS),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
         .doc("2.6.0", "Creates a key from a DUMP payload")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
@@ -200,7 +218,8 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key ttl:int serialized-value [REPLACE]@3.0.0 [APPEND] [ABSTTL]@5.0.0 \
              [IDLETIME seconds:int]@5.0.0 [FREQ frequency:int]@5.0.0",
-        ),
+        )
+        .ordered(Order::PARALLEL),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
         .doc("3.0.0", "Creates a key from a DUMP payload during slot migration")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
@@ -210,14 +229,19 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key ttl:int serialized-value [REPLACE]@3.0.0 [APPEND] [ABSTTL]@5.0.0 \
              [IDLETIME seconds:int]@5.0.0 [FREQ frequency:int]@5.0.0",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies("restore"),
     Spec::new("move", 3, WRITE.and(FAST), |args| {
         Ok(Command::Move { key: args.get(1), db: database(args.get(2))? })
     })
     .doc("1.0.0", "Moves a key to another database")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .not_routed_by_key()
-    .syntax("key db:int"),
+    .syntax("key db:int")
+    .ordered(Order::SIGNAL.conditional())
+    .traits(MOVES_KEY)
+    .notifies("move_to"),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
         .doc("1.0.0", "Returns all keys that match a glob pattern")
         .complexity("O(N) with N the number of keys in the database")
@@ -255,7 +279,8 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) per call, O(N) for a full iteration")
     .categories(&["keyspace", "dangerous"])
     .tips(&["nondeterministic_output", "request_policy:special"])
-    .syntax("cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]"),
+    .syntax("cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]")
+    .ordered(Order::FENCE),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
         .doc("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
         .complexity("O(N) with N the number of keys in the database")
@@ -269,12 +294,14 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .syntax("numreplicas:int timeout:int"),
+        .syntax("numreplicas:int timeout:int")
+        .traits(AWAITS_ACKNOWLEDGEMENTS),
     Spec::new("waitaof", 4, BLOCKING, wait_aof)
         .doc("7.2.0", "Blocks until the connection's writes are fsynced to the append-only log")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .syntax("numlocal:int numreplicas:int timeout:int"),
+        .syntax("numlocal:int numreplicas:int timeout:int")
+        .traits(AWAITS_ACKNOWLEDGEMENTS),
 ];
 
 const OBJECT: &[Spec] = &[
@@ -318,14 +345,18 @@ const OBJECT: &[Spec] = &[
 /// The transaction commands.
 pub(super) const TRANSACTIONS: &[Spec] = &[
     Spec::new("multi", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Multi))
-        .doc("1.2.0", "Starts a transaction"),
+        .doc("1.2.0", "Starts a transaction")
+        .traits(NEVER_QUEUED.and(REPEATABLE).and(BEFORE_JOIN)),
     Spec::new("exec", 1, ANYTIME.and(SKIP_SLOWLOG), |_| Ok(Command::Exec))
         .doc("1.2.0", "Executes the commands queued in a transaction")
         .complexity("Depends on the queued commands")
-        .not_routed_by_key(),
+        .not_routed_by_key()
+        .ordered(Order::FENCE)
+        .traits(RUNS_QUEUE.and(NEVER_QUEUED).and(REPEATABLE).and(BEFORE_JOIN)),
     Spec::new("discard", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Discard))
         .doc("2.0.0", "Aborts a transaction and discards its queued commands")
-        .complexity("O(N) with N the number of queued commands"),
+        .complexity("O(N) with N the number of queued commands")
+        .traits(NEVER_QUEUED.and(BEFORE_JOIN)),
     Spec::new("watch", -2, ANYTIME.and(FAST).and(ALLOW_BUSY), |args| {
         Ok(Command::Watch { keys: Keys::plain(args.slice(1)) })
     })
@@ -333,7 +364,9 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .not_routed_by_key()
-    .syntax("key..."),
+    .syntax("key...")
+    .ordered(Order::FENCE)
+    .traits(NEVER_QUEUED.and(WATCHES_KEYS)),
     Spec::new("unwatch", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Unwatch))
         .doc("2.2.0", "Stops watching all keys"),
 ];

@@ -3,7 +3,8 @@
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is, timeout_seconds_as_ms};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::traits::MOVES_ELEMENT;
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 /// The elements that LMOVEM moves.
@@ -69,32 +70,40 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("1.0.0", "Inserts elements at the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .syntax("key element..."),
+        .syntax("key element...")
+        .ordered(Order::SIGNAL),
     Spec::new("rpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, false))
         .doc("1.0.0", "Inserts elements at the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .syntax("key element..."),
+        .syntax("key element...")
+        .ordered(Order::SIGNAL),
     Spec::new("lpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, true))
         .doc("2.2.0", "Inserts elements at the head of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .syntax("key element..."),
+        .syntax("key element...")
+        .ordered(Order::SIGNAL.conditional())
+        .notifies("lpush"),
     Spec::new("rpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, true))
         .doc("2.2.0", "Inserts elements at the tail of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
-        .syntax("key element..."),
+        .syntax("key element...")
+        .ordered(Order::SIGNAL.conditional())
+        .notifies("rpush"),
     Spec::new("lpop", -2, WRITE.and(FAST), |args| pop(args, End::First, "lpop"))
         .doc("1.0.0", "Removes and returns elements from the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .syntax("key [count:int]@6.2.0"),
+        .syntax("key [count:int]@6.2.0")
+        .ordered(Order::PARALLEL),
     Spec::new("rpop", -2, WRITE.and(FAST), |args| pop(args, End::Last, "rpop"))
         .doc("1.0.0", "Removes and returns elements from the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .syntax("key [count:int]@6.2.0"),
+        .syntax("key [count:int]@6.2.0")
+        .ordered(Order::PARALLEL),
     Spec::new("llen", 2, READONLY.and(FAST), |args| with_key(args, ListCommand::Len))
         .doc("1.0.0", "Returns the length of a list")
         .keys(&[KeySpec::one(1, &["RO"])])
@@ -112,7 +121,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Sets the list element at an index")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .syntax("key index:int element"),
+    .syntax("key index:int element")
+    .ordered(Order::PARALLEL),
     Spec::new("lrange", 4, READONLY, |args| {
         let (start, stop) = range(args)?;
         with_key(args, ListCommand::Range { start, stop })
@@ -128,14 +138,16 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Trims a list to an index range")
     .complexity("O(log N + M) with M the elements removed")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .syntax("key start:int stop:int"),
+    .syntax("key start:int stop:int")
+    .ordered(Order::PARALLEL),
     Spec::new("lrem", 4, WRITE, |args| {
         with_key(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
     })
     .doc("1.0.0", "Removes occurrences of an element from a list")
     .complexity("O(N) with N the elements of the list")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .syntax("key count:int element"),
+    .syntax("key count:int element")
+    .ordered(Order::PARALLEL),
     Spec::new("linsert", 5, WRITE.and(DENYOOM), |args| {
         let after = choice(args.get(2), &[("BEFORE", false), ("AFTER", true)])?;
         with_key(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
@@ -143,7 +155,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.2.0", "Inserts an element before or after a pivot element of a list")
     .complexity("O(N) with N the elements before the pivot")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .syntax("key (where: BEFORE | AFTER) pivot element"),
+    .syntax("key (where: BEFORE | AFTER) pivot element")
+    .ordered(Order::SIGNAL),
     Spec::new("lpos", -3, READONLY, find)
         .doc("6.0.6", "Returns the indices at which an element occurs in a list")
         .complexity("O(N) with N the elements of the list")
@@ -157,7 +170,9 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N)")
     .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .syntax("source:key destination:key"),
+    .syntax("source:key destination:key")
+    .ordered(Order::SIGNAL)
+    .traits(MOVES_ELEMENT),
     Spec::new("lmove", 5, WRITE.and(DENYOOM), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         let keys = Keys::plain(args.range(1..3));
@@ -166,7 +181,9 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("6.2.0", "Pops an element from one list and pushes it onto another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .syntax("source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT)"),
+    .syntax("source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT)")
+    .ordered(Order::SIGNAL)
+    .traits(MOVES_ELEMENT),
     Spec::new("lmovem", -5, WRITE.and(DENYOOM), |args| move_batch(args, false))
         .doc("8.10.0", "Moves several elements from one list to another")
         .complexity("O(log N) for each element")
@@ -174,24 +191,29 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
              [how-many: (selector: COUNT count:int | EXACTLY exactly:int) (ordering: OBO | BULK)]",
-        ),
+        )
+        .ordered(Order::SIGNAL)
+        .traits(MOVES_ELEMENT),
     Spec::new("lmpop", -4, WRITE, |args| multi_pop(args, 1, false))
         .doc("7.0.0", "Pops elements from the first non-empty list")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
-        .syntax("numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]"),
+        .syntax("numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]")
+        .ordered(Order::PARALLEL),
     Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::First, false))
         .doc("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
-        .syntax("key... timeout:double"),
+        .syntax("key... timeout:double")
+        .ordered(Order::PARALLEL),
     Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::Last, false))
         .doc("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
-        .syntax("key... timeout:double"),
+        .syntax("key... timeout:double")
+        .ordered(Order::PARALLEL),
     Spec::new("brpoplpush", 4, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(3))?);
         let (from, to) = (End::Last, End::First);
@@ -202,7 +224,9 @@ pub(super) const SPECS: &[Spec] = &[
     .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .not_routed_by_key()
-    .syntax("source:key destination:key timeout:double"),
+    .syntax("source:key destination:key timeout:double")
+    .ordered(Order::SIGNAL)
+    .traits(MOVES_ELEMENT),
     Spec::new("blmove", 6, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(5))?);
@@ -215,7 +239,9 @@ pub(super) const SPECS: &[Spec] = &[
     .syntax(
         "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
          timeout:double",
-    ),
+    )
+    .ordered(Order::SIGNAL)
+    .traits(MOVES_ELEMENT),
     Spec::new("blmovem", -6, WRITE.and(DENYOOM).and(BLOCKING), |args| move_batch(args, true))
         .doc("8.10.0", "Moves several elements between lists, blocking if the source has too few")
         .complexity("O(log N) for each element")
@@ -225,13 +251,16 @@ pub(super) const SPECS: &[Spec] = &[
             "source:key destination:key (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) \
              timeout:double \
              [how-many: (selector: COUNT count:int | EXACTLY exactly:int) (ordering: OBO | BULK)]",
-        ),
+        )
+        .ordered(Order::SIGNAL)
+        .traits(MOVES_ELEMENT),
     Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, false))
         .doc("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()
-        .syntax("timeout:double numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]"),
+        .syntax("timeout:double numkeys:int key... (where: LEFT | RIGHT) [COUNT count:int]")
+        .ordered(Order::PARALLEL),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: ListCommand<'a>) -> Decoded<'a> {

@@ -5,8 +5,9 @@ use crate::command::flags::{
     ALLOW_BUSY, ANYTIME, DENYOOM, FAST, NO_AUTH, NOSCRIPT, READONLY, WRITE,
 };
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::{Command, CommandError, Decoded};
-use crate::memcached::{self, Expiry, KeyRequest, binary};
+use crate::command::traits::ALWAYS_PERMITTED;
+use crate::command::{Command, CommandError, Decoded, Order};
+use crate::memcached::{self, Expiry, KeyRequest, Mode, Operation, binary};
 use crate::resp::Args;
 
 /// A memcached request.
@@ -55,33 +56,44 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, true))
         .doc("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .syntax("key value request..."),
+        .syntax("key value request...")
+        .ordered(Order::PARALLEL.conditional_if(has_condition))
+        .notifies("set"),
     Spec::new("mctouch", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .syntax("key request..."),
+        .syntax("key request...")
+        .ordered(Order::PARALLEL)
+        .notifies("set"),
     Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached incr, decr and ma")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .syntax("key request..."),
+        .syntax("key request...")
+        .ordered(Order::PARALLEL)
+        .notifies("incrby"),
     Spec::new("mcdelete", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .doc("7.2.4", "Internal: memcached delete and md")
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .syntax("key request..."),
+        .syntax("key request...")
+        .ordered(Order::SIGNAL)
+        .notifies("set"),
     Spec::new("mcflush", -2, WRITE, flush)
         .doc("7.2.4", "Internal: memcached flush_all")
         .categories(&["keyspace", "dangerous"])
-        .syntax("request..."),
+        .syntax("request...")
+        .ordered(Order::FENCE),
     Spec::new("mcstats", -2, ANYTIME, stats)
         .doc("7.2.4", "Internal: memcached stats")
         .syntax("request..."),
     Spec::new("mcself", -2, ANYTIME.and(FAST), decode_control)
         .doc("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
         .categories(&["connection", "memcached"])
-        .syntax("request..."),
+        .syntax("request...")
+        .traits(ALWAYS_PERMITTED),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
         .doc("7.2.4", "Internal: memcached authentication")
-        .syntax("request..."),
+        .syntax("request...")
+        .secret(|_| Some(1)),
 ];
 
 #[inline(always)]
@@ -91,6 +103,15 @@ fn decode_key_request(args: Args<'_>, has_value: bool) -> Decoded<'_> {
         false => (&b""[..], args.slice(2)),
     };
     Ok(Command::Memcached(MemcachedCommand::Key(memcached::decode(args.get(1), value, tokens)?)))
+}
+
+/// Whether a storage command is `add`, `replace` or a compare-and-set.
+fn has_condition(args: Args<'_>) -> bool {
+    matches!(
+        decode_key_request(args, true),
+        Ok(Command::Memcached(MemcachedCommand::Key(KeyRequest { operation: Operation::Store(store), .. })))
+            if store.cas.is_some() || matches!(store.mode, Mode::Add | Mode::Replace)
+    )
 }
 
 /// The header of a binary request, which the parser passes as the last argument.

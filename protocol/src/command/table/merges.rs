@@ -4,7 +4,7 @@
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::{Args, parse_f64};
 
 use super::lists::{counted_keys, non_negative};
@@ -89,7 +89,8 @@ pub(super) const SETS: &[Spec] = &[
     .doc("1.0.0", "Stores the intersection of sets")
     .complexity(LINEAR_COST)
     .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
-    .syntax("destination:key key..."),
+    .syntax("destination:key key...")
+    .ordered(Order::SIGNAL),
     Spec::new("sintercard", -3, READONLY, |args| count(args, SetOperation::Inter, false))
         .doc("7.0.0", "Returns the cardinality of the intersection of sets")
         .complexity(LINEAR_COST)
@@ -107,7 +108,8 @@ pub(super) const SETS: &[Spec] = &[
     .doc("1.0.0", "Stores the union of sets")
     .complexity(LINEAR_COST)
     .keys(STORES)
-    .syntax("destination:key key..."),
+    .syntax("destination:key key...")
+    .ordered(Order::SIGNAL),
     Spec::new("sunioncard", -3, READONLY, |args| count(args, SetOperation::Union, false))
         .doc("8.10.0", "Returns the cardinality of the union of sets")
         .complexity(LINEAR_COST)
@@ -133,7 +135,8 @@ pub(super) const SETS: &[Spec] = &[
     .doc("1.0.0", "Stores the difference between the first set and the others")
     .complexity(LINEAR_COST)
     .keys(STORES)
-    .syntax("destination:key key..."),
+    .syntax("destination:key key...")
+    .ordered(Order::SIGNAL),
 ];
 
 pub(super) const SORTED: &[Spec] = &[
@@ -156,7 +159,8 @@ pub(super) const SORTED: &[Spec] = &[
     .syntax(
         "destination:key numkeys:int key... [WEIGHTS weight:int...] \
          [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)]",
-    ),
+    )
+    .ordered(Order::SIGNAL),
     Spec::new("zintercard", -3, READONLY, |args| count(args, SetOperation::Inter, true))
         .doc("7.0.0", "Returns the cardinality of the intersection of sorted sets")
         .complexity(LINEAR_COST)
@@ -181,7 +185,8 @@ pub(super) const SORTED: &[Spec] = &[
     .syntax(
         "destination:key numkeys:int key... [WEIGHTS weight:int...] \
          [AGGREGATE (aggregate: SUM | MIN | MAX | COUNT@8.8.0)]",
-    ),
+    )
+    .ordered(Order::SIGNAL),
     Spec::new("zdiff", -3, READONLY, |args| decode_sorted_merge(args, SetOperation::Diff, "zdiff"))
         .doc("6.2.0", "Returns the difference between the first sorted set and the others")
         .complexity(SORTED_COST)
@@ -193,7 +198,8 @@ pub(super) const SORTED: &[Spec] = &[
     .doc("6.2.0", "Stores the difference between the first sorted set and the others")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
-    .syntax("destination:key numkeys:int key..."),
+    .syntax("destination:key numkeys:int key...")
+    .ordered(Order::SIGNAL),
 ];
 
 /// A union, intersection or difference of plain sets, with the default options.

@@ -113,7 +113,7 @@ static ALL: ([Spec; COMMAND_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
             rows[at] = specs[row].with_table_position(at, name, categories);
             let mut sub = 0;
             while sub < specs[row].subcommands.len() {
-                let spec = specs[row].subcommands[sub];
+                let spec = specs[row].subcommands[sub].within(&specs[row]);
                 subcommands[sub_at] =
                     spec.with_table_position(COMMAND_COUNT + sub_at, name, categories);
                 (sub, sub_at) = (sub + 1, sub_at + 1);

@@ -2,7 +2,8 @@
 
 use crate::command::flags::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
 use crate::command::spec::{KeySpec, Spec};
-use crate::command::{Command, CommandError, Decoded, Flags};
+use crate::command::traits::{CHANGES_SUBSCRIPTIONS, ON_SENTINEL_PORT};
+use crate::command::{Command, CommandError, Decoded, Flags, Order};
 use crate::resp::Args;
 
 /// The kind of a subscription.
@@ -36,41 +37,49 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("subscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Channel, args))
         .doc("2.0.0", "Subscribes to pub/sub channels")
         .complexity("O(N) with N the number of channels")
-        .syntax("channel..."),
+        .syntax("channel...")
+        .traits(CHANGES_SUBSCRIPTIONS.and(ON_SENTINEL_PORT)),
     Spec::new("unsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Channel, args))
         .doc("2.0.0", "Unsubscribes from the given channels, or from all")
         .complexity("O(N) with N the number of channels")
-        .syntax("[channel...]"),
+        .syntax("[channel...]")
+        .traits(CHANGES_SUBSCRIPTIONS.and(ON_SENTINEL_PORT)),
     Spec::new("psubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Pattern, args))
         .doc("2.0.0", "Subscribes to the channels that match glob patterns")
         .complexity("O(N) with N the number of patterns")
-        .syntax("pattern..."),
+        .syntax("pattern...")
+        .traits(CHANGES_SUBSCRIPTIONS.and(ON_SENTINEL_PORT)),
     Spec::new("punsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Pattern, args))
         .doc("2.0.0", "Unsubscribes from the given patterns, or from all")
         .complexity("O(N) with N the number of patterns")
-        .syntax("[pattern...]"),
+        .syntax("[pattern...]")
+        .traits(CHANGES_SUBSCRIPTIONS.and(ON_SENTINEL_PORT)),
     Spec::new("ssubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::ShardChannel, args))
         .doc("7.0.0", "Subscribes to shard channels")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
-        .syntax("shardchannel..."),
+        .syntax("shardchannel...")
+        .traits(CHANGES_SUBSCRIPTIONS),
     Spec::new("sunsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::ShardChannel, args))
         .doc("7.0.0", "Unsubscribes from the given shard channels, or from all")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
-        .syntax("[shardchannel...]"),
+        .syntax("[shardchannel...]")
+        .traits(CHANGES_SUBSCRIPTIONS),
     Spec::new("publish", 3, PUBLISH_FLAGS, |args| publish(Topic::Channel, args))
         .doc("2.0.0", "Publishes a message to a channel")
         .complexity("O(N+M) with N the channel's subscribers and M the number of all patterns")
-        .syntax("channel message"),
+        .syntax("channel message")
+        .ordered(Order::SIGNAL),
     Spec::new("spublish", 3, PUBLISH_FLAGS, |args| publish(Topic::ShardChannel, args))
         .doc("7.0.0", "Publishes a message to a shard channel")
         .complexity("O(N) with N the channel's subscribers")
         .keys(&[KeySpec::one(1, &["not_key"])])
         .not_routed_by_key()
-        .syntax("shardchannel message"),
+        .syntax("shardchannel message")
+        .ordered(Order::SIGNAL),
     Spec::container("pubsub", "2.8.0", "Inspects the pub/sub state", PUBSUB_COMMANDS),
 ];
 

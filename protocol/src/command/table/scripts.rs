@@ -6,7 +6,8 @@ use crate::command::flags::{
 };
 use crate::command::spec::{Decode, KeySpec, Spec};
 use crate::command::tokens::integer;
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::traits::REPEATABLE;
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 use super::functions;
@@ -47,10 +48,14 @@ pub enum ScriptRef<'a> {
 pub(super) const SPECS: &[Spec] = &[
     read_write_spec("eval", |args| eval(args, ScriptRef::Text, false))
         .doc("2.6.0", "Runs a Lua script")
-        .syntax("script numkeys:int [key...] [arg...]"),
+        .syntax("script numkeys:int [key...] [arg...]")
+        .traits(REPEATABLE)
+        .notifies("set"),
     read_write_spec("evalsha", |args| eval(args, ScriptRef::Sha1, false))
         .doc("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
-        .syntax("sha1 numkeys:int [key...] [arg...]"),
+        .syntax("sha1 numkeys:int [key...] [arg...]")
+        .traits(REPEATABLE)
+        .notifies("set"),
     read_write_spec("fcall", |args| eval(args, ScriptRef::Function, false))
         .doc("7.0.0", "Calls a library function")
         .syntax("function numkeys:int [key...] [arg...]"),
@@ -75,6 +80,7 @@ const fn read_write_spec(name: &'static str, decode: Decode) -> Spec {
         .complexity("Depends on the script")
         .keys(READ_WRITE_KEYS)
         .not_routed_by_key()
+        .ordered(Order::FENCE)
 }
 
 const fn read_only_spec(name: &'static str, decode: Decode) -> Spec {
@@ -82,6 +88,7 @@ const fn read_only_spec(name: &'static str, decode: Decode) -> Spec {
         .complexity("Depends on the script")
         .keys(READ_ONLY_KEYS)
         .not_routed_by_key()
+        .ordered(Order::FENCE)
 }
 
 const SCRIPT: &[Spec] = &[

@@ -4,7 +4,7 @@
 use crate::command::flags::{DENYOOM, Flags, NO_MULTI, NOSCRIPT, READONLY, WRITE};
 use crate::command::spec::Spec;
 use crate::command::tokens::ends_with_option;
-use crate::command::{Command, Decoded};
+use crate::command::{Command, Decoded, Order};
 use crate::resp::Args;
 
 /// `FT.…`
@@ -35,7 +35,8 @@ pub(super) const SPECS: &[Spec] = &[
     .syntax(
         "index [ON (type: HASH | JSON)] [PREFIX (prefixes: count:int prefix...)] \
          [SCORE score:double] [STOPWORDS (stopwords: count:int word...)] SCHEMA field...",
-    ),
+    )
+    .ordered(Order::FENCE),
     Spec::new("ft.search", -3, FLAGS.and(READONLY), |args| {
         Ok(Command::Search(SearchCommand::Search { index: args.get(1), query: args.slice(2) }))
     })
@@ -57,7 +58,8 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.0.0", "Deletes a search index, and with DD its documents")
         .complexity("O(1), or O(N) with N the number of deleted documents")
         .categories(&["search", "dangerous"])
-        .syntax("index [DD]"),
+        .syntax("index [DD]")
+        .ordered(Order::FENCE),
     Spec::new("ft._list", 1, FLAGS.and(READONLY), |_| Ok(Command::Search(SearchCommand::List)))
         .doc("8.0.0", "Returns the names of all search indexes"),
 ];

@@ -3,6 +3,7 @@
 use crate::command::flags::{ADMIN, Flags, LOADING, STALE};
 use crate::command::spec::Spec;
 use crate::command::tokens::ends_with_option;
+use crate::command::traits::ON_SENTINEL_PORT;
 use crate::command::{Command, Decoded};
 use crate::resp::Args;
 
@@ -59,7 +60,8 @@ pub(super) const SPECS: &[Spec] = &[Spec::container(
     "2.8.4",
     "Reports the nodes as Sentinels that monitor one master and its replicas",
     SENTINEL,
-)];
+)
+.traits(ON_SENTINEL_PORT)];
 
 const QUERY: Flags = LOADING.and(STALE);
 const CHANGE: Flags = ADMIN.and(QUERY);

@@ -6,7 +6,8 @@ use crate::command::flags::{
 };
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, database, ends_with_option, integer, is};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::traits::{BEFORE_JOIN, INSPECTS, NEVER_PAUSED, ON_SENTINEL_PORT};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 use super::acl;
@@ -92,7 +93,8 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]"),
+    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]")
+    .ordered(Order::FENCE),
     Spec::new("flushall", -1, WRITE, |args| {
         is_flush_mode(args.slice(1)).then_some(Command::FlushAll).ok_or(CommandError::Syntax)
     })
@@ -100,12 +102,14 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]"),
+    .syntax("[async: ASYNC@4.0.0 | SYNC@6.2.0]")
+    .ordered(Order::FENCE),
     Spec::new("swapdb", 3, WRITE.and(FAST), swapdb)
         .doc("4.0.0", "Swaps the contents of two databases")
         .complexity("O(N) with N the watched keys of both databases")
         .categories(&["keyspace", "dangerous"])
-        .syntax("index1:int index2:int"),
+        .syntax("index1:int index2:int")
+        .ordered(Order::FENCE),
     Spec::new("monitor", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Monitor))
         .doc("1.0.0", "Streams every command that the server executes"),
     Spec::new("dbsize", 1, READONLY.and(FAST), |_| Ok(Command::DbSize))
@@ -116,17 +120,20 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("1.0.0", "Returns server information and statistics, by section")
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .syntax("[section...]"),
+        .syntax("[section...]")
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN).and(NEVER_PAUSED)),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
         .doc("7.2.4", "Returns the latest metrics of each shard, and the alerts, as JSON")
         .complexity("O(N) with N the number of shards")
         .tips(&["nondeterministic_output"]),
     Spec::new("time", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::Time))
         .doc("2.6.0", "Returns the server's current time")
-        .tips(&["nondeterministic_output"]),
+        .tips(&["nondeterministic_output"])
+        .traits(BEFORE_JOIN),
     Spec::new("role", 1, ANYTIME.and(FAST), |_| Ok(Command::Role))
         .doc("2.8.12", "Returns the node's replication role")
-        .categories(&["admin", "dangerous"]),
+        .categories(&["admin", "dangerous"])
+        .traits(ON_SENTINEL_PORT),
     Spec::new("save", 1, SAVE_FLAGS.and(NO_MULTI), |_| Ok(Command::Save))
         .doc("1.0.0", "Writes a snapshot and replies once it is on disk")
         .complexity("O(N) with N the number of keys"),
@@ -147,9 +154,11 @@ pub(super) const SPECS: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("shutdown", -1, ANYTIME.and(ADMIN).and(NO_MULTI).and(ALLOW_BUSY), shutdown)
         .doc("1.0.0", "Shuts down the server")
-        .syntax("[nosave_save: NOSAVE | SAVE] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0"),
+        .syntax("[nosave_save: NOSAVE | SAVE] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0")
+        .traits(BEFORE_JOIN.and(NEVER_PAUSED)),
     Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
-    Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
+    Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG)
+        .traits(NEVER_PAUSED),
     Spec::container("memory", "4.0.0", "Inspects memory usage", MEMORY),
     Spec::container(
         "module",
@@ -163,7 +172,8 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
-        .subcommands(introspection::SUBCOMMANDS),
+        .subcommands(introspection::SUBCOMMANDS)
+        .traits(ON_SENTINEL_PORT.and(BEFORE_JOIN)),
     Spec::new("queues", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::Queues { is_local: ends_with_option(args, 1, "LOCAL")? })
     })
@@ -185,12 +195,14 @@ const CONFIG: &[Spec] = &[
     })
     .doc("2.0.0", "Returns the configuration parameters that match glob patterns")
     .complexity("O(N) with N the number of settings")
-    .syntax("(parameter: parameter)..."),
+    .syntax("(parameter: parameter)...")
+    .traits(INSPECTS),
     Spec::new("config|set", -4, ANYTIME.and(ADMIN), config_set)
         .doc("2.0.0", "Sets configuration parameters at runtime")
         .complexity("O(N) with N the number of settings")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .syntax("(parameter_value: parameter value)..."),
+        .syntax("(parameter_value: parameter value)...")
+        .secret(|_| Some(2)),
     Spec::new("config|resetstat", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::ResetStat))
     })

@@ -4,7 +4,7 @@
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::is;
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 use super::keyspace::scan_options;
@@ -54,21 +54,24 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("1.0.0", "Adds members to a set")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .syntax("key member..."),
+    .syntax("key member...")
+    .ordered(Order::PARALLEL),
     Spec::new("srem", -3, WRITE.and(FAST), |args| {
         with_key(args, SetCommand::Remove { members: args.slice(2) })
     })
     .doc("1.0.0", "Removes members from a set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .syntax("key member..."),
+    .syntax("key member...")
+    .ordered(Order::PARALLEL),
     Spec::new("smove", 4, WRITE.and(FAST), |args| {
         Ok(Command::SetMove { keys: Keys::plain(args.range(1..3)), member: args.get(3) })
     })
     .doc("1.0.0", "Moves a member from one set to another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .syntax("source:key destination:key member"),
+    .syntax("source:key destination:key member")
+    .ordered(Order::SIGNAL),
     Spec::new("sismember", 3, READONLY.and(FAST), |args| {
         with_key(args, SetCommand::IsMember { member: args.get(2) })
     })
@@ -100,7 +103,8 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-    .syntax("key [count:int]@3.2.0"),
+    .syntax("key [count:int]@3.2.0")
+    .ordered(Order::PARALLEL),
     Spec::new("srandmember", -2, READONLY, |args| {
         with_key(args, SetCommand::Random { count: optional_signed_count(args)? })
     })

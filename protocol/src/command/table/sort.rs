@@ -3,7 +3,7 @@
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, is};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 /// The options of SORT.
@@ -76,7 +76,9 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key [BY by-pattern:pattern] [LIMIT (limit: offset:int count:int)] \
              [GET get-pattern:pattern]... [order: ASC | DESC] [ALPHA] [STORE destination:key]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies("sortstore"),
     Spec::new("sort_ro", -2, READONLY, |args| sort(args, false))
         .doc("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
         .complexity(COSTS)

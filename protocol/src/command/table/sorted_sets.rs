@@ -4,7 +4,7 @@
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, ends_with_option, integer, is};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::{Args, parse_f64_saturating};
 
 use super::lists::{BLOCKING_POP_KEYS, End, blocking_pop, multi_pop, optional_count};
@@ -180,21 +180,25 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key [condition: NX | XX]@3.0.2 [comparison: GT | LT]@6.2.0 [CH]@3.0.2 [INCR]@3.0.2 \
              (data: score:double member)...",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_within(2, 4)),
     Spec::new("zincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         add(args, AddOptions { increments: true, ..AddOptions::default() })
     })
     .doc("1.2.0", "Increments the score of a sorted set member")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key increment:int member"),
+    .syntax("key increment:int member")
+    .ordered(Order::PARALLEL)
+    .notifies("zincr"),
     Spec::new("zrem", -3, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Remove { members: args.slice(2) })
     })
     .doc("1.2.0", "Removes members from a sorted set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(DELETES)
-    .syntax("key member..."),
+    .syntax("key member...")
+    .ordered(Order::PARALLEL),
     Spec::new("zscore", 3, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Score { member: args.get(2) })
     })
@@ -257,7 +261,8 @@ pub(super) const SPECS: &[Spec] = &[
     .syntax(
         "dst:key src:key min max [sortby: BYSCORE | BYLEX]@6.2.0 [REV] \
          [LIMIT (limit: offset:int count:int)]",
-    ),
+    )
+    .ordered(Order::SIGNAL),
     Spec::new("zrevrange", -4, READONLY, |args| legacy_range(args, RangeBy::Rank, true))
         .doc("1.2.0", "Returns the sorted set members in a rank range, in descending order")
         .complexity(RANGE_COSTS)
@@ -296,40 +301,46 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.0.0", "Removes the sorted set members in a rank range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .syntax("key start:int stop:int"),
+    .syntax("key start:int stop:int")
+    .ordered(Order::PARALLEL),
     Spec::new("zremrangebyscore", 4, WRITE, |args| {
         with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Score)))
     })
     .doc("1.2.0", "Removes the sorted set members in a score range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .syntax("key min max"),
+    .syntax("key min max")
+    .ordered(Order::PARALLEL),
     Spec::new("zremrangebylex", 4, WRITE, |args| {
         with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Lex)))
     })
     .doc("2.8.9", "Removes the sorted set members in a lexicographic range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
-    .syntax("key min max"),
+    .syntax("key min max")
+    .ordered(Order::PARALLEL),
     Spec::new("zpopmin", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::First, count: optional_count(args)? })
     })
     .doc("5.0.0", "Removes and returns the members with the lowest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
-    .syntax("key [count:int]"),
+    .syntax("key [count:int]")
+    .ordered(Order::PARALLEL),
     Spec::new("zpopmax", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::Last, count: optional_count(args)? })
     })
     .doc("5.0.0", "Removes and returns the members with the highest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
-    .syntax("key [count:int]"),
+    .syntax("key [count:int]")
+    .ordered(Order::PARALLEL),
     Spec::new("zmpop", -4, WRITE, |args| multi_pop(args, 1, true))
         .doc("7.0.0", "Pops members from the first non-empty sorted set")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
-        .syntax("numkeys:int key... (where: MIN | MAX) [COUNT count:int]"),
+        .syntax("numkeys:int key... (where: MIN | MAX) [COUNT count:int]")
+        .ordered(Order::PARALLEL),
     Spec::new("bzpopmin", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::First, true)
     })
@@ -337,7 +348,8 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
-    .syntax("key... timeout:double"),
+    .syntax("key... timeout:double")
+    .ordered(Order::PARALLEL),
     Spec::new("bzpopmax", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::Last, true)
     })
@@ -345,13 +357,15 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
-    .syntax("key... timeout:double"),
+    .syntax("key... timeout:double")
+    .ordered(Order::PARALLEL),
     Spec::new("bzmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, true))
         .doc("7.0.0", "Pops members from the first non-empty sorted set, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()
-        .syntax("timeout:double numkeys:int key... (where: MIN | MAX) [COUNT count:int]"),
+        .syntax("timeout:double numkeys:int key... (where: MIN | MAX) [COUNT count:int]")
+        .ordered(Order::PARALLEL),
     Spec::new("zrandmember", -2, READONLY, random)
         .doc("6.2.0", "Returns random members of a sorted set")
         .complexity("O(log N) for each member")

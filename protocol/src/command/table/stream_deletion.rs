@@ -4,7 +4,7 @@
 use crate::command::flags::{FAST, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, is};
-use crate::command::{Command, CommandError, Decoded};
+use crate::command::{Command, CommandError, Decoded, Order};
 use crate::resp::{Args, parse_i64};
 
 use super::streams::StreamCommand;
@@ -52,14 +52,16 @@ pub(super) const SPECS: &[Spec] = &[
         )
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .syntax("key [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)"),
+        .syntax("key [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)")
+        .ordered(Order::PARALLEL)
+        .notifies(""),
     Spec::new("xackdel", -6, WRITE.and(FAST), |args| delete(args, Some(args.get(2))))
         .doc("8.2.0", "Acknowledges pending entries of a consumer group and deletes them")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update", "delete"])])
-        .syntax(
-            "key group [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)",
-        ),
+        .syntax("key group [condition: KEEPREF | DELREF | ACKED]@8.2.0 IDS (ids: numids:int id...)")
+        .ordered(Order::PARALLEL)
+        .notifies(""),
     Spec::new("xnack", -7, WRITE.and(FAST), release)
         .doc("8.8.0", "Releases pending entries, so that any consumer can claim them at once")
         .complexity("O(log N) for each entry")
@@ -67,7 +69,9 @@ pub(super) const SPECS: &[Spec] = &[
         .syntax(
             "key group (mode: SILENT | FAIL | FATAL) IDS (ids: numids:int id...) \
              [RETRYCOUNT count:int] [FORCE]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies(""),
 ];
 
 /// Decodes XDELEX or, with a consumer group, XACKDEL.

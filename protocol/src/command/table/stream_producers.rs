@@ -3,7 +3,7 @@
 use crate::command::flags::{DENYOOM, FAST, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, is};
-use crate::command::{Command, CommandError, Decoded};
+use crate::command::{Command, CommandError, Decoded, Order};
 use crate::resp::Args;
 
 use super::streams::{StreamCommand, StreamId};
@@ -43,7 +43,9 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("8.6.0", "Sets how long, and how many per producer, a stream remembers idempotent IDs")
         .complexity("O(N) with N the remembered IDs, which a change discards")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key [IDMP-DURATION seconds:int] [IDMP-MAXSIZE count:int]"),
+        .syntax("key [IDMP-DURATION seconds:int] [IDMP-MAXSIZE count:int]")
+        .ordered(Order::PARALLEL)
+        .notifies(""),
     Spec::new("xidmprecord", 5, WRITE.and(DENYOOM).and(FAST), |args| {
         let (producer, message, id) = (args.get(2), args.get(3), StreamId::parse(args.get(4), 0)?);
         Ok(Command::Stream {
@@ -54,7 +56,9 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("8.6.2", "Gives an existing stream entry an idempotent ID")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
-    .syntax("key pid iid stream-id"),
+    .syntax("key pid iid stream-id")
+    .ordered(Order::PARALLEL)
+    .notifies(""),
 ];
 
 /// Decodes XCFGSET.

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, integer, is, timeout_ms};
-use crate::command::{Command, CommandError, Decoded, Keys};
+use crate::command::{Command, CommandError, Decoded, Keys, Order};
 use crate::resp::Args;
 
 use super::stream_deletion::{DeliveryCount, References};
@@ -273,7 +273,8 @@ pub(super) const SPECS: &[Spec] = &[
              [idmp: IDMPAUTO pid | IDMP (idmp-with-id: pid iid)]@8.6.0 \
              [trim: (strategy: MAXLEN | MINID) [operator: = | ~] threshold [LIMIT count:int]] \
              (id-selector: * | id) (data: field value)...",
-        ),
+        )
+        .ordered(Order::SIGNAL),
     Spec::new("xlen", 2, READONLY.and(FAST), |args| with_key(args, 1, StreamCommand::Len))
         .doc("5.0.0", "Returns the number of entries in a stream")
         .complexity("O(log N)")
@@ -295,7 +296,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("5.0.0", "Deletes stream entries by ID")
     .complexity("O(log N) for each entry")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .syntax("key id..."),
+    .syntax("key id...")
+    .ordered(Order::PARALLEL),
     Spec::new("xtrim", -4, WRITE, |args| {
         let (mut options, mut tokens) = (TrimOptions::default(), Tokens::new(args, 2));
         while let Some(token) = tokens.next() {
@@ -312,14 +314,16 @@ pub(super) const SPECS: &[Spec] = &[
     .syntax(
         "key (trim: (strategy: MAXLEN | MINID) [operator: = | ~] threshold [LIMIT count:int]) \
          [condition: KEEPREF | DELREF | ACKED]@8.2.0",
-    ),
+    )
+    .ordered(Order::PARALLEL),
     Spec::new("xsetid", -3, WRITE.and(DENYOOM).and(FAST), set_id)
         .doc("5.0.0", "Sets the last generated ID of a stream")
         .keys(UPDATES)
         .syntax(
             "key last-id [ENTRIESADDED entries-added:int]@7.0.0 \
              [MAXDELETEDID max-deleted-id]@7.0.0",
-        ),
+        )
+        .ordered(Order::PARALLEL),
     Spec::new("xread", -4, READONLY.and(BLOCKING), |args| read(args, 1, None))
         .doc("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
         .complexity(RANGE_COST)
@@ -343,14 +347,18 @@ pub(super) const SPECS: &[Spec] = &[
         "GROUP (group-block: group consumer) [COUNT count:int] [MAXCOUNT maxcount:int]@8.10.0 \
          [MAXSIZE maxsize:int]@8.10.0 [BLOCK milliseconds:int] [CLAIM min-idle-time:int]@8.4.0 \
          [NOACK] STREAMS (streams: key... id...)",
-    ),
+    )
+    .ordered(Order::PARALLEL)
+    .notifies(""),
     Spec::new("xack", -4, WRITE.and(FAST), |args| {
         with_key(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
     })
     .doc("5.0.0", "Acknowledges pending entries of a consumer group")
     .complexity("O(log N) for each entry")
     .keys(UPDATES)
-    .syntax("key group id..."),
+    .syntax("key group id...")
+    .ordered(Order::PARALLEL)
+    .notifies(""),
     Spec::new("xpending", -3, READONLY, pending)
         .doc("5.0.0", "Returns the pending entries of a consumer group, or a summary")
         .complexity("O(N) with N the entries listed")
@@ -368,13 +376,17 @@ pub(super) const SPECS: &[Spec] = &[
             "key group consumer min-idle-time id... [IDLE ms:int] \
              [TIME unix-time-milliseconds:time] [RETRYCOUNT count:int] [FORCE] [JUSTID] \
              [LASTID lastid]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .notifies(""),
     Spec::new("xautoclaim", -6, WRITE.and(FAST), auto_claim)
         .doc("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
         .complexity("O(N) with N the entries scanned")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .syntax("key group consumer min-idle-time start [COUNT count:int] [JUSTID]"),
+        .syntax("key group consumer min-idle-time start [COUNT count:int] [JUSTID]")
+        .ordered(Order::PARALLEL)
+        .notifies(""),
     Spec::container("xgroup", "5.0.0", "Manages consumer groups", XGROUP),
     Spec::container("xinfo", "5.0.0", "Inspects streams, consumer groups and consumers", XINFO),
 ];
@@ -395,7 +407,9 @@ const XGROUP: &[Spec] = &[
     })
     .doc("5.0.0", "Creates a consumer group on a stream")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
-    .syntax("key group (id-selector: id | $) [MKSTREAM] [ENTRIESREAD entries-read:int]@7.0.0"),
+    .syntax("key group (id-selector: id | $) [MKSTREAM] [ENTRIESREAD entries-read:int]@7.0.0")
+    .ordered(Order::PARALLEL)
+    .notifies("xgroup-create"),
     Spec::new("xgroup|setid", -5, WRITE, |args| {
         let (mut entries_read, mut tokens) = (None, Tokens::new(args, 5));
         while let Some(token) = tokens.next() {
@@ -414,28 +428,36 @@ const XGROUP: &[Spec] = &[
     })
     .doc("5.0.0", "Sets a consumer group's last delivered ID")
     .keys(&[KeySpec::one(2, &["RW", "update"])])
-    .syntax("key group (id-selector: id | $) [ENTRIESREAD entries-read:int]@7.0.0"),
+    .syntax("key group (id-selector: id | $) [ENTRIESREAD entries-read:int]@7.0.0")
+    .ordered(Order::PARALLEL)
+    .notifies("xgroup-setid"),
     Spec::new("xgroup|destroy", 4, WRITE, |args| {
         with_key(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
     })
     .doc("5.0.0", "Deletes a consumer group")
     .complexity("O(N) with N the group's pending entries")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
-    .syntax("key group"),
+    .syntax("key group")
+    .ordered(Order::PARALLEL)
+    .notifies("xgroup-destroy"),
     Spec::new("xgroup|createconsumer", 5, WRITE.and(DENYOOM), |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::CreateConsumer { group, consumer })
     })
     .doc("6.2.0", "Adds a consumer to a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
-    .syntax("key group consumer"),
+    .syntax("key group consumer")
+    .ordered(Order::PARALLEL)
+    .notifies("xgroup-createconsumer"),
     Spec::new("xgroup|delconsumer", 5, WRITE, |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::DeleteConsumer { group, consumer })
     })
     .doc("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
-    .syntax("key group consumer"),
+    .syntax("key group consumer")
+    .ordered(Order::PARALLEL)
+    .notifies("xgroup-delconsumer"),
     Spec::help("xgroup|help", "5.0.0"),
 ];
 

@@ -4,7 +4,8 @@ use crate::command::expiry::{TIMED_OPTIONS, TimedOption};
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{KeySpec, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is};
-use crate::command::{Command, CommandError, Decoded, Expiry, Keys};
+use crate::command::traits::{NOTIFIES_MISS, PROBES_KEYS};
+use crate::command::{Command, CommandError, Decoded, Expiry, Keys, Order};
 use crate::resp::Args;
 
 /// `SET` and its variants.
@@ -92,7 +93,8 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("2.0.0", "Appends to a string, creating the key if it does not exist")
     .complexity("O(N) with N the bytes appended")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
-    .syntax("key value"),
+    .syntax("key value")
+    .ordered(Order::PARALLEL),
     Spec::new("strlen", 2, READONLY.and(FAST), |args| Ok(Command::StrLen { key: args.get(1) }))
         .doc("2.2.0", "Returns the length of a string in bytes")
         .keys(&[KeySpec::one(1, &["RO"])])
@@ -111,15 +113,20 @@ pub(super) const SPECS: &[Spec] = &[
              [expiration: EX seconds:int@2.6.12 | PX milliseconds:int@2.6.12 | \
              EXAT unix-time-seconds:time@6.2.0 | PXAT unix-time-milliseconds:time@6.2.0 | \
              KEEPTTL@6.0.0 | NOTTL]",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_from(3)),
     Spec::new("setex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Ex, "setex"))
         .doc("2.0.0", "Sets a key to a string with a TTL in seconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
-        .syntax("key seconds:int value"),
+        .syntax("key seconds:int value")
+        .ordered(Order::PARALLEL)
+        .notifies("set"),
     Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Px, "psetex"))
         .doc("2.6.0", "Sets a key to a string with a TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
-        .syntax("key milliseconds:int value"),
+        .syntax("key milliseconds:int value")
+        .ordered(Order::PARALLEL)
+        .notifies("set"),
     Spec::new("setnx", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set {
             condition: SetCondition::Nx,
@@ -129,25 +136,34 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("1.0.0", "Sets a key to a string only if the key does not exist")
     .keys(&[KeySpec::one(1, &["OW", "insert"])])
-    .syntax("key value"),
+    .syntax("key value")
+    .ordered(Order::PARALLEL.conditional())
+    .notifies("set"),
     Spec::new("getset", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set { reply: SetReply::OldValue, ..plain_set(args.get(1), args.get(2)) }))
     })
     .doc("1.0.0", "Sets a key to a string and returns the old value")
     .deprecated("6.2.0", "`SET` with `GET`")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key value"),
+    .syntax("key value")
+    .ordered(Order::PARALLEL)
+    .traits(NOTIFIES_MISS)
+    .notifies("set"),
     Spec::new("getex", -2, WRITE.and(FAST), getex)
         .doc("6.2.0", "Returns a string and optionally changes its TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .syntax(
             "key [expiration: EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:time | \
              PXAT unix-time-milliseconds:time | PERSIST]",
-        ),
+        )
+        .ordered(Order::PARALLEL)
+        .traits(NOTIFIES_MISS),
     Spec::new("getdel", 2, WRITE.and(FAST), |args| Ok(Command::GetDel { key: args.get(1) }))
         .doc("6.2.0", "Returns a string and deletes its key")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
-        .syntax("key"),
+        .syntax("key")
+        .ordered(Order::SIGNAL)
+        .traits(NOTIFIES_MISS),
     Spec::new("mget", -2, READONLY.and(FAST), |args| {
         Ok(Command::MGet { keys: Keys::plain(args.slice(1)) })
     })
@@ -163,7 +179,9 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "update"])])
-    .syntax("(key_value: key value)..."),
+    .syntax("(key_value: key value)...")
+    .ordered(Order::PARALLEL)
+    .notifies("set"),
     Spec::new("msetnx", -3, WRITE.and(DENYOOM), |args| {
         let (expiry, condition) = (Expiry::None, SetCondition::Nx);
         Ok(Command::MSetEx { pairs: pairs(args, "msetnx")?, expiry, condition })
@@ -172,7 +190,10 @@ pub(super) const SPECS: &[Spec] = &[
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "insert"])])
-    .syntax("(key_value: key value)..."),
+    .syntax("(key_value: key value)...")
+    .ordered(Order::PARALLEL.conditional())
+    .traits(PROBES_KEYS)
+    .notifies("set"),
     Spec::new("msetex", -4, WRITE.and(DENYOOM), msetex)
         .doc("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
         .complexity("O(N) with N the number of keys")
@@ -182,40 +203,52 @@ pub(super) const SPECS: &[Spec] = &[
             "numkeys:int (data: key value)... [condition: NX | XX] [expiration: EX seconds:int | \
              PX milliseconds:int | EXAT unix-time-seconds:time | \
              PXAT unix-time-milliseconds:time | KEEPTTL]",
-        ),
+        )
+        .ordered(Order::PARALLEL.conditional_from(3))
+        .traits(PROBES_KEYS)
+        .notifies("set"),
     Spec::new("incr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: 1 })
     })
     .doc("1.0.0", "Increments an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key"),
+    .syntax("key")
+    .ordered(Order::PARALLEL)
+    .notifies("incrby"),
     Spec::new("decr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: -1 })
     })
     .doc("1.0.0", "Decrements an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key"),
+    .syntax("key")
+    .ordered(Order::PARALLEL)
+    .notifies("incrby"),
     Spec::new("incrby", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: integer(args.get(2))? })
     })
     .doc("1.0.0", "Increments an integer value by the given amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key increment:int"),
+    .syntax("key increment:int")
+    .ordered(Order::PARALLEL),
     Spec::new("decrby", 3, WRITE.and(DENYOOM).and(FAST), decrby)
         .doc("1.0.0", "Decrements an integer value by the given amount")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .syntax("key decrement:int"),
+        .syntax("key decrement:int")
+        .ordered(Order::PARALLEL)
+        .notifies("incrby"),
     Spec::new("incrbyfloat", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrByFloat { key: args.get(1), delta: args.get(2) })
     })
     .doc("2.6.0", "Increments a numeric value by a floating-point amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-    .syntax("key increment:double"),
+    .syntax("key increment:double")
+    .ordered(Order::PARALLEL),
     Spec::new("setrange", 4, WRITE.and(DENYOOM), setrange)
         .doc("2.2.0", "Overwrites part of a string, starting at an offset")
         .complexity("O(N) with N the bytes written")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
-        .syntax("key offset:int value"),
+        .syntax("key offset:int value")
+        .ordered(Order::PARALLEL),
     Spec::new("getrange", 4, READONLY, getrange)
         .doc("2.4.0", "Returns a substring by byte offsets")
         .complexity("O(N) with N the bytes read")
@@ -237,14 +270,16 @@ pub(super) const SPECS: &[Spec] = &[
     })
     .doc("9.0.0", "Deletes a key only if it has the given value")
     .keys(&[KeySpec::one(1, &["RM", "delete"])])
-    .syntax("key value"),
+    .syntax("key value")
+    .ordered(Order::SIGNAL.conditional()),
     Spec::new("delex", -2, WRITE.and(FAST), delex)
         .doc("8.4.0", "Deletes a key, optionally only if its value, digest or version matches")
         .keys(&[KeySpec::one(1, &["RW", "delete", "variable_flags"])])
         .syntax(
             "key [condition: IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | \
              IFDNE ifdne-digest | IFVERSION version:int]",
-        ),
+        )
+        .ordered(Order::SIGNAL.conditional_from(2)),
     Spec::new("digest", 2, READONLY.and(FAST), |args| Ok(Command::Digest { key: args.get(1) }))
         .doc("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
         .complexity("O(N) with N the string's length")

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use velodrome_commands::ExecContext;
 use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::resp::{Encoder};
 
 use crate::permission::Denial;
 use crate::user::User;
@@ -134,17 +134,6 @@ impl DenialLog {
         }
         self.events.1 += 1;
         self.events.1 <= EVENTS_PER_S_MAX
-    }
-}
-
-/// The index of the first argument that must be redacted.
-pub fn first_secret_arg(spec: &Spec, args: Args<'_>) -> Option<usize> {
-    match spec.full_name {
-        "auth" | "mcauth" => Some(1),
-        "config|set" => Some(2),
-        "acl|setuser" => Some(3),
-        "hello" => args.iter().position(|word| word.eq_ignore_ascii_case(b"auth")).map(|at| at + 1),
-        _ => None,
     }
 }
 

@@ -10,7 +10,7 @@ use velodrome_config::{DATABASES_MAX, nearest};
 use velodrome_protocol::command::{
     AclCommand, CATEGORIES, COMMANDS, ClusterCommand, Command, MemoryCommand, SPEC_COUNT,
     SlowlogCommand, Spec, channels_of, find, find_full, flags, is_pattern, is_unsupported_category,
-    is_unsupported_command, unsupported_commands,
+    is_unsupported_command, traits, unsupported_commands,
 };
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
@@ -264,7 +264,7 @@ impl Selector {
         db: u8,
     ) -> Result<(), Denied<'a>> {
         // memcached clients end each batch of quiet commands with a no-op, which is an `mcself`.
-        if spec.flags.contains(flags::NO_AUTH) || spec.name == "mcself" {
+        if spec.flags.contains(flags::NO_AUTH) || spec.has(traits::ALWAYS_PERMITTED) {
             return Ok(());
         }
         if let Some(known) = &self.databases {

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use velodrome_collections::Kind;
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{Command, Keys};
+use velodrome_protocol::command::{Command, Keys, ListCommand, SortedSetCommand};
+use velodrome_protocol::resp::Encoder;
 
 use crate::collections::{look_up_for_write, streams};
 use crate::{CommandEffects, ExecContext};
@@ -87,5 +88,47 @@ pub fn wait_conditions<'a>(command: &Command<'a>) -> Vec<(&'a [u8], WaitConditio
             keys.zip(read.ids().iter()).map(|(key, id)| (key, condition(id))).collect()
         }
         _ => Vec::new(),
+    }
+}
+
+/// The keys from which a command pops elements of a list or a sorted set, whether or not it blocks.
+#[must_use]
+pub fn pop_conditions<'a>(command: &Command<'a>) -> Vec<(&'a [u8], WaitCondition)> {
+    match *command {
+        Command::List { key, command: ListCommand::Pop { .. } } => {
+            vec![(key, WaitCondition::Element(Kind::List.tag()))]
+        }
+        Command::SortedSet { key, command: SortedSetCommand::Pop { .. } } => {
+            vec![(key, WaitCondition::Element(Kind::Sorted.tag()))]
+        }
+        Command::ListMove { .. } | Command::MultiPop { .. } => wait_conditions(command),
+        _ => Vec::new(),
+    }
+}
+
+/// Such a command with its count lowered to `count_max`, which is positive.
+#[must_use]
+pub fn limit_pop(mut pop: Command<'_>, count_max: u64) -> Command<'_> {
+    match &mut pop {
+        Command::List { command: ListCommand::Pop { count: Some(count), .. }, .. }
+        | Command::SortedSet {
+            command: SortedSetCommand::Pop { count: Some(count), .. }, ..
+        }
+        | Command::MultiPop { count: Some(count), .. } => *count = count_max.min(*count),
+        Command::ListMove { batch: Some(batch), .. } if !batch.is_exact => {
+            batch.count = count_max.min(batch.count)
+        }
+        _ => {}
+    }
+    pop
+}
+
+/// Writes the reply of such a command that finds nothing.
+pub fn write_empty_pop(pop: &Command<'_>, out: &mut Encoder<'_>) {
+    match pop {
+        Command::List { command: ListCommand::Pop { count: None, .. }, .. }
+        | Command::ListMove { batch: None, .. } => out.null(),
+        Command::SortedSet { .. } => out.array(0),
+        _ => out.null_array(),
     }
 }

@@ -1,10 +1,9 @@
-//! Writes that can take far more memory than their arguments, and the errors for lack of it.
+//! Writes that can take far more memory than their arguments.
 
 use velodrome_engine::Engine;
-use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Route, Spec, flags, traits};
 
 use crate::bitfield::required_len;
-use crate::budget::OVER_BUDGET;
 use crate::transfer::hash_key;
 use crate::{CommandEffects, written_keys};
 
@@ -13,20 +12,14 @@ use crate::{CommandEffects, written_keys};
 #[inline]
 #[must_use]
 pub fn may_need_memory(spec: &Spec) -> bool {
-    spec.flags.contains(flags::DENYOOM) || spec.full_name == "move"
+    spec.flags.contains(flags::DENYOOM) || spec.has(traits::MOVES_KEY)
 }
 
 /// Whether the limit of the kept databases may refuse a command. Workers take a job by moving it to
 /// another list, so that must work at the limit.
 #[must_use]
 pub fn may_grow_database(spec: &Spec) -> bool {
-    may_need_memory(spec) && !moves_element(spec)
-}
-
-/// Whether a command moves an element from one list to another.
-#[must_use]
-pub fn moves_element(spec: &Spec) -> bool {
-    matches!(spec.name, "lmove" | "blmove" | "lmovem" | "blmovem" | "rpoplpush" | "brpoplpush")
+    may_need_memory(spec) && !spec.has(traits::MOVES_ELEMENT)
 }
 
 /// The database to which a command writes if it is sent while `selected` is.
@@ -81,20 +74,4 @@ pub fn growth_bytes_max(
     let len = engine.peek(&hash_key(engine, db, key), now_ms).map_or(0, |item| item.value.len());
     // The string may be copied or decompressed, and gets spare capacity.
     offset.max(len as u64).checked_mul(2)
-}
-
-/// Whether the text of an error says that a write does not fit into its shard's memory.
-#[must_use]
-pub fn is_out_of_memory(error: &[u8]) -> bool {
-    // The second is `EngineError::ItemTooLong`. Beyond `proto-max-bulk-len`, the text is another.
-    error.starts_with(b"OOM") || error.starts_with(b"ERR value of ")
-}
-
-/// Whether a reply says that a command has stored nothing, because of a limit on memory.
-#[inline]
-#[must_use]
-pub fn lacked_memory(command: &Command<'_>, reply: &[u8]) -> bool {
-    reply.strip_prefix(b"-").is_some_and(|error| {
-        is_out_of_memory(error) || may_amplify(command) && error.starts_with(OVER_BUDGET.as_bytes())
-    })
 }

@@ -15,6 +15,7 @@ mod counter;
 mod counts;
 mod decimal;
 mod dump;
+mod error_kind;
 mod expire;
 mod get;
 mod growth;
@@ -45,7 +46,9 @@ mod types;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
+pub use blocking::{
+    WaitCondition, blocking_keys, limit_pop, pop_conditions, wait_conditions, write_empty_pop,
+};
 pub use budget::{Budget, OverBudget, ResultLimit};
 pub use collections::long::{
     Removal, is_long, is_long_read, may_be_long, merges_or_sorts, write_long_reply,
@@ -60,10 +63,13 @@ pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, dump_item, file, packed_of_payload, parse_functions,
     restore_payload_of_packed, restore_payloads, restore_payloads_from_rdb,
 };
+pub use error_kind::{
+    ErrorKind, KEPT_FULL, LOST_READ, OUT_OF_MEMORY, UNCONFIRMED_READ, UNLOGGED_WRITE,
+    WRITES_DELAYED,
+};
 pub use get::PACKED_ITEM;
 pub use growth::{
-    growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify, may_grow_database,
-    may_need_memory, moves_element, written_database,
+    growth_bytes_max, may_amplify, may_grow_database, may_need_memory, written_database,
 };
 pub use keyspace::{Page, SCAN_UNITS, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
@@ -417,11 +423,6 @@ pub(crate) fn clamp_expiry(expires_at_ms: u64) -> NonZeroU64 {
     NonZeroU64::new(expires_at_ms.min(EXPIRES_AT_MS_MAX)).unwrap_or(NonZeroU64::MIN)
 }
 
-/// The error for a write that exceeds the memory limit.
-pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// The error for a write that exceeds the limit of the kept databases.
-pub const KEPT_FULL: &str = "OOM command not allowed when kept databases use more memory than 'keep-memory-max', \
-     or that share of 'max-items'.";
 /// The error for a write that exceeds the item limit.
 const TOO_MANY_ITEMS: &str = "OOM command not allowed when there are 'max-items' items.";
 /// The reply when a value would be longer than the limit.

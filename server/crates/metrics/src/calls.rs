@@ -76,14 +76,6 @@ impl Calls {
         self.called[usize::from(spec.id)] += count;
     }
 
-    /// Counts the command as failed if its reply is an error. A prefix of `reply` is enough.
-    #[inline]
-    pub fn record_reply(&mut self, spec: &Spec, reply: &[u8]) {
-        if let [b'-', error @ ..] = reply {
-            self.failed(spec, error);
-        }
-    }
-
     /// Counts a command that ran and failed. `error` begins with its code.
     #[cold]
     pub fn failed(&mut self, spec: &Spec, error: &[u8]) {
@@ -181,9 +173,7 @@ mod tests {
     fn errors_are_counted_by_command_and_by_code() {
         let mut calls = Calls::default();
         let get = find(b"get").unwrap();
-        calls.record_reply(get, b"$1\r\n-\r\n");
-        calls.record_reply(get, b"");
-        calls.record_reply(get, b"-OOM no memory\r\n");
+        calls.failed(get, b"OOM no memory\r\n");
         calls.rejected(Some(get), "ERR wrong");
         calls.rejected(None, "ERRwithoutablankinthefirstthirtytwobytes x");
         let id = usize::from(get.id);

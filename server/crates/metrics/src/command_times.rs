@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
+use velodrome_protocol::command::{SPEC_COUNT, Spec, find, traits};
 use velodrome_protocol::resp::Args;
 
 use crate::buckets::Buckets;
@@ -209,8 +209,7 @@ impl CommandTimes {
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;
-        // The long pipelines of a backup say nothing about the latency of clients.
-        if spec.name != "dumpitem" {
+        if !spec.has(traits::FOR_BACKUPS) {
             self.latencies.add(queued_ns, took_ns, calls);
         }
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use velodrome_acl::audit::first_secret_arg;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -80,7 +79,7 @@ impl Excerpt {
     #[must_use]
     pub fn of(spec: &'static Spec, args: Args<'_>) -> Self {
         let kept_count = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
-        let secret = first_secret_arg(spec, args);
+        let secret = spec.first_secret_arg(args);
         let shorten = |(index, arg): (usize, &[u8])| match arg.len() {
             _ if secret.is_some_and(|from| index >= from) => b"(redacted)".to_vec(),
             ..=ARG_BYTES_MAX => arg.to_vec(),

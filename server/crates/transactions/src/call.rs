@@ -1,7 +1,7 @@
 //! One command within a transaction, whoever issued it.
 
 use velodrome_acl::permission::{Context, Denial};
-use velodrome_commands::{lacked_memory, run_on_keys};
+use velodrome_commands::{ErrorKind, run_on_keys};
 use velodrome_protocol::command::{Command, CommandError, Route, Spec};
 use velodrome_protocol::resp::Args;
 
@@ -70,7 +70,8 @@ impl<'a> Call<'a> {
             Box::pin(run_on_keys(transaction, &self.command, &mut out)).await;
             reply.values.append(&mut transaction.take_large_values());
             if matches!(self.source, Source::Multi | Source::Script)
-                && lacked_memory(&self.command, &reply.bytes[start..])
+                && ErrorKind::of_reply(&reply.bytes[start..])
+                    .is_some_and(|it| it.is_lack_of_memory_for(&self.command))
             {
                 Box::pin(transaction.abort_for_memory()).await;
             }

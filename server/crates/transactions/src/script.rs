@@ -3,7 +3,7 @@
 use velodrome_acl::permission::Context;
 use velodrome_commands::{Failure, KEPT_FULL, NO_DATABASE, may_need_memory};
 use velodrome_protocol::command::{Command, CommandError, Spec, flags, is_unsupported_command};
-use velodrome_protocol::resp::{Args, Proto};
+use velodrome_protocol::resp::{Args, Encoded, Proto};
 use velodrome_scripts::{Event, Script, ScriptRun};
 
 use crate::call::{Call, Source, authorize};
@@ -128,7 +128,7 @@ impl Interpreter {
             if self.event.is_none() {
                 let answer = self.answer.flatten();
                 self.event = Some(self.run.resume(Some(answer), &mut reply.encoder(proto)));
-                if answer.starts_with(b"-")
+                if Encoded(answer).is_error()
                     && reply.bytes[start..].starts_with(answer.trim_ascii_end())
                 {
                     transaction.record_error(CallError::PassedOn, answer);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
@@ -23,6 +23,33 @@ const ISOLATED: &str = "ISOLATED This node cannot reach the other nodes; nothing
 
 const BUSY: &str =
     "TRYAGAIN Too many writes are waiting for replicas of this key; nothing was written";
+
+/// What a request would do with a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    /// A read that only a lease can vouch for, because nothing confirms it afterwards.
+    LeasedRead,
+    /// A read that the replicas confirm afterwards, unless the primary has a lease.
+    ConfirmedRead,
+    /// A write, which `grows` if it needs memory on the replicas.
+    Write { grows: bool },
+}
+
+impl Intent {
+    /// The most that any command would do in this mode, without locks.
+    #[inline]
+    pub(crate) fn of_mode(mode: Mode) -> Self {
+        match mode {
+            Mode::Shared => Self::LeasedRead,
+            Mode::Exclusive => Self::Write { grows: true },
+        }
+    }
+
+    /// A write that is part of this command, or else moves a key to another slot.
+    pub(crate) fn write_of(spec: Option<&Spec>) -> Self {
+        Self::Write { grows: spec.is_some_and(|it| it.flags.contains(flags::DENYOOM)) }
+    }
+}
 
 impl Store {
     /// Whether writing this many bytes in several pieces might fail half way for lack of memory.
@@ -57,9 +84,38 @@ impl Store {
         self.records_changes
     }
 
-    /// Whether a request may read or change its keys here and now.
+    /// Whether a slot's replicas allow a use of it here and now. Every route asks this.
     #[inline]
-    pub(crate) fn may_run(
+    pub(crate) fn admit(
+        &mut self,
+        env: &mut Env,
+        caller: &Caller,
+        slot: u16,
+        intent: Intent,
+    ) -> Result<(), Unavailable> {
+        let group = group_of(slot);
+        let is_served = match intent {
+            Intent::LeasedRead => self.serves(env, slot) && self.is_leased(env, group),
+            Intent::ConfirmedRead => {
+                self.serves(env, slot)
+                    || caller.consistency == Some(Consistency::One)
+                        && self.serves_from_replica(env, caller, slot)
+            }
+            Intent::Write { .. } if self.ledger().is_in_doubt(slot) => false,
+            Intent::Write { grows } => {
+                self.may_change_group(env, group, env.level_of(caller))?;
+                return if grows {
+                    self.check_replica_memory(env, caller.db, group)
+                } else {
+                    Ok(())
+                };
+            }
+        };
+        if is_served { Ok(()) } else { Err(Unavailable::Retry) }
+    }
+
+    /// The same for all slots of a command.
+    pub(crate) fn admit_command(
         &mut self,
         env: &mut Env,
         request: &Request,
@@ -68,71 +124,15 @@ impl Store {
         if !self.replication.is_enabled() {
             return Ok(());
         }
-        let slots = env.routes.slots(request.caller.db);
-        if let Route::Key(key) = command.route() {
-            debug_assert_eq!(request.slot, slots.of(key), "{}", spec.full_name);
-        }
-        if !spec.flags.contains(flags::WRITE) {
-            let consistency = request.caller.consistency;
-            let may_be_old = consistency == Some(Consistency::One);
-            let is_whole = matches!(request.ticket, Ticket::Reply { .. });
-            // A lease comes soon, or another primary. A part of a command cannot wait, so the replicas are asked.
-            let is_sure =
-                |slot| !is_whole || consistency.is_some() || self.is_leased(env, group_of(slot));
-            let serves = |slot| {
-                self.serves(env, slot) && is_sure(slot)
-                    || may_be_old && self.serves_from_replica(env, &request.caller, slot)
-            };
-            let served = match command.route() {
-                Route::Key(_) => serves(request.slot),
-                Route::Keys(keys) => keys.iter().all(|(key, _)| serves(slots.of(key))),
-                Route::Slot(slot) => serves(slot),
-                _ => true,
-            };
-            return if served { Ok(()) } else { Err(Unavailable::Retry) };
-        }
-        let slots = slots_in(command, request.slot, slots);
-        if slots.iter().any(|slot| self.ledger().is_in_doubt(*slot)) {
-            return Err(Unavailable::Retry);
-        }
-        slots
-            .iter()
-            .try_for_each(|slot| self.may_write_group(env, spec, group_of(*slot), &request.caller))
-    }
-
-    /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
-    pub(crate) fn may_write_group(
-        &mut self,
-        env: &mut Env,
-        spec: &Spec,
-        group: u16,
-        caller: &Caller,
-    ) -> Result<(), Unavailable> {
-        self.may_change_group(env, group, env.level_of(caller))?;
-        match spec.flags.contains(flags::DENYOOM) {
-            true => self.check_replica_memory(env, caller.db, group),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether any command could use a slot of a replicated store now. If not, [`Store::may_run`]
-    /// decides for each.
-    pub(crate) fn may_use(
-        &mut self,
-        env: &mut Env,
-        caller: &Caller,
-        slot: u16,
-        mode: Mode,
-    ) -> bool {
-        let group = group_of(slot);
-        self.serves(env, slot)
-            && match mode {
-                Mode::Shared => self.is_leased(env, group),
-                Mode::Exclusive => {
-                    self.may_start_changing(env, group, env.level_of(caller)).is_ok()
-                        && self.check_replica_memory(env, caller.db, group).is_ok()
-                }
-            }
+        let Request { ticket, caller, slot, .. } = request;
+        let intent = match ticket {
+            _ if spec.flags.contains(flags::WRITE) => Intent::write_of(Some(spec)),
+            // A lease comes soon, or another primary. A part of a transaction cannot wait for that.
+            Ticket::Reply { .. } if caller.consistency.is_none() => Intent::LeasedRead,
+            _ => Intent::ConfirmedRead,
+        };
+        let slots = slots_in(command, *slot, env.routes.slots(caller.db));
+        slots.into_iter().try_for_each(|slot| self.admit(env, caller, slot, intent))
     }
 
     /// Whether the routes lead to this store for a slot. Always true on a standalone node, whose
@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
-    pub(super) fn may_change_group(
+    fn may_change_group(
         &mut self,
         env: &mut Env,
         group: u16,

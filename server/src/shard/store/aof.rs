@@ -3,10 +3,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::durability::aof::{AOF_WRITE_ERROR, Aof, Backpressure, Durability};
+use crate::durability::aof::{Aof, Backpressure, Durability};
 use crate::durability::positions::push_positions;
 use crate::durability::records::{Buffer, Records};
-use crate::durability::snapshot::SNAPSHOT_WRITE_ERROR;
 use crate::mail::groups::GroupSet;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -77,14 +76,10 @@ impl Store {
             && backpressure != Backpressure::Delay
     }
 
-    /// Why the disk rejects the writes of clients, if it does.
-    pub(crate) fn write_error(&self) -> Option<&'static str> {
-        match self.aof_backpressure {
-            Backpressure::Reject => Some(AOF_WRITE_ERROR),
-            Backpressure::Admit | Backpressure::Delay => {
-                self.has_failed_snapshot.then_some(SNAPSHOT_WRITE_ERROR)
-            }
-        }
+    /// Whether writes are refused because the last snapshot has failed.
+    #[inline]
+    pub(crate) fn has_failed_snapshot(&self) -> bool {
+        self.has_failed_snapshot
     }
 
     /// What replies to writes wait for; `None` without the append-only log.

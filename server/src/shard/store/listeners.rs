@@ -2,7 +2,7 @@
 
 use velodrome_commands::{ExecContext, hash_key, wait_conditions};
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Command, Topic};
+use velodrome_protocol::command::Topic;
 
 use crate::mail::batch::{BlockRequest, Caller, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
@@ -64,29 +64,6 @@ impl Store {
         let hashed = hash_key(&self.engine, key.0, &key.1);
         let conditions = self.engine.effects().waiters.conditions(key);
         conditions.map(move |it| it.available(&self.engine, &hashed, ctx))
-    }
-
-    /// Whether all that a blocking pop would find is promised to earlier clients.
-    pub(crate) fn is_promised(
-        &self,
-        caller: &Caller,
-        command: &Command<'_>,
-        ctx: &ExecContext,
-    ) -> bool {
-        let (waiters, mut is_promised) = (&self.engine.effects().waiters, false);
-        if waiters.is_empty()
-            || matches!(command, Command::ReadStreams(_))
-            || command.block_ms().is_none()
-        {
-            return false;
-        }
-        let leaves_nothing = wait_conditions(command).iter().all(|awaited| {
-            let key = hash_key(&self.engine, caller.db, awaited.0);
-            let available = awaited.1.available(&self.engine, &key, ctx);
-            is_promised |= available > 0;
-            available <= waiters.promised(caller, awaited, ctx.now_ms)
-        });
-        leaves_nothing && is_promised
     }
 
     /// Finds the clients that a key can serve, and wakes those of other nodes.

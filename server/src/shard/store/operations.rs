@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
-use velodrome_commands::{self as commands, ExecContext, Failure, Operation};
+use velodrome_commands::{self as commands, ErrorKind, ExecContext, Failure, Operation};
 use velodrome_config::Consistency;
 use velodrome_engine::{Cursor, Effects, SLOT_COUNT, Stats};
-use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
+use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags, traits};
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::cluster::group_of;
 
 use crate::cluster::replication::{Unavailable, slots_of};
 use crate::limits::{
@@ -22,6 +21,7 @@ use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::exports;
 use crate::shard::store::Store;
+use crate::shard::store::admission::Intent;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
 use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep, slots_matching};
@@ -66,7 +66,7 @@ pub(crate) enum Writes {
 
 /// Whether an operation has failed for lack of memory.
 pub(crate) fn lacks_memory<T>(result: &Result<T, Failure>) -> bool {
-    result.as_ref().is_err_and(|it| commands::is_out_of_memory(it.as_bytes()))
+    result.as_ref().is_err_and(|it| ErrorKind::of(it.as_bytes()).is_out_of_memory())
 }
 
 impl Store {
@@ -108,7 +108,9 @@ impl Store {
         }
         if self.replication.is_enabled() {
             self.participants().activate(participant);
-            let admitted = self.may_apply(env, &op.request, op.spec, operation.writes());
+            let intent =
+                if operation.writes() { Intent::write_of(op.spec) } else { Intent::ConfirmedRead };
+            let admitted = self.admit(env, &caller, op.request.slot, intent);
             self.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
             self.note_reads(env, &op.request.caller, &[op.request.slot], &mut participant.doubtful);
@@ -171,23 +173,6 @@ impl Store {
             self.step(env, group, |replica, _, _| replica.hold_back(true));
         }
         result
-    }
-
-    /// Whether a part of a multi-key command may read or change its key here and now.
-    fn may_apply(
-        &mut self,
-        env: &mut Env,
-        request: &Request,
-        spec: Option<&Spec>,
-        writes: bool,
-    ) -> Result<(), Unavailable> {
-        let (group, level) = (group_of(request.slot), env.level_of(&request.caller));
-        match spec {
-            _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
-            _ if !writes => self.serves(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
-            Some(spec) => self.may_write_group(env, spec, group, &request.caller),
-            None => self.may_change_group(env, group, level),
-        }
     }
 
     /// Whether the values of these keys are too long for one operation.
@@ -330,8 +315,7 @@ impl Store {
         (spec, command): (&Spec, Option<&Command<'_>>),
         keys: impl Iterator<Item = &'a [u8]>,
     ) {
-        let reads = spec.flags.contains(flags::READONLY)
-            || matches!(spec.name, "getex" | "getdel" | "getset");
+        let reads = spec.flags.contains(flags::READONLY) || spec.has(traits::NOTIFIES_MISS);
         for key in keys {
             let hashed = commands::hash_key(&self.engine, db, key);
             let tag = self.engine.peek(&hashed, env.ctx.now_ms).map(|item| item.tag);

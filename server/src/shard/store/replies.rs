@@ -3,7 +3,7 @@
 //! A reply leaves once the log and enough replicas have what its request did, if the client or the node wants that.
 
 use smallvec::SmallVec;
-use velodrome_commands::ZeroCopyValue;
+use velodrome_commands::{UNCONFIRMED_READ, UNLOGGED_WRITE, ZeroCopyValue};
 use velodrome_protocol::command::Command;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
@@ -18,14 +18,10 @@ use crate::shard::replication::Receipt;
 use crate::shard::store::Store;
 use crate::transaction::job::slots_in;
 
-pub(crate) const UNREAD: &str =
-    "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
-
-/// The reply to a write that has run, but could not be logged. In a cluster, the failover that follows
-/// may keep or drop it, as it may any write that is in flight.
+/// The reply to a write that has run, but could not be logged.
 fn unlogged_write_error(env: &Env) -> &'static str {
     if env.routes.is_clustered() {
-        "UNCERTAIN The append-only log's disk is full or has failed: the write may or may not persist"
+        UNLOGGED_WRITE
     } else {
         "MISCONF The append-only log's disk is full or has failed: the write may not be durable"
     }
@@ -148,7 +144,7 @@ impl Store {
         mut reply: DeferredReply,
     ) {
         if receipt.only_reads && receipt.durability.is_none() {
-            reply.uncertain_error = UNREAD;
+            reply.uncertain_error = UNCONFIRMED_READ;
         }
         let stored = (self.id, &mut self.deferred_replies);
         self.replication.reply_when(env, (receipt, caller), reply, stored);

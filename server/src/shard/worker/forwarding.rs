@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use hashbrown::HashMap;
-use velodrome_commands::{self as commands, ZeroCopyValue};
+use velodrome_commands::{self as commands, ErrorKind, ZeroCopyValue};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
@@ -27,7 +27,6 @@ use crate::mail::waiting::Reason;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
-use crate::shard::worker::lost_replies::is_lost;
 use crate::tracking::Invalidation;
 use crate::transaction::coordinator::UNSERVED;
 use crate::transaction::relocation::is_displaced;
@@ -313,13 +312,14 @@ impl Worker {
         // A standalone node has no queues.
         let Some(queue) = self.forwarding.queues.get_mut(&key) else { return };
         queue.running -= 1;
-        if is_lost(reply) {
+        let error = ErrorKind::of_reply(reply);
+        if error.is_some_and(ErrorKind::is_lost_reply) {
             // The request may yet run, and the later ones must not overtake it.
             self.forwarding.waiting_count -= queue.waiting.len();
             for waiting in std::mem::take(&mut queue.waiting) {
                 self.refuse_retry(env, key.from, &waiting.request);
             }
-        } else if !reply.starts_with(b"-") {
+        } else if error.is_none() {
             queue.served_until_ms = env.ctx.now_ms + env.node_state.retry_timeout_ms();
         }
         self.advance_queue(env, key);

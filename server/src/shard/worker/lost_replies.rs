@@ -2,21 +2,21 @@
 //!
 //! A read is repeated. If the outcome of a request stays unknown, a plain client's connection is
 //! closed after the earlier replies: that means the same as the error `UNCERTAIN`, and every client
-//! library handles it.
+//! library handles it. A write that has failed only on its disk keeps its error, which names the cause.
 
 use std::ops::Range;
 
+use velodrome_commands::ErrorKind;
 use velodrome_config::OnUncertain;
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::Reply;
 
-use crate::cluster::links::{LOST_READ, node_lost_reply};
+use crate::cluster::links::node_lost_reply;
 use crate::mail::batch::{Request, Ticket, makes_calls};
 use crate::session::Session;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
-use crate::shard::store::replies::UNREAD;
 use crate::shard::worker::Worker;
 
 /// It closes the connection of a forwarded `EXEC`, like any reply that is lost.
@@ -26,10 +26,7 @@ pub(crate) const LOST_RESULT: &str = "UNCERTAIN The transaction has committed, b
 /// Whether a reply says that no answer could be had.
 #[inline]
 pub(crate) fn is_lost(reply: &[u8]) -> bool {
-    let is_lost = |text: &[u8]| {
-        ["UNCERTAIN ", LOST_READ, UNREAD].iter().any(|it| text.starts_with(it.as_bytes()))
-    };
-    reply.strip_prefix(b"-").is_some_and(is_lost)
+    ErrorKind::of_reply(reply).is_some_and(ErrorKind::is_lost_reply)
 }
 
 /// Closes the connection in place of a reply that [`is_lost`], unless the client has asked for such

@@ -7,7 +7,6 @@
 
 use std::fmt::Write as _;
 
-use velodrome_acl::audit::first_secret_arg;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
@@ -45,7 +44,7 @@ impl MonitorBuffer {
         let Self { lines, dropped, .. } = self;
         let start = lines.len();
         begin_line(lines, env.ctx.wall_ms(), db, peer);
-        let secret = first_secret_arg(spec, args);
+        let secret = spec.first_secret_arg(args);
         for (at, arg) in args.iter().enumerate() {
             // A request may have a million arguments.
             if lines.len() > MONITOR_BYTES_MAX {

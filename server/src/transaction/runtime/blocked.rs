@@ -158,7 +158,7 @@ impl Shard {
     ) {
         let is_claimed = self.try_claim(id, is_servable, wire);
         let Some((claimer, part)) = ticket.transaction_part() else { return };
-        let reply = Reply::of(Proto::Resp2, |out| if is_claimed { out.ok() } else { out.null() });
+        let reply = Reply::of(Proto::Resp2, |out| out.integer(is_claimed.into()));
         match from == self.env.id {
             true => self.take_result(claimer, part, OpResult::reply(reply.bytes)),
             false => self.env.answer(from, ticket, Proto::Resp2, |out| out.encoded(&reply.bytes)),

@@ -12,6 +12,7 @@ use velodrome_metrics::merge;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
     AclCommand, Command, ConfigCommand, LatencyCommand, MemcachedCommand, Route, Spec, flags,
+    traits,
 };
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
@@ -27,7 +28,7 @@ use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::records::Timing;
 use crate::mail::step::{Ending, OpResult, Order, StepResults, TransactionStep};
-use crate::request::record::{Outcome, is_about_node};
+use crate::request::record::{Progress, is_about_node};
 use crate::session::Session;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
@@ -35,6 +36,7 @@ use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::gate::{Permit, StorePermit};
 use crate::shard::kept::full_databases;
+use crate::shard::restrictions::Restriction;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{
     LOST_RESULT, close_for_lost_result, close_instead, is_lost,
@@ -59,7 +61,7 @@ impl Shard {
         work: Work,
         script: Option<Box<BegunScript>>,
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
         self.coordinate_from(session, work, (start, script), wire)
     }
@@ -70,7 +72,7 @@ impl Shard {
         work: Work,
         start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
-    ) -> Outcome {
+    ) -> Progress {
         let (client, conn) = (Some(session.client(self.env.id).clone()), session.conn());
         let (proto, scope) = (reply_proto(session, &work), self.scope_for(session, &work));
         let caller = Caller { proto, scope, ..session.caller() };
@@ -85,14 +87,14 @@ impl Shard {
             self.env.metrics.runs_elsewhere = true;
             self.reserve_for_transaction(id);
             self.continue_pipeline(session);
-            return Outcome::Pending;
+            return Progress::Pending;
         };
         if self.has_lost_result(id) {
             close_for_lost_result(session, wire);
         }
         self.conclude(id, &reply);
         reply_with(session, wire, reply);
-        Outcome::Ran
+        Progress::Ran
     }
 
     /// After `READONLY`, a node that is listed as a replica has all keys for `SCAN` and its like.
@@ -200,8 +202,8 @@ impl Shard {
             can_reject_writes: self.store.can_reject_writes(),
             kept_databases: self.store.engine().kept_databases(),
             full_databases: full_databases(self.store.engine()),
-            is_starved: self.store.is_starved(&self.env),
-            lacks_replicas: self.env.lacks_replicas,
+            is_starved: self.restrictions.has(Restriction::OutOfMemory),
+            lacks_replicas: self.restrictions.has(Restriction::TooFewReplicas),
             thresholds: *self.env.thresholds_of(client_shard),
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
@@ -648,7 +650,7 @@ impl Shard {
         parts: &[Encoded<'_>],
         out: &mut Encoder<'_>,
     ) {
-        let error = parts.iter().find_map(|part| part.0.strip_prefix(b"-"));
+        let error = parts.iter().find_map(|part| part.error());
         match (out.memcached(), *command) {
             (Some(_), _) if let Some(error) = error => {
                 out.error(String::from_utf8_lossy(error).trim_end());
@@ -700,7 +702,7 @@ impl Shard {
         let Some(spec) = job.spec() else { return };
         // The time for which a command waits says nothing.
         let mut took_ns = 0;
-        if !(has_waited || spec.name.starts_with("wait")) {
+        if !(has_waited || spec.has(traits::AWAITS_ACKNOWLEDGEMENTS)) {
             took_ns = now_ns.saturating_sub(began_ns);
             let queued_ns = began_ns.saturating_sub(since_ns);
             self.record_timing(job.client_shard, spec, Timing { queued_ns, took_ns, weight: 1 });
@@ -757,7 +759,7 @@ impl Shard {
             self.end_watch(watched, job.caller.client);
         }
         if let Recipient::Client { conn, reply_index: Some(_) } = recipient
-            && matches!(job.work, Work::Command { spec, .. } if spec.name == "watch")
+            && matches!(job.work, Work::Command { spec, .. } if spec.has(traits::WATCHES_KEYS))
             && let Some((_, Command::Watch { keys })) = job.command()
         {
             // The keys may have moved, or the client may have ended its watch too early.

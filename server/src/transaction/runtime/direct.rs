@@ -15,13 +15,13 @@ use smallvec::SmallVec;
 use velodrome_acl::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_commands::{
-    EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, Operation, Output,
-    ZeroCopyValue, hash_key, on_shard, written_database,
+    EachKey, ExecContext, Failure, FastPaths, KEPT_FULL, Keyspace, OUT_OF_MEMORY, Operation,
+    Output, ZeroCopyValue, hash_key, on_shard, written_database,
 };
 use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::{Measured, Thresholds};
-use velodrome_protocol::command::{Command, Keys, Route, ScriptCommand, Spec, flags};
+use velodrome_protocol::command::{Command, Keys, Route, ScriptCommand, Spec, flags, traits};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::colocation::Slots;
 use velodrome_scripts::{ScriptRun, sha1_of};
@@ -47,6 +47,7 @@ use crate::shard::gate::{Access, Dependency, Needs, Permit, Reach, Size, StorePe
 use crate::shard::kept::full_databases;
 use crate::shard::loans::Obstacle;
 use crate::shard::node_state::NodeState;
+use crate::shard::restrictions::Restriction;
 use crate::shard::store::Store;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::store::operations::Stop;
@@ -448,10 +449,10 @@ impl<'s, W: Wire> Direct<'s, W> {
         }
         let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
         let place = (owner, last_slot, call.spec.flags.contains(flags::WRITE));
-        let value = self.operate(place, Some(call.spec), |store, participant, op, ctx| {
-            run_data_command(store, participant, op, command, (ctx, true), out)
+        let outcome = self.operate(place, Some(call.spec), |store, participant, op, ctx| {
+            run_data_command(store, participant, op, command, (ctx.now_ms, true), out)
         })?;
-        reply.extend(b"", value.ok_or(Waits)?);
+        reply.extend(b"", outcome.ok_or(Waits)?.value);
         Ok(())
     }
 
@@ -459,7 +460,8 @@ impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
     fn run_unjournaled(&mut self, call: &Call<'_>, reply: &mut Reply) {
         let Self { shard, caller, permit, .. } = self;
-        let (ctx, start, hashed) = (&shard.env.context_of(caller), reply.bytes.len(), &mut None);
+        let start = reply.bytes.len();
+        let mut hashed = None;
         let stores = match call.command.route() {
             Route::Key(bytes) => {
                 let key = hashed.insert(hash_key(shard.store.engine(), caller.db, bytes));
@@ -471,10 +473,10 @@ impl<'s, W: Wire> Direct<'s, W> {
                 permit.narrowed(owners)
             }
         };
-        let (spec, command, key) = (call.spec, &call.command, hashed.as_ref());
-        let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: true };
-        let tail = shard.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
-        match self.reply_size.add_reply(&reply.bytes[start..], tail.as_ref(), ctx.result_limit) {
+        let step = Step::new(caller, call.spec, &call.command).with_key(hashed.as_ref()).admitted();
+        let tail = shard.call(stores, &step, &mut reply.encoder(caller.proto)).value;
+        let limit = shard.env.ctx.result_limit;
+        match self.reply_size.add_reply(&reply.bytes[start..], tail.as_ref(), limit) {
             Ok(()) if let Some(tail) = tail => reply.values.push((reply.bytes.len(), tail)),
             Ok(()) => {}
             Err(over) => {
@@ -665,11 +667,14 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     }
 
     fn lacks_replicas(&self) -> bool {
-        self.shard.env.lacks_replicas
+        self.shard.restrictions.has(Restriction::TooFewReplicas)
     }
 
     /// It writes to no store that is short of memory, but a script may turn to another database.
     fn memory_error(&self, spec: &'static Spec, args: Args<'_>) -> Option<&'static str> {
+        if self.shard.restrictions.has(Restriction::OutOfMemory) && !spec.has(traits::MOVES_KEY) {
+            return Some(OUT_OF_MEMORY);
+        }
         writes_to(full_databases(self.shard.store.engine()), self.caller.db, spec, args)
             .then_some(KEPT_FULL)
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use velodrome_commands::{self as commands, ExecContext, Failure};
+use velodrome_commands::{ExecContext, Failure};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::SLOT_COUNT;
@@ -18,6 +18,7 @@ use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::exports::save_written_keys;
 use crate::shard::gate::StorePermit;
+use crate::shard::outcome::Outcome;
 use crate::shard::store::Store;
 use crate::shard::store::operations::Stop;
 use crate::shard::{Shard, search};
@@ -186,10 +187,10 @@ impl Shard {
         let began_ns = if is_timed { wire.now_ns() } else { 0 };
         let mut bytes = Vec::new();
         let mut out = Encoder::new(&mut bytes, caller.proto);
-        let context = (&ctx, minds_eviction);
+        let context = (now_ms, minds_eviction);
         let ran = run_data_command((env, store), participant, op, call, context, &mut out)?;
         let value = match ran {
-            Some(value) => value,
+            Some(outcome) => outcome.value,
             None if let Command::Watch { keys } = command => {
                 let all =
                     keys.iter().all(|(key, _)| store.start_watching(env, &caller, key, now_ms));
@@ -300,27 +301,18 @@ impl Shard {
     }
 }
 
-/// Runs a command on data. `None` if it is of another kind.
+/// Runs a command on data with its transaction's clock. `None` if it is of another kind.
 pub(crate) fn run_data_command(
     (env, store): (&mut Env, &mut Store),
     participant: &mut Participant,
     op: &Op,
     (spec, command): (&'static Spec, &Command<'_>),
-    (ctx, minds_eviction): (&ExecContext, bool),
+    (now_ms, minds_eviction): (u64, bool),
     out: &mut Encoder<'_>,
-) -> Result<Option<Option<commands::ZeroCopyValue>>, Stop> {
+) -> Result<Option<Outcome>, Stop> {
     admit_data_command((env, store), participant, op, (spec, command), minds_eviction)?;
-    // What a transaction has pushed itself is promised to nobody.
-    if store.is_promised(&op.request.caller, command, ctx) && !participant.journal().has_written() {
-        if matches!(command, Command::ListMove { batch: None, .. }) {
-            out.null()
-        } else {
-            out.null_array()
-        }
-        return Ok(Some(None));
-    }
-    let (db, lookups_before) = (op.request.caller.db, participant.lookups);
-    let step = Step { spec, command, key: None, db, ctx, is_admitted: true };
+    let lookups_before = participant.lookups;
+    let step = Step::new(&op.request.caller, spec, command).at(now_ms).admitted();
     let ran = step.run_journaled(env, (store, participant), out);
     if !op.counts_lookups {
         participant.lookups = lookups_before;
@@ -350,7 +342,7 @@ fn admit_data_command(
     }
     if store.is_replicated() {
         store.participants().activate(participant);
-        let admitted = store.may_run(env, &op.request, (spec, command));
+        let admitted = store.admit_command(env, &op.request, (spec, command));
         store.participants().deactivate(participant);
         admitted.map_err(Stop::Unavailable)?;
         let slots = slots_in(command, op.request.slot, env.routes.slots(caller.db));

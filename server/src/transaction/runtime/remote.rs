@@ -11,7 +11,6 @@ use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
 
 use crate::cluster::replication::Groups;
-use crate::durability::aof::Backpressure;
 use crate::mail::batch::{BatchOp, Message, OpKind, Request, TransactionBatch, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::mail::remote::named_slot;
@@ -23,6 +22,7 @@ use crate::shard::env::Env;
 use crate::shard::gate::StorePermit;
 use crate::shard::kept::full_databases;
 use crate::shard::replication::Receipt;
+use crate::shard::restrictions::{Demand, Refusal};
 use crate::shard::store::Store;
 use crate::transaction::job::{locks_of, writes_to};
 use crate::transaction::participant::{CROWDED, Participant, PendingStep};
@@ -54,27 +54,68 @@ impl Shard {
         self.store.participants().register(id);
     }
 
-    /// Why a step may not begin. Only its client's own node has checked its disk for it.
+    /// Why a step may not begin. Only its client's own node has applied its restrictions to it.
     pub(super) fn refusal_of_step(
         &mut self,
         at: StorePermit,
         participant: &Participant,
         step: &PendingStep,
     ) -> Option<Abort> {
-        let (env, store) = self.env_and_store(at);
         let TransactionStep { transaction, ops, rollback, .. } = &step.step;
-        let is_unchecked = || {
-            !env.routes.is_local(transaction.shard)
-                && !participant.journal().has_written()
-                && ops.iter().any(writes)
-                && store.replication().primary_epochs().next().is_some()
-        };
         let may_restart = participant.enlisted_ms.is_some() && *rollback != Rollback::Never;
-        match (store.write_error(), store.aof_backpressure()) {
-            (Some(text), _) if is_unchecked() => Some(Abort::Refused(text)),
-            (_, Backpressure::Delay) if may_restart && is_unchecked() => Some(Abort::Unserved),
-            _ => memory_error_of_step(store, participant, step).map(Abort::Refused),
+        let written = ops.iter().filter(|op| writes(op)).map(|op| op.spec);
+        let admitted = match participant.journal().has_written() {
+            true => Ok(()),
+            false => self.admit_writes(*transaction, written, step.needs_admission),
+        };
+        match admitted {
+            Err(Refusal::Error(text)) => Some(Abort::Refused(text)),
+            Err(Refusal::Delay) if may_restart => Some(Abort::Delayed),
+            // It was not delayed when it arrived, and has waited for locks since.
+            Err(Refusal::Delay) | Ok(()) => {
+                memory_error_of_step(self.store_of(at), participant, step).map(Abort::Refused)
+            }
         }
+    }
+
+    /// Whether the operations of a coordinator that cannot restart must wait before they take locks.
+    pub(crate) fn must_delay(&mut self, id: TransactionId, batch: &TransactionBatch) -> bool {
+        let written = batch.ops.iter().filter_map(|op| match op.kind {
+            OpKind::Run | OpKind::RunUncounted => {
+                let spec = Spec::of(batch.args.get(op.request.args)).ok()?;
+                spec.flags.contains(flags::WRITE).then_some(Some(spec))
+            }
+            OpKind::Put(_) | OpKind::Remove => {
+                Some(batch.args.get(op.request.args).try_get(1).and_then(find))
+            }
+            OpKind::Fetch | OpKind::FetchToMove | OpKind::Trial | OpKind::CheckPrimary(_) => None,
+        });
+        self.admit_writes(id, written, false) == Err(Refusal::Delay)
+            && self.store.participants().get(id).is_none_or(|it| !it.journal().has_written())
+    }
+
+    /// Applies this node's restrictions to the writes of a transaction of another node. Each has its
+    /// command, unless it only moves a key to another slot.
+    fn admit_writes(
+        &self,
+        id: TransactionId,
+        written: impl Iterator<Item = Option<&'static Spec>>,
+        needs_admission: bool,
+    ) -> Result<(), Refusal> {
+        if self.restrictions.is_empty() || self.env.routes.is_local(id.shard) {
+            return Ok(());
+        }
+        let mut demand = Demand::default();
+        for spec in written {
+            demand.uses_disk = self.env.routes.has_own_slots();
+            if let Some(spec) = spec {
+                demand.grows |= needs_admission && spec.flags.contains(flags::DENYOOM);
+                demand.needs_replicas = true;
+                demand.is_paused_with_writes = true;
+                demand.is_paused_with_all = true;
+            }
+        }
+        self.restrictions.admit(demand)
     }
 
     /// Answers a step that is over. Returns whether the transaction has ended here.

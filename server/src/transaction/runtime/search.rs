@@ -1,5 +1,6 @@
 //! What a search needs to know about its client's connection.
 
+use velodrome_protocol::command::{Command, SearchCommand};
 use velodrome_protocol::resp::Proto;
 
 use crate::limits::HUNG_UP_SEARCH_MS_MAX;
@@ -16,9 +17,13 @@ const HUNG_UP: &str =
 /// The protocol of a transaction's reply. Valkey's searches reply with arrays in RESP3 too, and its
 /// client GLIDE cannot read the maps that Redis's clients need.
 pub(super) fn reply_proto(session: &Session, work: &Work) -> Proto {
-    let is_search =
-        matches!(work, Work::Command { spec, .. } if matches!(spec.name, "ft.search" | "ft.info"));
-    if is_search && session.profile().lib_name.starts_with("Glide") {
+    let is_search = || {
+        matches!(work, Work::Command { spec, args } if matches!(
+            spec.decode(args.all()),
+            Ok(Command::Search(SearchCommand::Search { .. } | SearchCommand::Info { .. }))
+        ))
+    };
+    if session.profile().lib_name.starts_with("Glide") && is_search() {
         Proto::Resp2
     } else {
         session.caller().proto
@@ -30,8 +35,11 @@ impl Shard {
     pub(crate) fn cancel_abandoned_searches(&mut self, wire: &mut impl Wire) {
         let is_abandoned = |it: &Transaction| {
             let is_long = |began_ns| wire.now_ns() >= began_ns + HUNG_UP_SEARCH_MS_MAX * 1_000_000;
-            it.job.spec().is_some_and(|spec| spec.name == "ft.search")
-                && it.exchange.get().began_ns.is_some_and(is_long)
+            it.exchange.get().began_ns.is_some_and(is_long)
+                && matches!(
+                    it.job.command(),
+                    Some((_, Command::Search(SearchCommand::Search { .. })))
+                )
                 && matches!(it.recipient, Recipient::Client { conn, .. } if wire.has_hung_up(conn))
         };
         for id in self.worker.transactions().ids(is_abandoned) {

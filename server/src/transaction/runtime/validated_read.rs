@@ -112,10 +112,7 @@ impl Shard {
         out.bulk(version.map(u64::to_le_bytes).as_flattened());
         if !is_validation {
             out.bulk(&age_ns.to_le_bytes());
-            let ctx = &self.env.context_of(caller);
-            let step = Step { spec, command, key: None, db: caller.db, ctx, is_admitted: false };
-            let tail = self.run_step(&step, permit, caller, out);
-            reply.extend(b"", tail);
+            self.call_into(permit, &Step::new(caller, spec, command), reply);
             reply.flatten();
         }
         Ok(())

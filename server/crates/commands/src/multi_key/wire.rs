@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{Encoded, ReplyParser, Value};
 
 use super::operation::UNEXPECTED_REPLY;
 use super::{Action, Failure, Operation, Output};
-use crate::{ItemTransfer, PackedRun};
+use crate::{ErrorKind, ItemTransfer, PackedRun};
 
 /// How another node runs an [`Operation`].
 #[derive(Debug)]
@@ -130,9 +130,9 @@ impl WireReply {
         if skipped.is_none_or(|skipped| skipped.consumed != reply.len()) {
             return Err(UNEXPECTED_REPLY.into());
         }
-        if let Some(text) = reply.strip_prefix(b"-") {
+        if let Some(text) = Encoded(reply).error() {
             let is_read = matches!(self.0, Expected::Number | Expected::Element);
-            return match is_read && text.starts_with(b"WRONGTYPE") {
+            return match is_read && ErrorKind::of(text) == ErrorKind::WrongType {
                 true => Ok(Output::WrongType),
                 false => Err(String::from_utf8_lossy(text.trim_ascii_end()).into_owned().into()),
             };

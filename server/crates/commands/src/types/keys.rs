@@ -7,9 +7,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 
 use super::run::{run, run_trial};
 use crate::multi_key::UNEXPECTED_REPLY;
-use crate::{
-    Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output, is_out_of_memory,
-};
+use crate::{Action, CommandEffects, ErrorKind, ExecContext, Failure, Keyspace, Operation, Output};
 
 /// How a part of a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +52,10 @@ pub(crate) async fn run_on_each(
     for entry in repeats {
         // An earlier part may have replaced what this one was tried on. It then has no effect.
         let is_obsolete = |failure: &Failure| {
-            ["ERR ", "Err ", "WRONGTYPE "].iter().any(|code| failure.starts_with(code))
-                && !is_out_of_memory(failure.as_bytes())
+            matches!(
+                ErrorKind::of(failure.as_bytes()),
+                ErrorKind::Invalid | ErrorKind::OverBudget | ErrorKind::WrongType
+            )
         };
         match keyspace.apply_all([write(entry)]).await {
             Err(failure) if !is_obsolete(&failure) => return Err(failure),
