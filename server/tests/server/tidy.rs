@@ -181,6 +181,25 @@ fn each_duty_of_the_request_path_has_one_place() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// What a command is stands in its row of the table, and how a call has ended in its `Outcome`.
+#[test]
+fn the_request_path_tests_neither_names_nor_reply_bytes() {
+    const NAME_TESTS: [&str; 5] =
+        ["spec.name ==", "spec.name !=", "full_name ==", "!(spec.name,", "match spec.name"];
+    const BYTE_TESTS: [&str; 4] = ["b'-'", "with(b\"-", "with(b\"+", "with(b\":"];
+    let mut files = Vec::new();
+    for module in ["mail", "request", "session", "shard", "transaction"] {
+        collect_sources(&workspace().join("server/src").join(module), &mut files);
+    }
+    collect_sources(&workspace().join("server/crates/transactions/src"), &mut files);
+    files.retain(|file| {
+        let text = fs::read_to_string(file).expect("the file can be read");
+        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        NAME_TESTS.iter().chain(&BYTE_TESTS).any(|test| code.contains(test))
+    });
+    assert!(files.is_empty(), "{files:#?} must ask `Spec::has` or `Encoded::error`");
+}
+
 /// A key's slot depends on its database. These files only show clients the slot that they compute.
 #[test]
 fn slots_come_from_the_routes() {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use velodrome_commands::ExecContext;
 use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::{Encoder};
+use velodrome_protocol::resp::Encoder;
 
 use crate::permission::Denial;
 use crate::user::User;

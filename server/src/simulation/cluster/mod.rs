@@ -21,6 +21,7 @@ mod order;
 mod patches;
 mod plain_clients;
 mod raft;
+mod restrictions;
 mod scripts;
 mod search;
 mod separate_logs;
@@ -29,6 +30,7 @@ mod size;
 mod tracking;
 mod transactions;
 mod validated_reads;
+mod write_examples;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet, VecDeque};

@@ -161,3 +161,29 @@ fn independent_keys_of_one_remote_node_work_without_isolation() {
     let requests = format!("WATCH {one} {other}\nDEL {other}\nMULTI\nGET {one}\nEXEC");
     assert_eq!(sim.request(client, &requests), "+OK :1 +OK +QUEUED *-1");
 }
+
+#[test]
+fn a_client_blocked_through_another_node_comes_before_a_later_pop() {
+    for pop in ["LPOP @", "BLPOP @ 0.001", "LMPOP 1 @ LEFT", "RPOPLPUSH @ {@}other"] {
+        let mut sim = Sim::formed(1);
+        let key = sim.key_on_node(1);
+        let (worker, producer) = (sim.connect_to(0), sim.connect_to(1));
+        sim.send(worker, &format!("BLPOP {key} 0"));
+        sim.advance_time(500);
+        let replies = sim.request(producer, &format!("RPUSH @ job\n{pop}").replace('@', &key));
+        assert!(replies == ":1 $-1" || replies == ":1 *-1", "{pop}: {replies}");
+        assert!(sim.replies(worker).ends_with("$3 job"), "{pop}");
+    }
+}
+
+#[test]
+fn a_pop_takes_what_the_blocked_clients_of_other_nodes_leave() {
+    let mut sim = Sim::formed(1);
+    let key = sim.key_on_node(1);
+    let (worker, producer) = (sim.connect_to(0), sim.connect_to(1));
+    sim.send(worker, &format!("BRPOP {key} 0"));
+    sim.advance_time(500);
+    let requests = format!("RPUSH {key} a b c\nLPOP {key} 9");
+    assert_eq!(sim.request(producer, &requests), ":3 *2 $1 a $1 b");
+    assert!(sim.replies(worker).ends_with("$1 c"));
+}
