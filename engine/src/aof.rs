@@ -30,6 +30,8 @@
 
 use core::ops::RangeInclusive;
 
+use velodrome_ids::Slot;
+
 use crate::change::{Change, Effect, Version};
 use crate::databases::DatabaseMap;
 use crate::limits::FRAME_BYTES_MAX;
@@ -97,7 +99,10 @@ fn record_of_format(format: u64) -> Vec<u8> {
     let change =
         Change::Renamed { key: FORMAT_KEY, from_db: 0, from: FORMAT_KEY, before: Version(format) };
     let mut record = Vec::new();
-    push_effect(&Effect { slot: 0, db: 0, version: Version::default(), change }, &mut record);
+    push_effect(
+        &Effect { slot: Slot::FIRST, db: 0, version: Version::default(), change },
+        &mut record,
+    );
     record
 }
 
@@ -338,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_later_format_is_refused() {
-        let effect = Effect { slot: 1, db: 0, version: Version(1), change: Change::Flushed };
+        let effect =
+            Effect { slot: Slot::new(1), db: 0, version: Version(1), change: Change::Flushed };
         for (format, expected) in [(FORMAT, Some(effect)), (FORMAT + 1, None)] {
             let mut records = record_of_format(format);
             assert!(RECORDS_LEN_MAX + records.len() <= FRAME_BYTES_MAX);
@@ -397,7 +403,7 @@ mod tests {
     #[test]
     fn iteration_stops_at_a_malformed_record() {
         let change = Change::Removed { key: b"key", cause: crate::Cause::Deleted };
-        let effect = Effect { slot: 3, db: 1, version: Version(8), change };
+        let effect = Effect { slot: Slot::new(3), db: 1, version: Version(8), change };
         let mut records = Vec::new();
         push_effect(&effect, &mut records);
         push_effect(&effect, &mut records);

@@ -3,6 +3,8 @@
 //! The caller decides that, and effects carry the slot, so files and replicas need no setting. A record
 //! does not have its slot. For a store that has had such keys, the index is asked for it.
 
+use velodrome_ids::Slot;
+
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::key::Key;
@@ -14,14 +16,14 @@ const STRIDE: u16 = (SLOT_COUNT / DATABASES_MAX) as u16;
 /// Whether a slot may have any key. There is one for each database.
 #[inline]
 #[must_use]
-pub const fn is_database_slot(slot: u16) -> bool {
-    slot % STRIDE == STRIDE - 1
+pub const fn is_database_slot(slot: Slot) -> bool {
+    slot.number() % STRIDE == STRIDE - 1
 }
 
 impl<E: Effects> Engine<E> {
     /// The key of an effect. That may come from another node, so an ordinary slot is recomputed.
     #[inline]
-    pub(crate) fn key_of_effect<'a>(&self, db: u8, slot: u16, bytes: &'a [u8]) -> Key<'a> {
+    pub(crate) fn key_of_effect<'a>(&self, db: u8, slot: Slot, bytes: &'a [u8]) -> Key<'a> {
         let slot = if is_database_slot(slot) { slot } else { (self.slot_of)(bytes) };
         self.hasher.key(db, slot, bytes)
     }
@@ -37,7 +39,7 @@ impl<E: Effects> Engine<E> {
 
     /// The slot of the record at `at`.
     #[inline(always)]
-    pub(crate) fn slot_at(&self, at: Address, store: u8, key: &[u8]) -> u16 {
+    pub(crate) fn slot_at(&self, at: Address, store: u8, key: &[u8]) -> Slot {
         if !self.colocated.is_empty()
             && let Some(slot) = self.database_slot_at(at, store, key)
         {
@@ -48,7 +50,7 @@ impl<E: Effects> Engine<E> {
 
     #[cold]
     #[inline(never)]
-    fn database_slot_at(&self, at: Address, store: u8, key: &[u8]) -> Option<u16> {
+    fn database_slot_at(&self, at: Address, store: u8, key: &[u8]) -> Option<Slot> {
         let mut slots = self.colocated.iter().filter(|it| it.0 == store).map(|it| it.1);
         slots.find(|slot| self.index.contains(self.hasher.hash(store, *slot, key), at))
     }

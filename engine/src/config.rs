@@ -1,5 +1,7 @@
 //! Configuration of an engine.
 
+use velodrome_ids::Slot;
+
 use crate::change::Version;
 use crate::compression::{Compression, DictionaryMode};
 use crate::databases::DatabaseSet;
@@ -62,7 +64,7 @@ pub struct Config {
     pub hasher: KeyHasher,
     /// Computes a key's slot. It must agree with the slot that callers put into `Key`, because
     /// records do not store it.
-    pub slot_of: fn(&[u8]) -> u16,
+    pub slot_of: fn(&[u8]) -> Slot,
 }
 
 impl Config {
@@ -80,7 +82,11 @@ impl Config {
     }
 
     /// A configuration for `memory_bytes_max` bytes, with defaults for everything else.
-    pub fn for_memory(memory_bytes_max: u64, hasher: KeyHasher, slot_of: fn(&[u8]) -> u16) -> Self {
+    pub fn for_memory(
+        memory_bytes_max: u64,
+        hasher: KeyHasher,
+        slot_of: fn(&[u8]) -> Slot,
+    ) -> Self {
         let limits = Limits {
             memory_bytes_max,
             items_max: None,
@@ -149,7 +155,7 @@ mod tests {
     use super::*;
 
     fn config(memory: u64) -> Config {
-        Config::for_memory(memory, KeyHasher::new([1, 2]), |_| 0)
+        Config::for_memory(memory, KeyHasher::new([1, 2]), |_| Slot::FIRST)
     }
 
     #[test]

@@ -3,11 +3,11 @@
 //! Invariants between calls: `accounted_bytes` is at most the memory limit, and every live record
 //! is in the index exactly once.
 
-use core::ops::Range;
 use std::sync::Arc;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::change::{Effects, LoadedExpiries, SlotVersions, Version};
 use crate::compression::CompressionState;
@@ -21,7 +21,7 @@ use crate::expiry::{DeferredKeys, FieldHints, OverdueItems, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
-use crate::limits::{ADDRESS_SPACE_BYTES_MAX, DATABASES_MAX, SLOT_COUNT, SPARE_SEGMENTS};
+use crate::limits::{ADDRESS_SPACE_BYTES_MAX, DATABASES_MAX, SPARE_SEGMENTS};
 use crate::memory::{LargeValue, LargeValues, Segments};
 use crate::ops::Lookups;
 use crate::stats::{Stats, Work};
@@ -31,9 +31,9 @@ use crate::top_keys::{BigKeys, Sketches};
 pub struct Engine<E: Effects> {
     pub(crate) effects: E,
     pub(crate) hasher: KeyHasher,
-    pub(crate) slot_of: fn(&[u8]) -> u16,
+    pub(crate) slot_of: fn(&[u8]) -> Slot,
     /// The stores and slots that have had keys for which `slot_of` gives another slot.
-    pub(crate) colocated: Vec<(u8, u16)>,
+    pub(crate) colocated: Vec<(u8, Slot)>,
     pub(crate) limits: Limits,
     /// How many engines share the node's memory.
     pub(crate) engines: u64,
@@ -231,7 +231,7 @@ impl<E: Effects> Engine<E> {
     /// `apply`, `replace_range` and `drop_slot`: its items are neither evicted nor removed when
     /// they expire, though reads hide expired ones. Totals, scans, random keys and `flush` exclude
     /// replica slots.
-    pub fn set_replica(&mut self, slots: Range<u16>, is_replica: bool, now_ms: u64) {
+    pub fn set_replica(&mut self, slots: SlotRange, is_replica: bool, now_ms: u64) {
         if is_replica && !self.policy.has_replica_slots {
             self.try_grow_limit(self.segments.segment_len() as u64);
         }
@@ -256,19 +256,19 @@ impl<E: Effects> Engine<E> {
     /// Bumps the versions of slots for which this node was promoted to primary. Clients use
     /// versions as tokens, so they must exceed every version that the old primary assigned, even to
     /// writes that were never replicated. Call it before the first write.
-    pub fn bump_versions(&mut self, slots: Range<u16>, wall_ms: u64) {
-        slots.for_each(|slot| self.versions.bump(slot, wall_ms));
+    pub fn bump_versions(&mut self, slots: SlotRange, wall_ms: u64) {
+        slots.iter().for_each(|slot| self.versions.bump(slot, wall_ms));
     }
 
     /// Bumps the versions of all primary slots before keys move between slots, so that no key gets a
     /// version that it had in its old slot. The clock stands in for the slots of other engines.
     pub fn bump_versions_for_move(&mut self, wall_ms: u64) {
-        let slots = (0..SLOT_COUNT as u16).filter(|slot| !self.index.is_replica(*slot));
+        let slots = Slot::all().filter(|slot| !self.index.is_replica(*slot));
         self.versions.bump_above_all(slots, wall_ms);
     }
 
     /// Whether this node is a replica for the slot.
-    pub fn is_replica(&self, slot: u16) -> bool {
+    pub fn is_replica(&self, slot: Slot) -> bool {
         self.index.is_replica(slot)
     }
 
@@ -302,7 +302,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The version of the slot's last change.
-    pub fn slot_version(&self, slot: u16) -> Version {
+    pub fn slot_version(&self, slot: Slot) -> Version {
         self.versions.current(slot)
     }
 
@@ -357,7 +357,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Number of items of a slot in a database.
-    pub fn slot_len(&self, db: u8, slot: u16) -> u64 {
+    pub fn slot_len(&self, db: u8, slot: Slot) -> u64 {
         self.directory(db).map_or(0, |directory| directory.slot_len(slot))
     }
 

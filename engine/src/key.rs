@@ -7,9 +7,10 @@ use core::hash::Hasher as _;
 
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
+use velodrome_ids::Slot;
 
 use crate::databases::DatabaseMap;
-use crate::limits::{FRAGMENT_BITS, SLOT_COUNT};
+use crate::limits::FRAGMENT_BITS;
 
 /// Hashes keys with the cluster's secrets, and maps databases to stores.
 #[derive(Clone, Debug)]
@@ -33,8 +34,8 @@ impl KeyHasher {
     /// # Panics
     /// If `db` or `slot` is out of range.
     #[inline]
-    pub fn key<'a>(&self, db: u8, slot: u16, bytes: &'a [u8]) -> Key<'a> {
-        assert!((slot as usize) < SLOT_COUNT);
+    pub fn key<'a>(&self, db: u8, slot: Slot, bytes: &'a [u8]) -> Key<'a> {
+        assert!(slot.is_valid());
         Key { bytes, fragment: self.fragment(bytes), slot, db, store: self.store(db) }
     }
 
@@ -50,7 +51,7 @@ impl KeyHasher {
     }
 
     #[inline]
-    pub(crate) fn hash(&self, store: u8, slot: u16, bytes: &[u8]) -> KeyHash {
+    pub(crate) fn hash(&self, store: u8, slot: Slot, bytes: &[u8]) -> KeyHash {
         KeyHash { slot, store, fragment: self.fragment(bytes) }
     }
 
@@ -80,8 +81,8 @@ pub struct Key<'a> {
     pub bytes: &'a [u8],
     /// The upper bits of the hash of the bytes.
     pub fragment: u32,
-    /// The key's slot, below `SLOT_COUNT`.
-    pub slot: u16,
+    /// The key's slot.
+    pub slot: Slot,
     /// Database number, below `DATABASES_MAX`.
     pub db: u8,
     /// The database's store at the time the key was created.
@@ -99,7 +100,7 @@ impl Key<'_> {
 /// The part of a key that the index stores. Different keys may collide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyHash {
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     pub(crate) store: u8,
     pub(crate) fragment: u32,
 }
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn fragment_depends_only_on_bytes_and_secrets() {
-        let fragment = |secrets, db| KeyHasher::new(secrets).key(db, 5, b"user:1").fragment;
+        let fragment =
+            |secrets, db| KeyHasher::new(secrets).key(db, Slot::new(5), b"user:1").fragment;
         assert_eq!(fragment([1, 2], 0), fragment([1, 2], 1));
         assert_ne!(fragment([1, 2], 0), fragment([1, 3], 0));
         assert_ne!(fragment([1, 2], 0), fragment([2, 2], 0));
@@ -119,14 +121,15 @@ mod tests {
     #[test]
     fn swap_exchanges_stores() {
         let mut hasher = KeyHasher::new([1, 2]);
-        let hashes = |hasher: &KeyHasher| [0, 1, 2].map(|db| hasher.key(db, 5, b"user:1").hash());
+        let hashes =
+            |hasher: &KeyHasher| [0, 1, 2].map(|db| hasher.key(db, Slot::new(5), b"user:1").hash());
         let before = hashes(&hasher);
         hasher.databases.swap(0, 2);
         hasher.databases.swap(1, 1);
         assert_eq!(hashes(&hasher), [before[2], before[1], before[0]]);
         assert_eq!([0, 1, 2].map(|db| hasher.database(hasher.store(db))), [0, 1, 2]);
         assert_eq!(
-            hasher.hash(before[0].store, 5, b"user:1"),
+            hasher.hash(before[0].store, Slot::new(5), b"user:1"),
             before[0],
             "matches the hash of its record"
         );

@@ -1,8 +1,8 @@
 //! Fixed bounds of the engine, with the unit in each name. Bounds that the caller can choose are in
 //! `Limits`.
 
-/// Slots of the key space, as in Redis Cluster.
-pub const SLOT_COUNT: usize = 16384;
+pub use velodrome_ids::SLOT_COUNT;
+
 /// Number of databases.
 pub const DATABASES_MAX: usize = 16;
 /// Longest key. With small segments the limit is an eighth of a segment.

@@ -19,6 +19,8 @@
 
 use core::num::NonZeroU64;
 
+use velodrome_ids::Slot;
+
 use crate::change::{Cause, Change, Effect, Patch, SpliceList, Version, shifted};
 use crate::limits::{DATABASES_MAX, SLOT_COUNT};
 use crate::ops::ValueRef;
@@ -49,7 +51,7 @@ const IS_RENAMED: u8 = 0x80;
 /// The header of an encoded effect.
 #[derive(Default)]
 struct Header {
-    slot: u16,
+    slot: Slot,
     db: u8,
     version: Version,
     kind: u32,
@@ -60,7 +62,7 @@ struct Header {
 
 impl Header {
     fn encode(&self, out: &mut Vec<u8>) {
-        let mut word = u32::from(self.slot)
+        let mut word = u32::from(self.slot.number())
             | u32::from(self.db) << DB_SHIFT
             | self.kind << KIND_SHIFT
             | u32::from(self.detail) << DETAIL_SHIFT;
@@ -85,7 +87,7 @@ impl Header {
         };
         let client_flags = if word & FLAGS == 0 { 0 } else { u32::from_le_bytes(take(bytes)?) };
         (word & ZERO == 0).then_some(Self {
-            slot: (word % SLOT_COUNT as u32) as u16,
+            slot: Slot::from_low_bits(word.into()),
             db: ((word >> DB_SHIFT) % DATABASES_MAX as u32) as u8,
             version,
             kind: (word >> KIND_SHIFT) & 7,
@@ -282,7 +284,7 @@ mod tests {
         for _ in 0..50_000 {
             let bytes: Vec<u8> = (0..rng.random_range(0..40)).map(|_| rng.random()).collect();
             let effect = Effect {
-                slot: rng.random_range(0..SLOT_COUNT) as u16,
+                slot: Slot::from_index(rng.random_range(0..SLOT_COUNT)),
                 db: rng.random_range(0..DATABASES_MAX) as u8,
                 version: Version(rng.random()),
                 change: change(&mut rng, &bytes),
@@ -306,7 +308,7 @@ mod tests {
 
     fn valid(bytes: &[u8]) {
         let Some(effect) = Effect::decode(bytes) else { return };
-        assert!(usize::from(effect.slot) < SLOT_COUNT && usize::from(effect.db) < DATABASES_MAX);
+        assert!(effect.slot.is_valid() && usize::from(effect.db) < DATABASES_MAX);
         let mut again = Vec::new();
         effect.encode(&mut again);
         assert_eq!(Effect::decode(&again), Some(effect));

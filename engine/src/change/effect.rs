@@ -6,6 +6,8 @@
 
 use core::num::NonZeroU64;
 
+use velodrome_ids::Slot;
+
 use crate::change::{SpliceList, Version};
 use crate::eviction::JobUsage;
 use crate::key::Key;
@@ -36,7 +38,7 @@ pub trait Effects {
     /// Asked immediately before a read, active expiry or eviction removes an expired key or expired
     /// hash fields of this slot. If false, they stay, hidden from reads, though eviction may still
     /// remove the key as evicted. A write to an expired key removes it without asking.
-    fn may_expire(&mut self, _slot: u16, _now_ms: u64) -> bool {
+    fn may_expire(&mut self, _slot: Slot, _now_ms: u64) -> bool {
         true
     }
 
@@ -93,7 +95,7 @@ impl Effects for () {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Effect<'a> {
     /// The slot that changed.
-    pub slot: u16,
+    pub slot: Slot,
     /// The database that changed.
     pub db: u8,
     /// The slot's version after the change.

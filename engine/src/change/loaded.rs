@@ -122,6 +122,8 @@ impl<E: Effects> Engine<E> {
 mod tests {
     use core::num::NonZeroU64;
 
+    use velodrome_ids::Slot;
+
     use super::*;
     use crate::change::Version;
     use crate::config::Config;
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_clock_step_corrects_loaded_expiry_times_but_not_new_ttls() {
-        let config = Config::for_memory(8 << 20, KeyHasher::new([1, 2]), |_| 7);
+        let config = Config::for_memory(8 << 20, KeyHasher::new([1, 2]), |_| Slot::new(7));
         let mut engine = Engine::new(config, ()).expect("starts");
         let hasher = engine.hasher().clone();
         for number in 0..1000_u64 {
@@ -144,16 +146,16 @@ mod tests {
             let expires_at_ms = NonZeroU64::new(TODAY_MS - HOUR_MS + number * STEP_MS);
             let (key, value) = (&number.to_be_bytes()[..], ValueRef::Inline(b"5"));
             let change = Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 };
-            let effect = Effect { slot: 7, db: 0, version: Version(number), change };
+            let effect = Effect { slot: Slot::new(7), db: 0, version: Version(number), change };
             engine.load(&effect, BOOT_MS).expect("fits");
         }
         let expiry = ExpiryUpdate::At(NonZeroU64::new(BOOT_MS + HOUR_MS).expect("later"));
         let write = Write { expiry, ..Write::plain(b"new") };
-        engine.set(&hasher.key(0, 7, b"new"), write, BOOT_MS).expect("stores");
+        engine.set(&hasher.key(0, Slot::new(7), b"new"), write, BOOT_MS).expect("stores");
         let counter = 200_u64.to_be_bytes();
-        engine.increment(&hasher.key(0, 7, &counter), 1, BOOT_MS).expect("counts");
-        let (old, new) = (300_u64.to_be_bytes(), hasher.key(0, 7, b"renamed"));
-        engine.rename(&hasher.key(0, 7, &old), &new, BOOT_MS).expect("fits");
+        engine.increment(&hasher.key(0, Slot::new(7), &counter), 1, BOOT_MS).expect("counts");
+        let (old, new) = (300_u64.to_be_bytes(), hasher.key(0, Slot::new(7), b"renamed"));
+        engine.rename(&hasher.key(0, Slot::new(7), &old), &new, BOOT_MS).expect("fits");
         // The clock is stepped to an hour off, then stepped again before all items have been
         // corrected.
         let step_ms = (TODAY_MS - BOOT_MS) as i64;
@@ -164,7 +166,7 @@ mod tests {
         while engine.maintain(BOOT_MS, 100).more {}
         assert!(!engine.is_correcting_expiries());
         let left_ms = |name: &[u8]| {
-            let found = engine.peek(&hasher.key(0, 7, name), BOOT_MS);
+            let found = engine.peek(&hasher.key(0, Slot::new(7), name), BOOT_MS);
             found.map(|item| item.expires_at_ms.expect("all have a TTL").get() - BOOT_MS)
         };
         assert_eq!(left_ms(b"new"), Some(HOUR_MS));

@@ -31,6 +31,7 @@ pub(crate) use version::SlotVersions;
 pub use version::Version;
 
 use velodrome_collections::{Collection, Kind};
+use velodrome_ids::Slot;
 
 use crate::colocated::is_database_slot;
 use crate::compression::{Candidate, PREFIX_LEN, Prefix};
@@ -426,7 +427,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Removes all keys of a slot.
-    pub(crate) fn flush_slot(&mut self, db: u8, slot: u16, source_version: Option<Version>) {
+    pub(crate) fn flush_slot(&mut self, db: u8, slot: Slot, source_version: Option<Version>) {
         let version = self.versions.advance(slot, source_version);
         let store = self.hasher.store(db);
         self.index.retire_slot(store, slot, self.segments.serial());
@@ -441,7 +442,7 @@ impl<E: Effects> Engine<E> {
         let Some(directory) = self.index.directory(store) else { return };
         self.reuse_tracker.on_flush(store);
         if self.policy.has_replica_slots {
-            let primary_slots: Vec<u16> = directory.slots(0).collect();
+            let primary_slots: Vec<Slot> = directory.slots(0).collect();
             return primary_slots.into_iter().for_each(|slot| self.flush_slot(db, slot, None));
         }
         for slot in directory.slots(0) {
@@ -465,7 +466,12 @@ impl<E: Effects> Engine<E> {
         let version = self.versions.advance(0, source_version);
         self.hasher.databases.swap(db, with);
         self.find_kept_stores(self.hasher.databases);
-        self.effects.emit(&Effect { slot: 0, db, version, change: Change::Swapped { with } });
+        self.effects.emit(&Effect {
+            slot: Slot::FIRST,
+            db,
+            version,
+            change: Change::Swapped { with },
+        });
     }
 }
 

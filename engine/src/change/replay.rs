@@ -9,6 +9,7 @@
 use core::ops::Range;
 
 use velodrome_collections::Kind;
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::change::{Cause, Change, Effect, Effects, Version};
 use crate::compression::DictionaryMode;
@@ -25,30 +26,30 @@ use crate::tag::is_string_tag;
 pub(super) const FRAGMENTS: u32 = 1 << FRAGMENT_BITS;
 
 /// Encodes a position: `slot 14 | db 4 | fragment 28`.
-pub(super) fn position(slot: u16, db: u8, fragment: u32) -> u64 {
-    let tree = u64::from(slot) * DATABASES_MAX as u64 + u64::from(db);
+pub(super) fn position(slot: Slot, db: u8, fragment: u32) -> u64 {
+    let tree = u64::from(slot.number()) * DATABASES_MAX as u64 + u64::from(db);
     (tree << FRAGMENT_BITS) + u64::from(fragment)
 }
 
 /// The position at which [`Engine::export_range`] begins a slot.
 #[must_use]
-pub fn export_position(slot: u16) -> u64 {
+pub fn export_position(slot: Slot) -> u64 {
     position(slot, 0, 0)
 }
 
-/// The slot of a position of [`Engine::export_range`]; `SLOT_COUNT` after the last one.
+/// The slot of a position of [`Engine::export_range`]; [`Slot::END`] after the last one.
 #[must_use]
-pub fn export_slot(position: u64) -> u16 {
-    (position / export_position(1)).min(SLOT_COUNT as u64) as u16
+pub fn export_slot(position: u64) -> Slot {
+    Slot::new((position / export_position(Slot::new(1))).min(SLOT_COUNT as u64) as u16)
 }
 
 /// The positions `from..until` of `slots`, split by slot and database.
 pub(super) fn split_range(
-    slots: Range<u16>,
+    slots: SlotRange,
     from: u64,
     until: Option<u64>,
-) -> impl Iterator<Item = (u16, u8, Range<u32>)> {
-    let end = position(slots.end.min(SLOT_COUNT as u16), 0, 0);
+) -> impl Iterator<Item = (Slot, u8, Range<u32>)> {
+    let end = position(slots.end.min(Slot::END), 0, 0);
     let until = until.map_or(end, |until| until.min(end));
     let from = from.clamp(position(slots.start, 0, 0).min(until), until);
     let trees = from >> FRAGMENT_BITS..until.div_ceil(FRAGMENTS.into());
@@ -56,7 +57,7 @@ pub(super) fn split_range(
         let start = tree << FRAGMENT_BITS;
         let (first, last) = (from.saturating_sub(start), until.saturating_sub(start));
         let (slot, db) = (tree / DATABASES_MAX as u64, tree % DATABASES_MAX as u64);
-        (slot as u16, db as u8, first as u32..last.min(FRAGMENTS.into()) as u32)
+        (Slot::new(slot as u16), db as u8, first as u32..last.min(FRAGMENTS.into()) as u32)
     })
 }
 
@@ -72,7 +73,7 @@ impl<E: Effects> Engine<E> {
         const TREE_LOOKUPS_MAX: usize = 4096;
         let (mut next, mut entries) = (None, Vec::new());
         for (slot, store, fragments) in
-            split_range(0..SLOT_COUNT as u16, from, None).take(TREE_LOOKUPS_MAX)
+            split_range(SlotRange::ALL, from, None).take(TREE_LOOKUPS_MAX)
         {
             next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
             let Some(tree) = self.index.tree(store, slot) else { continue };
@@ -97,7 +98,7 @@ impl<E: Effects> Engine<E> {
     /// extend their TTL.
     pub fn export_range(
         &self,
-        slots: Range<u16>,
+        slots: SlotRange,
         from: u64,
         bytes_max: usize,
         now_ms: u64,
@@ -111,7 +112,7 @@ impl<E: Effects> Engine<E> {
     /// items are included.
     pub fn export_stores(
         &self,
-        slots: Range<u16>,
+        slots: SlotRange,
         from: u64,
         bytes_max: usize,
         visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
@@ -122,7 +123,7 @@ impl<E: Effects> Engine<E> {
     fn export(
         &self,
         databases: &DatabaseMap,
-        slots: Range<u16>,
+        slots: SlotRange,
         from: u64,
         bytes_max: usize,
         now_ms: u64,
@@ -168,7 +169,7 @@ impl<E: Effects> Engine<E> {
     /// Those of `set`. The range is then incomplete.
     pub fn replace_range<'a>(
         &mut self,
-        slots: Range<u16>,
+        slots: SlotRange,
         from: u64,
         until: Option<u64>,
         items: impl Iterator<Item = Effect<'a>>,
@@ -188,7 +189,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Deletes the items of a slot whose key hashes (fragments) are in this range.
-    fn clear_fragments(&mut self, db: u8, slot: u16, fragments: Range<u32>, now_ms: u64) {
+    fn clear_fragments(&mut self, db: u8, slot: Slot, fragments: Range<u32>, now_ms: u64) {
         let (store, mut entries) = (self.hasher.store(db), Vec::new());
         let mut from = Some(fragments.start);
         while let Some(start) = from.filter(|from| *from < fragments.end) {
@@ -224,11 +225,11 @@ impl<E: Effects> Engine<E> {
 
     /// Removes all keys of a slot at once; `maintain` frees their memory. The slot's version is not
     /// reset.
-    pub fn drop_slot(&mut self, slot: u16) {
+    pub fn drop_slot(&mut self, slot: Slot) {
         (0..DATABASES_MAX as u8).for_each(|db| self.clear_slot(db, slot));
     }
 
-    fn clear_slot(&mut self, db: u8, slot: u16) {
+    fn clear_slot(&mut self, db: u8, slot: Slot) {
         if self.directory(db).is_some_and(|directory| directory.slot_len(slot) > 0) {
             self.flush_slot(db, slot, None);
         }

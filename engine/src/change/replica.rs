@@ -1,7 +1,7 @@
 //! Memory accounting for replica slots. Only their primary may evict or reject writes, so this
 //! engine cannot enforce its limits on its own.
 
-use core::ops::Range;
+use velodrome_ids::SlotRange;
 
 use crate::change::Effects;
 use crate::change::replay::split_range;
@@ -69,7 +69,7 @@ impl<E: Effects> Engine<E> {
     /// `bytes_max`.
     pub fn range_bytes(
         &self,
-        slots: Range<u16>,
+        slots: SlotRange,
         from: u64,
         until: Option<u64>,
         bytes_max: usize,

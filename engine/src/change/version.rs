@@ -3,6 +3,8 @@
 //! A version is `epoch:20 | seq:44` in one integer. It serves as replication order, CAS token and
 //! fencing token. A slot's version is monotonic, whatever happens to its keys.
 
+use velodrome_ids::Slot;
+
 use crate::limits::SLOT_COUNT;
 
 /// Start of the version clock, 2020-01-01 00:00 UTC.
@@ -40,24 +42,24 @@ impl SlotVersions {
     }
 
     /// The version of the slot's last change.
-    pub(crate) fn current(&self, slot: u16) -> Version {
-        Version(self.start.0 + self.offsets[slot as usize])
+    pub(crate) fn current(&self, slot: Slot) -> Version {
+        Version(self.start.0 + self.offsets[slot.index()])
     }
 
     #[inline]
-    pub(crate) fn prefetch(&self, slot: u16) {
-        self.offsets.get(usize::from(slot)).into_iter().for_each(crate::memory::prefetch);
+    pub(crate) fn prefetch(&self, slot: Slot) {
+        self.offsets.get(slot.index()).into_iter().for_each(crate::memory::prefetch);
     }
 
     /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
     /// writes.
-    pub(crate) fn bump(&mut self, slot: u16, wall_ms: u64) {
+    pub(crate) fn bump(&mut self, slot: Slot, wall_ms: u64) {
         let past_gap = Version(self.current(slot).0.saturating_add(FAILOVER_GAP));
         self.advance(slot, Some(past_gap.max(Version::at_start(wall_ms))));
     }
 
     /// Raises these slots above all versions so far, as `bump` does for each slot's own.
-    pub(crate) fn bump_above_all(&mut self, slots: impl Iterator<Item = u16>, wall_ms: u64) {
+    pub(crate) fn bump_above_all(&mut self, slots: impl Iterator<Item = Slot>, wall_ms: u64) {
         let highest = Version(self.start.0 + self.offsets.iter().max().unwrap_or(&0));
         for slot in slots {
             self.advance(slot, Some(highest));
@@ -68,8 +70,8 @@ impl SlotVersions {
     /// Sets and returns the version of the slot's next change: `source_version`, or else the last
     /// one plus one.
     #[inline]
-    pub(crate) fn advance(&mut self, slot: u16, source_version: Option<Version>) -> Version {
-        let offsets = &mut self.offsets[slot as usize];
+    pub(crate) fn advance(&mut self, slot: Slot, source_version: Option<Version>) -> Version {
+        let offsets = &mut self.offsets[slot.index()];
         if let Some(version) = source_version {
             *offsets = (*offsets).max(version.0.saturating_sub(self.start.0));
             return version;
@@ -94,22 +96,25 @@ mod tests {
     fn versions_after_failover_exceed_those_of_unreplicated_writes() {
         let mut versions = SlotVersions::new(Version::at_start(1_800_000_000_000));
         let lost = Version(Version::at_start(1_800_000_060_000).0 + 1_000_000);
-        versions.bump(3, 1_800_000_061_000);
-        assert!(versions.current(3) > lost && versions.current(4) < lost);
+        versions.bump(Slot::new(3), 1_800_000_061_000);
+        assert!(versions.current(Slot::new(3)) > lost && versions.current(Slot::new(4)) < lost);
         // The clock of the earlier primary may have been ahead.
         let (known, lost) = (Version(lost.0 << 1), Version((lost.0 << 1) + 1_000_000));
-        versions.advance(3, Some(known));
-        versions.bump(3, 1_800_000_061_000);
-        assert!(versions.current(3) > lost);
+        versions.advance(Slot::new(3), Some(known));
+        versions.bump(Slot::new(3), 1_800_000_061_000);
+        assert!(versions.current(Slot::new(3)) > lost);
     }
 
     #[test]
     fn a_slot_version_is_monotonic() {
         let mut versions = SlotVersions::new(Version(100));
-        assert_eq!(versions.advance(3, None), Version(101));
-        assert_eq!(versions.advance(3, Some(Version(500))), Version(500));
-        assert_eq!(versions.advance(3, Some(Version(7))), Version(7));
-        assert_eq!(versions.advance(3, None), Version(501));
-        assert_eq!((versions.current(3), versions.current(4)), (Version(501), Version(100)));
+        assert_eq!(versions.advance(Slot::new(3), None), Version(101));
+        assert_eq!(versions.advance(Slot::new(3), Some(Version(500))), Version(500));
+        assert_eq!(versions.advance(Slot::new(3), Some(Version(7))), Version(7));
+        assert_eq!(versions.advance(Slot::new(3), None), Version(501));
+        assert_eq!(
+            (versions.current(Slot::new(3)), versions.current(Slot::new(4))),
+            (Version(501), Version(100))
+        );
     }
 }

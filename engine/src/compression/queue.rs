@@ -159,10 +159,12 @@ impl ValueJob {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::Slot;
+
     use super::*;
 
     fn candidate(number: u32) -> Candidate {
-        let hash = KeyHash { slot: 1, store: 0, fragment: number };
+        let hash = KeyHash { slot: Slot::new(1), store: 0, fragment: number };
         Candidate { hash, version: Version(u64::from(number)) }
     }
 

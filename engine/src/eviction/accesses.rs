@@ -6,12 +6,13 @@
 //! in use never becomes one of the oldest there.
 
 use rand::RngExt;
+use velodrome_ids::Slot;
 
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::eviction::policy::{Order, s3fifo};
 use crate::key::KeyHash;
-use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SLOT_COUNT};
+use crate::limits::{DATABASES_MAX, FRAGMENT_BITS};
 use crate::memory::Address;
 
 /// One of this many reads is shared in any case.
@@ -31,8 +32,8 @@ pub struct Access(pub u64);
 
 impl Access {
     /// The slot of its key.
-    pub fn slot(self) -> u16 {
-        (self.0 >> 48) as u16 % SLOT_COUNT as u16
+    pub fn slot(self) -> Slot {
+        Slot::from_low_bits(self.0 >> 48)
     }
 }
 
@@ -91,7 +92,7 @@ impl<E: Effects> Engine<E> {
             || self.policy.is_paused());
         let accesses = &mut self.accesses;
         if is_wanted && accesses.pending.len() < PENDING_MAX {
-            let high = u32::from(slot) << 16 | u32::from(db) << 8 | counter;
+            let high = u32::from(slot.number()) << 16 | u32::from(db) << 8 | counter;
             accesses.pending.push(Access(u64::from(high) << 32 | u64::from(fragment)));
         }
         accesses.wants_news &= accesses.news < NEWS_MAX;

@@ -19,6 +19,8 @@
 //! have the same mark, the sweep therefore keeps the one that comes due first. An entry fires when
 //! its bucket's range begins or, on the lowest level, one tick later.
 
+use velodrome_ids::Slot;
+
 use crate::key::KeyHash;
 use crate::limits::{FRAGMENT_BITS, SLOT_COUNT, WHEEL_LEVELS, WHEEL_TICK_MS};
 use crate::memory::MARK_BITS;
@@ -38,7 +40,7 @@ const _: () = assert!(MARK_BITS == DIGIT_BITS + 1);
 /// Identifies the part of the index to check for expired items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WheelEntry {
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     prefix: u32,
 }
 
@@ -53,14 +55,17 @@ impl WheelEntry {
     }
 
     fn encode(self) -> [u8; ENTRY_LEN] {
-        let word = (u64::from(self.slot) << PREFIX_BITS) | u64::from(self.prefix);
+        let word = (u64::from(self.slot.number()) << PREFIX_BITS) | u64::from(self.prefix);
         let [bytes @ .., _, _, _] = word.to_le_bytes();
         bytes
     }
 
     fn decode([a, b, c, d, e]: [u8; ENTRY_LEN]) -> Self {
         let word = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]);
-        Self { slot: (word >> PREFIX_BITS) as u16, prefix: word as u32 & ((1 << PREFIX_BITS) - 1) }
+        Self {
+            slot: Slot::new((word >> PREFIX_BITS) as u16),
+            prefix: word as u32 & ((1 << PREFIX_BITS) - 1),
+        }
     }
 }
 
@@ -356,7 +361,7 @@ mod tests {
     }
 
     fn wheel_entry(number: u32) -> WheelEntry {
-        let slot = (number % 16384) as u16;
+        let slot = Slot::from_low_bits(number.into());
         let hash = KeyHash { slot, store: 0, fragment: number << SUFFIX_BITS };
         WheelEntry::of(hash)
     }

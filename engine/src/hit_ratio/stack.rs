@@ -6,6 +6,8 @@
 
 use core::num::NonZeroU64;
 
+use velodrome_ids::Slot;
+
 use crate::key::KeyHash;
 use crate::limits::FRAGMENT_BITS;
 
@@ -46,7 +48,7 @@ pub(super) struct Stack {
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     fragment: u32,
-    slot: u16,
+    slot: Slot,
     store: u8,
     prefix: u8,
     /// 0 in an empty entry.
@@ -203,7 +205,7 @@ impl Stack {
     /// The cell that contains this key, or a free one. There are more cells than entries, so
     /// probing terminates.
     fn cell_of(&self, hash: KeyHash) -> usize {
-        let mut cell = (hash.fragment as usize ^ usize::from(hash.slot)) % LOOKUP_CELLS;
+        let mut cell = (hash.fragment as usize ^ hash.slot.index()) % LOOKUP_CELLS;
         while self.entries.get(usize::from(self.lookup[cell])).is_some_and(|it| it.hash() != hash) {
             cell = (cell + 1) % LOOKUP_CELLS;
         }

@@ -97,7 +97,7 @@ impl Trimming {
                 self.at = (store + 1) << STORE_SHIFT;
                 continue;
             };
-            let begin = (store << STORE_SHIFT) | (u64::from(next) << FRAGMENT_BITS);
+            let begin = (store << STORE_SHIFT) | (u64::from(next.number()) << FRAGMENT_BITS);
             let fragment = self.at.saturating_sub(begin) as u32;
             self.at = begin + u64::from(tree.leaf(fragment).1);
             self.checks += 1;
@@ -110,6 +110,8 @@ impl Trimming {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::Slot;
+
     use super::*;
     use crate::index::bucket::Entry;
     use crate::limits::DATABASES_MAX;
@@ -126,6 +128,7 @@ mod tests {
         for db in [0, DATABASES_MAX - 1] {
             let mut directory = Directory::new([0; SLOT_COUNT / 64], footprint);
             for (slot, count) in [(0, 200), (7, 600), (8, 50_000), (16383, 700)] {
+                let slot = Slot::new(slot);
                 (0..count).for_each(|i| directory.insert(slot, entry(i), footprint));
                 (0..count / 3).for_each(|i| _ = directory.remove(slot, entry(i), footprint));
             }

@@ -8,6 +8,7 @@
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use velodrome_ids::Slot;
 
 use crate::index::bucket::Entry;
 use crate::index::job_items::JobItems;
@@ -62,7 +63,7 @@ impl Directory {
     }
 
     /// Sets whether a slot is a replica slot.
-    pub(super) fn set_replica(&mut self, slot: u16, is_replica: bool) {
+    pub(super) fn set_replica(&mut self, slot: Slot, is_replica: bool) {
         if has(&self.replica_slots, slot) == is_replica {
             return;
         }
@@ -91,7 +92,7 @@ impl Directory {
         self.len
     }
 
-    pub(crate) fn slot_len(&self, slot: u16) -> u64 {
+    pub(crate) fn slot_len(&self, slot: Slot) -> u64 {
         let (page, nth) = split(slot);
         self.pages[page].as_ref().map_or(0, |page| u64::from(page.lens[nth]))
     }
@@ -107,7 +108,7 @@ impl Directory {
     }
 
     /// Counts an item of `slot` that gained or lost a TTL.
-    pub(crate) fn count_ttl(&mut self, slot: u16, has: bool) {
+    pub(crate) fn count_ttl(&mut self, slot: Slot, has: bool) {
         let (page, nth) = split(slot);
         let page = self.pages[page].as_mut().expect("a slot with items has a page");
         let replica_len = u64::from(self::has(&self.replica_slots, slot));
@@ -124,19 +125,19 @@ impl Directory {
 
     /// The tables of a slot.
     #[inline]
-    pub(crate) fn tree(&self, slot: u16) -> Option<&Tree> {
+    pub(crate) fn tree(&self, slot: Slot) -> Option<&Tree> {
         let (page, nth) = split(slot);
         self.pages[page].as_ref().map(|page| &page.trees[nth])
     }
 
     #[inline]
-    pub(super) fn tree_mut(&mut self, slot: u16) -> Option<&mut Tree> {
+    pub(super) fn tree_mut(&mut self, slot: Slot) -> Option<&mut Tree> {
         let (page, nth) = split(slot);
         self.pages[page].as_mut().map(|page| &mut page.trees[nth])
     }
 
     /// Adds an entry; it must not exist yet.
-    pub(crate) fn insert(&mut self, slot: u16, entry: Entry, footprint: &mut Footprint) {
+    pub(crate) fn insert(&mut self, slot: Slot, entry: Entry, footprint: &mut Footprint) {
         let (number, nth) = split(slot);
         let page = self.pages[number].get_or_insert_with(|| {
             footprint.fixed_bytes += size_of::<Page>();
@@ -155,7 +156,7 @@ impl Directory {
     }
 
     /// Removes an entry. Returns whether it existed.
-    pub(crate) fn remove(&mut self, slot: u16, entry: Entry, footprint: &mut Footprint) -> bool {
+    pub(crate) fn remove(&mut self, slot: Slot, entry: Entry, footprint: &mut Footprint) -> bool {
         let (number, nth) = split(slot);
         let Some(page) = &mut self.pages[number] else { return false };
         if !page.trees[nth].remove(entry, footprint) {
@@ -185,7 +186,7 @@ impl Directory {
     }
 
     /// Detaches all tables of a slot at once. The footprint still counts them.
-    pub(crate) fn take_slot(&mut self, slot: u16, footprint: &mut Footprint) -> Option<Tree> {
+    pub(crate) fn take_slot(&mut self, slot: Slot, footprint: &mut Footprint) -> Option<Tree> {
         let (number, nth) = split(slot);
         let page = self.pages[number].as_mut()?;
         let len = u64::from(core::mem::take(&mut page.lens[nth]));
@@ -204,24 +205,22 @@ impl Directory {
     }
 
     /// The first slot with items, starting at `slot`.
-    pub(crate) fn next_filled(&self, slot: usize) -> Option<u16> {
+    pub(crate) fn next_filled(&self, slot: usize) -> Option<Slot> {
         next(slot, |page| self.filled.get(page).copied())
     }
 
     /// The first non-empty primary slot, starting at `slot`.
-    fn next_primary(&self, slot: usize) -> Option<u16> {
+    fn next_primary(&self, slot: usize) -> Option<Slot> {
         next(slot, |page| Some(self.filled.get(page)? & !self.replica_slots[page]))
     }
 
     /// The non-empty primary slots, starting at `slot`.
-    pub(crate) fn slots(&self, slot: usize) -> impl Iterator<Item = u16> {
-        core::iter::successors(self.next_primary(slot), |slot| {
-            self.next_primary(usize::from(*slot) + 1)
-        })
+    pub(crate) fn slots(&self, slot: usize) -> impl Iterator<Item = Slot> {
+        core::iter::successors(self.next_primary(slot), |slot| self.next_primary(slot.index() + 1))
     }
 
     /// The slot of item number `at`, counting slot by slot.
-    fn slot_of(&self, mut at: u64) -> u16 {
+    fn slot_of(&self, mut at: u64) -> Slot {
         let mut number = 0;
         while at >= self.page_lens[number] {
             at -= self.page_lens[number];
@@ -230,11 +229,11 @@ impl Directory {
         let page = self.pages[number].as_ref().expect("a page with items exists");
         let nth = nth_of(&page.lens, self.replica_slots[number], &mut at)
             .expect("the page has as many items as were counted");
-        (number * PAGE_SLOTS + nth) as u16
+        Slot::from_index(number * PAGE_SLOTS + nth)
     }
 
     /// The slot of item number `at` among those that are not job data, counting slot by slot.
-    pub(super) fn slot_beside_jobs(&self, jobs: Option<&JobItems>, mut at: u64) -> u16 {
+    pub(super) fn slot_beside_jobs(&self, jobs: Option<&JobItems>, mut at: u64) -> Slot {
         let Some(jobs) = jobs else { return self.slot_of(at) };
         let mut number = 0;
         while let Some(rest) = at.checked_sub(self.page_lens[number] - jobs.in_page(number)) {
@@ -245,16 +244,16 @@ impl Directory {
             core::array::from_fn(|it| page.lens[it] - jobs.in_slot(number * PAGE_SLOTS + it));
         let nth = nth_of(&lens, self.replica_slots[number], &mut at)
             .expect("the page has as many items as were counted");
-        (number * PAGE_SLOTS + nth) as u16
+        Slot::from_index(number * PAGE_SLOTS + nth)
     }
 
     /// The slot of item number `at` among those with a TTL, counting slot by slot.
-    pub(crate) fn slot_of_ttl_item(&self, mut at: u64) -> u16 {
+    pub(crate) fn slot_of_ttl_item(&self, mut at: u64) -> Slot {
         let pages = self.pages.iter().enumerate();
         let mut pages = pages.filter_map(|(number, page)| Some((number, page.as_ref()?)));
         let found = pages.find_map(|(number, page)| {
             let nth = nth_of(&page.ttl_items, self.replica_slots[number], &mut at)?;
-            Some((number * PAGE_SLOTS + nth) as u16)
+            Some(Slot::from_index(number * PAGE_SLOTS + nth))
         });
         found.expect("the TTL count matches the slots")
     }
@@ -265,7 +264,7 @@ impl Directory {
         &self,
         rng: &mut SmallRng,
         count: usize,
-        mut visit: impl FnMut(u16, Entry),
+        mut visit: impl FnMut(Slot, Entry),
     ) {
         if self.len() == 0 {
             return;
@@ -276,7 +275,7 @@ impl Directory {
                 visit(slot, entry);
                 left -= 1;
             });
-            let next = self.next_primary(usize::from(slot) + 1).or_else(|| self.next_primary(0));
+            let next = self.next_primary(slot.index() + 1).or_else(|| self.next_primary(0));
             let Some(next) = next.filter(|_| left > 0) else { break };
             slot = next;
         }
@@ -286,7 +285,7 @@ impl Directory {
     pub(crate) fn sample_slot(
         &self,
         rng: &mut SmallRng,
-        slot: u16,
+        slot: Slot,
         count: usize,
         visit: impl FnMut(Entry),
     ) {
@@ -328,28 +327,28 @@ fn nth_of(lens: &[u32; PAGE_SLOTS], replica_slots: u64, at: &mut u64) -> Option<
 }
 
 /// The first slot from `slot` on whose bit is set in the words that `word` returns.
-fn next(slot: usize, word: impl Fn(usize) -> Option<u64>) -> Option<u16> {
+fn next(slot: usize, word: impl Fn(usize) -> Option<u64>) -> Option<Slot> {
     let mut number = slot / PAGE_SLOTS;
     let mut bits = word(number)? & (u64::MAX << (slot % PAGE_SLOTS));
     while bits == 0 {
         number += 1;
         bits = word(number)?;
     }
-    Some((number * PAGE_SLOTS) as u16 + bits.trailing_zeros() as u16)
+    Some(Slot::from_index(number * PAGE_SLOTS + bits.trailing_zeros() as usize))
 }
 
 /// Whether a slot is in the set.
 #[inline]
-pub(super) fn has(set: &SlotSet, slot: u16) -> bool {
+pub(super) fn has(set: &SlotSet, slot: Slot) -> bool {
     let (number, nth) = split(slot);
     set[number] >> nth & 1 == 1
 }
 
 /// A slot's page, and its position there. Slots were validated when their keys were created.
 #[inline]
-fn split(slot: u16) -> (usize, usize) {
-    debug_assert!((slot as usize) < SLOT_COUNT);
-    (slot as usize / PAGE_SLOTS % PAGES, slot as usize % PAGE_SLOTS)
+fn split(slot: Slot) -> (usize, usize) {
+    debug_assert!(slot.is_valid());
+    (slot.index() / PAGE_SLOTS % PAGES, slot.index() % PAGE_SLOTS)
 }
 
 #[cfg(test)]
@@ -368,11 +367,11 @@ mod tests {
         let mut directory = Directory::new([0; PAGES], &mut footprint);
         let empty = footprint.fixed_bytes;
         assert!(empty <= 16 << 10, "{empty}");
-        let slots = [0_u16, 63, 64, 9000, 16383];
+        let slots = [0, 63, 64, 9000, 16383].map(Slot::new);
         for i in 0..500 {
             directory.insert(slots[i % 5], entry(i as u64), &mut footprint);
         }
-        assert_eq!((directory.len(), directory.slot_len(64)), (500, 100));
+        assert_eq!((directory.len(), directory.slot_len(slots[2])), (500, 100));
         assert!(directory.slots(0).eq(slots));
         for i in 0..500 {
             assert!(directory.remove(slots[i % 5], entry(i as u64), &mut footprint));
@@ -385,11 +384,12 @@ mod tests {
     fn sampling_weighs_slots_by_their_items() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
         let mut directory = Directory::new([0; PAGES], &mut footprint);
-        (0..9000).for_each(|i| directory.insert(7, entry(i), &mut footprint));
-        (0..1000).for_each(|i| directory.insert(i as u16 * 16, entry(i), &mut footprint));
+        (0..9000).for_each(|i| directory.insert(Slot::new(7), entry(i), &mut footprint));
+        (0..1000)
+            .for_each(|i| directory.insert(Slot::new(i as u16 * 16), entry(i), &mut footprint));
         let (mut rng, mut heavy) = (SmallRng::seed_from_u64(1), 0);
         for _ in 0..2000 {
-            directory.sample(&mut rng, 1, |slot, _| heavy += u32::from(slot == 7));
+            directory.sample(&mut rng, 1, |slot, _| heavy += u32::from(slot == Slot::new(7)));
         }
         assert!((1700..1900).contains(&heavy), "{heavy}");
     }

@@ -1,6 +1,8 @@
 //! How many items of each slot are job data (`memory/job_data.rs`). With these counts, eviction finds
 //! the other items of a store however few they are.
 
+use velodrome_ids::Slot;
+
 use crate::index::directory::{PAGE_SLOTS, PAGES};
 use crate::limits::SLOT_COUNT;
 
@@ -22,8 +24,8 @@ impl JobItems {
 
     /// Adds `count` items to a slot; a negative one removes them.
     #[inline]
-    pub(super) fn add(&mut self, slot: u16, is_replica: bool, count: i32) {
-        let slot = usize::from(slot) % SLOT_COUNT;
+    pub(super) fn add(&mut self, slot: Slot, is_replica: bool, count: i32) {
+        let slot = slot.index() % SLOT_COUNT;
         self.by_slot[slot] = self.by_slot[slot].wrapping_add_signed(count);
         self.len_with_replicas = self.len_with_replicas.wrapping_add_signed(count.into());
         if !is_replica {
@@ -34,8 +36,8 @@ impl JobItems {
     }
 
     /// Removes all items of a slot, and returns their number.
-    pub(super) fn take(&mut self, slot: u16, is_replica: bool) -> i32 {
-        let count = self.by_slot[usize::from(slot)].cast_signed();
+    pub(super) fn take(&mut self, slot: Slot, is_replica: bool) -> i32 {
+        let count = self.by_slot[slot.index()].cast_signed();
         if count != 0 {
             self.add(slot, is_replica, -count);
         }

@@ -18,7 +18,6 @@ mod job_items;
 mod table;
 mod tree;
 
-use core::ops::Range;
 use std::collections::VecDeque;
 use std::io;
 
@@ -31,6 +30,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use table::Table;
 pub(crate) use tree::{Footprint, Tree};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::databases::DatabaseSet;
 use crate::key::KeyHash;
@@ -79,20 +79,20 @@ impl Index {
 
     /// Whether this node is a replica for the slot.
     #[inline]
-    pub(crate) fn is_replica(&self, slot: u16) -> bool {
+    pub(crate) fn is_replica(&self, slot: Slot) -> bool {
         directory::has(&self.replica_slots, slot)
     }
 
     /// Marks slots as replica or primary slots. Returns whether there are any replica slots now.
-    pub(crate) fn set_replica(&mut self, slots: Range<u16>, is_replica: bool) -> bool {
-        for slot in slots {
+    pub(crate) fn set_replica(&mut self, slots: SlotRange, is_replica: bool) -> bool {
+        for slot in slots.iter() {
             let was_replica = self.is_replica(slot);
             for jobs in self.job_items.iter_mut().flatten() {
                 if let count @ 1.. = jobs.take(slot, was_replica) {
                     jobs.add(slot, is_replica, count);
                 }
             }
-            let (page, bit) = (usize::from(slot) / 64, 1 << (slot % 64));
+            let (page, bit) = (slot.index() / 64, 1 << (slot.index() % 64));
             self.replica_slots[page] =
                 self.replica_slots[page] & !bit | if is_replica { bit } else { 0 };
             self.stores.iter_mut().flatten().for_each(|it| it.set_replica(slot, is_replica));
@@ -134,7 +134,7 @@ impl Index {
 
     /// The tables of a slot.
     #[inline]
-    pub(crate) fn tree(&self, store: u8, slot: u16) -> Option<&Tree> {
+    pub(crate) fn tree(&self, store: u8, slot: Slot) -> Option<&Tree> {
         self.directory(store)?.tree(slot)
     }
 
@@ -282,7 +282,7 @@ impl Index {
     }
 
     /// Detaches all tables of a slot. Their records are drained later.
-    pub(crate) fn retire_slot(&mut self, store: u8, slot: u16, segment_serial: u64) {
+    pub(crate) fn retire_slot(&mut self, store: u8, slot: Slot, segment_serial: u64) {
         let Some(directory) = &mut self.stores[store as usize] else { return };
         let len = directory.slot_len(slot);
         let Some(tree) = directory.take_slot(slot, &mut self.footprint) else { return };
@@ -396,7 +396,7 @@ impl Index {
     }
 }
 
-fn hash_of(store: u8, slot: u16, entry: Entry) -> KeyHash {
+fn hash_of(store: u8, slot: Slot, entry: Entry) -> KeyHash {
     KeyHash { slot, store, fragment: entry.fragment() }
 }
 
@@ -480,7 +480,7 @@ mod tests {
 
     fn hash(i: u64, store: u8) -> KeyHash {
         let hash = i.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        KeyHash { slot: (hash >> 50) as u16, store, fragment: (hash as u32) >> 4 }
+        KeyHash { slot: Slot::from_low_bits(hash >> 50), store, fragment: (hash as u32) >> 4 }
     }
 
     /// Like `hash`, but spread as unevenly as random hashes.
@@ -504,9 +504,12 @@ mod tests {
     #[test]
     fn an_insertion_stays_within_growth_max() {
         // Insert and remove items in one slot, in a page of slots, and in all slots.
-        for slots in [1, 64, SLOT_COUNT as u16] {
+        for slots in [1, 64, SLOT_COUNT] {
             let mut index = Index::reserve(256 << 20).expect("reserves");
-            let hash = |i: u64| KeyHash { slot: random_hash(i).slot % slots, ..random_hash(i) };
+            let hash = |i: u64| KeyHash {
+                slot: Slot::from_index(random_hash(i).slot.index() % slots),
+                ..random_hash(i)
+            };
             for i in 0..100_000 {
                 let (before, declared) = (index.footprint.bytes(), index.footprint.growth_max);
                 index.insert(hash(i), Address(i));
@@ -518,7 +521,7 @@ mod tests {
                 }
             }
             let small = index.footprint.growth_max == SMALL_GROWTH_BYTES_MAX;
-            assert_eq!(small, slots == SLOT_COUNT as u16, "{slots} slots");
+            assert_eq!(small, slots == SLOT_COUNT, "{slots} slots");
         }
     }
 
@@ -567,7 +570,10 @@ mod tests {
     fn churn_does_not_increase_bytes_per_item() {
         // As many items per slot as with 3.7, 5 and 7 million items in all slots.
         let slots = SLOT_COUNT as u64 / 32;
-        let hash = |i| KeyHash { slot: random_hash(i).slot % slots as u16, ..random_hash(i) };
+        let hash = |i| KeyHash {
+            slot: Slot::new(random_hash(i).slot.number() % slots as u16),
+            ..random_hash(i)
+        };
         for per_slot in [226, 305, 427] {
             let (mut index, count) =
                 (Index::reserve(256 << 20).expect("reserves"), per_slot * slots);
@@ -599,10 +605,10 @@ mod tests {
     #[test]
     fn retiring_a_slot_does_not_affect_others() {
         let mut index = Index::reserve(256 << 20).expect("reserves");
-        let at = |slot: u16, i: u64| KeyHash { slot, ..hash(i, 3) };
+        let at = |slot, i: u64| KeyHash { slot: Slot::new(slot), ..hash(i, 3) };
         (0..5000).for_each(|i| index.insert(at(9, i), Address(i)));
         (0..10).for_each(|i| index.insert(at(10, i), Address(i)));
-        index.retire_slot(3, 9, 1);
+        index.retire_slot(3, Slot::new(9), 1);
         let mut drained = 0;
         while index.is_draining() {
             index.drain(|_, _| drained += 1);

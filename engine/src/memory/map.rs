@@ -54,20 +54,22 @@ fn kind(queue: Queue) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::Slot;
+
     use super::*;
     use crate::{Config, KeyHasher, Write};
 
     #[test]
     fn the_map_accounts_for_every_record() {
-        let config = Config::for_memory(32 << 20, KeyHasher::new([1, 2]), |_| 0);
+        let config = Config::for_memory(32 << 20, KeyHasher::new([1, 2]), |_| Slot::FIRST);
         let mut engine = Engine::new(config, ()).expect("starts");
         let names: Vec<String> = (0..4000).map(|number| format!("key:{number}")).collect();
         for (at, name) in names.iter().enumerate() {
-            let key = engine.hasher().key(0, 0, name.as_bytes());
+            let key = engine.hasher().key(0, Slot::FIRST, name.as_bytes());
             engine.set(&key, Write::plain(&[7; 1000]), at as u64).expect("fits");
         }
         for name in names.iter().step_by(50) {
-            let key = engine.hasher().key(0, 0, name.as_bytes());
+            let key = engine.hasher().key(0, Slot::FIRST, name.as_bytes());
             engine.delete(&key, 4000);
         }
         let map = engine.segment_map(usize::MAX, 5000);

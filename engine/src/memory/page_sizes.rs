@@ -1,17 +1,20 @@
 //! Tests of a whole engine with each page size that Linux has on ARM64.
 
+use velodrome_ids::Slot;
+
 use crate::memory::with_each_page_len;
 use crate::{Config, Engine, Key, KeyHasher, LargeRequest, Write};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
 fn engine() -> Engine<()> {
-    let config = Config::for_memory(4 << 20, KeyHasher::new([1, 2]), |key| key[0].into());
+    let config =
+        Config::for_memory(4 << 20, KeyHasher::new([1, 2]), |key| Slot::new(key[0].into()));
     Engine::new(config, ()).expect("starts")
 }
 
 fn key<'a>(engine: &Engine<()>, bytes: &'a [u8]) -> Key<'a> {
-    engine.hasher().key(0, bytes[0].into(), bytes)
+    engine.hasher().key(0, Slot::new(bytes[0].into()), bytes)
 }
 
 fn run_maintenance(engine: &mut Engine<()>) {

@@ -41,11 +41,11 @@ impl<E: Effects> Engine<E> {
         visit: &mut dyn FnMut(&[u8]),
     ) -> Option<Cursor> {
         let directory = self.directory(db)?;
-        let slots = directory.slots(cursor.slot()).take_while(|it| usize::from(*it) < end_slot);
+        let slots = directory.slots(cursor.slot()).take_while(|it| it.index() < end_slot);
         let mut tables = slots.filter_map(|slot| Some((slot, directory.tree(slot)?))).flat_map(
             |(slot, tree)| {
-                let from = if usize::from(slot) == cursor.slot() { cursor.fragment() } else { 0 };
-                tree.leaves(from).map(move |(table, end)| (usize::from(slot), from, table, end))
+                let from = if slot.index() == cursor.slot() { cursor.fragment() } else { 0 };
+                tree.leaves(from).map(move |(table, end)| (slot.index(), from, table, end))
             },
         );
         let (mut entries, mut ends, mut found) = (Vec::new(), Vec::new(), Vec::<Entry>::new());

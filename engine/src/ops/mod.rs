@@ -14,6 +14,8 @@ mod set;
 
 use core::num::NonZeroU64;
 
+use velodrome_ids::Slot;
+
 pub use access::Lookups;
 pub(crate) use collection::Edit;
 pub use filtered_scan::{CANDIDATE_UNITS, Search};
@@ -73,7 +75,7 @@ impl<E: Effects> Engine<E> {
 
     /// Prefetches what a write to this slot needs besides its item.
     #[inline]
-    pub fn prefetch_version(&self, slot: u16) {
+    pub fn prefetch_version(&self, slot: Slot) {
         self.versions.prefetch(slot);
     }
 

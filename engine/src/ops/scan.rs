@@ -5,6 +5,7 @@
 //! grow. Keys that share slot and fragment are always visited together.
 
 use rand::RngExt;
+use velodrome_ids::Slot;
 
 use crate::change::Effects;
 use crate::engine::Engine;
@@ -70,15 +71,14 @@ impl<E: Effects> Engine<E> {
         let count = count.clamp(1, SCAN_ITEMS_MAX);
         let directory = self.directory(db)?;
         let (mut entries, mut next) = (Vec::with_capacity(2 * count), None);
-        for slot in directory.slots(cursor.slot()).take_while(|slot| usize::from(*slot) < end_slot)
-        {
-            let from = if usize::from(slot) == cursor.slot() { cursor.fragment() } else { 0 };
+        for slot in directory.slots(cursor.slot()).take_while(|slot| slot.index() < end_slot) {
+            let from = if slot.index() == cursor.slot() { cursor.fragment() } else { 0 };
             let first = entries.len();
             let fragment = collect(directory.tree(slot)?, from, count - first, &mut entries);
             self.prefetch_records(&entries[first..]);
             if entries.len() >= count {
-                let after = Cursor::at(usize::from(slot) + 1);
-                next = Some(fragment.map_or(after, |fragment| Cursor::new(slot.into(), fragment)));
+                let after = Cursor::at(slot.index() + 1);
+                next = Some(fragment.map_or(after, |fragment| Cursor::new(slot.index(), fragment)));
                 break;
             }
         }
@@ -148,7 +148,7 @@ impl<E: Effects> Engine<E> {
     pub fn slot_keys(
         &self,
         db: u8,
-        slot: u16,
+        slot: Slot,
         count_max: usize,
         now_ms: u64,
         visit: &mut dyn FnMut(&[u8]),

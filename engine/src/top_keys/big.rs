@@ -89,7 +89,7 @@ impl BigKeys {
 
 #[inline]
 fn set_of(hash: KeyHash) -> usize {
-    (hash.fragment ^ u32::from(hash.slot)) as usize % SETS
+    (hash.fragment ^ u32::from(hash.slot.number())) as usize % SETS
 }
 
 fn to_u32(bytes: usize) -> u32 {
@@ -98,11 +98,13 @@ fn to_u32(bytes: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::Slot;
+
     use super::*;
 
     fn hash(number: u32) -> KeyHash {
         let fragment = number.wrapping_mul(0x9e37_79b9) >> 4;
-        KeyHash { slot: (number % 16384) as u16, store: (number % 3) as u8, fragment }
+        KeyHash { slot: Slot::from_low_bits(number.into()), store: (number % 3) as u8, fragment }
     }
 
     #[test]

@@ -205,7 +205,7 @@ impl Interval {
     /// The Space-Saving update: adds `weight` to the key's counter. A key without one takes over
     /// the smallest counter of its set, whose value becomes the key's error bound.
     fn count(&mut self, hash: KeyHash, key: &[u8], weight: u32) {
-        let first = (hash.fragment ^ u32::from(hash.slot)) as usize % SETS * WAYS;
+        let first = (hash.fragment ^ u32::from(hash.slot.number())) as usize % SETS * WAYS;
         self.counters.resize_with(SETS * WAYS, Counter::default);
         let set = &mut self.counters[first..first + WAYS];
         let existing = set.iter().position(|it| it.hash == hash && it.count > 0);
@@ -232,6 +232,7 @@ mod tests {
     use crate::key::KeyHasher;
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
+    use velodrome_ids::Slot;
 
     const START_MS: u64 = 1_800_000_000_000;
 
@@ -246,7 +247,7 @@ mod tests {
         }
 
         fn access(&mut self, name: &str, now_ms: u64) {
-            let key = self.hasher.key(0, 7, name.as_bytes());
+            let key = self.hasher.key(0, Slot::new(7), name.as_bytes());
             self.hot.access(&key, now_ms);
         }
 

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Config, Engine, KeyHasher, Policy, Write};
+use velodrome_ids::Slot;
 
 use crate::support::{self, START_MS, check_bounds, engine, key, seed};
 
@@ -144,7 +145,7 @@ fn keys_with_a_long_common_prefix_are_like_any_others() {
 fn secrets_determine_key_positions() {
     // Keys crafted to collide under one pair of secrets do not collide under another.
     let (known, next) = (KeyHasher::new([1, 2]), KeyHasher::new([3, 4]));
-    let low = |hasher: &KeyHasher, name: &[u8]| hasher.key(0, 7, name).fragment & 0x3ff;
+    let low = |hasher: &KeyHasher, name: &[u8]| hasher.key(0, Slot::new(7), name).fragment & 0x3ff;
     let chosen: Vec<Vec<u8>> = colliding_keys("").filter(|name| low(&known, name) == 0).collect();
     assert!(chosen.len() > 500);
     let mut positions: Vec<u32> = chosen.iter().map(|name| low(&next, name)).collect();

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::limits::COMPACT_WAIT_MS_MAX;
 use velodrome_engine::{Config, Engine, ExpiryUpdate, Limits, Policy, Write};
+use velodrome_ids::Slot;
 use velodrome_sample::sample;
 
 use crate::support::{self, START_MS, check_bounds, config, seed};
@@ -27,11 +28,11 @@ const THINNED_OUT: u64 = 150_000;
 /// Keys that are prefetched together.
 const BATCH: usize = 64;
 
-fn slot_of(key: &[u8]) -> u16 {
+fn slot_of(key: &[u8]) -> Slot {
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
     });
-    ((hash ^ (hash >> 29)) % SLOTS) as u16
+    Slot::from_low_bits((hash ^ (hash >> 29)) % SLOTS)
 }
 
 fn key(number: u64) -> [u8; KEY_LEN] {

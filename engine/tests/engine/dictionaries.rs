@@ -3,8 +3,9 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::{
-    Compressor, Config, DictionaryMode, Engine, Policy, SLOT_COUNT, SavedValues, ValueRef, Write,
+    Compressor, Config, DictionaryMode, Engine, Policy, SavedValues, ValueRef, Write,
 };
+use velodrome_ids::SlotRange;
 
 use crate::support::{START_MS, check_bounds, config, content, hasher, key, record, seed};
 
@@ -180,14 +181,14 @@ fn what_fitted_fits_into_a_replica_and_a_restarted_engine() {
         let config = config(MEMORY + MEMORY / 15, None);
         let config = Config { policy, dictionary_mode: DictionaryMode::NearLimit, ..config };
         let mut copy = Engine::new(config, ()).expect("starts");
-        copy.set_replica(0..SLOT_COUNT as u16, is_replica, START_MS);
+        copy.set_replica(SlotRange::ALL, is_replica, START_MS);
         let mut from = Some(0);
         while let Some(at) = from {
-            from = full.engine.export_range(0..SLOT_COUNT as u16, at, 9000, 0, &mut |key, item| {
+            from = full.engine.export_range(SlotRange::ALL, at, 9000, 0, &mut |key, item| {
                 copy.apply(&item.written(key), START_MS).expect("fits");
             });
         }
-        copy.set_replica(0..SLOT_COUNT as u16, false, START_MS);
+        copy.set_replica(SlotRange::ALL, false, START_MS);
         assert!(content(&mut copy, 0, START_MS) == content(&mut full.engine, 0, START_MS));
     }
 }

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row, Rows};
 use velodrome_engine::{Effects, Engine, ExpiryUpdate, SLOT_COUNT, Write};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::support::{EffectRecorder, START_MS, check_bounds, engine, key, seed, take};
 
@@ -42,7 +43,7 @@ fn expired_fields_are_removed_promptly_and_replicated() {
     let mut rng = SmallRng::seed_from_u64(seed(5));
     let (mut primary, mut replica) =
         (engine(MEMORY, None, EffectRecorder::default()), engine(MEMORY, None, ()));
-    replica.set_replica(0..SLOT_COUNT as u16, true, START_MS);
+    replica.set_replica(SlotRange::ALL, true, START_MS);
     let (mut model, mut now_ms) = (Fields::new(), START_MS);
     for round in 0..2_000 {
         let number = rng.random_range(0..HASHES);
@@ -78,7 +79,7 @@ fn expired_fields_are_removed_promptly_and_replicated() {
     now_ms += 30_000;
     while replica.maintain(now_ms, 1).more {}
     assert_eq!(fields(&replica, now_ms), model);
-    replica.set_replica(0..SLOT_COUNT as u16, false, now_ms);
+    replica.set_replica(SlotRange::ALL, false, now_ms);
     now_ms += 30_000;
     while replica.maintain(now_ms, 1).more {}
     model.retain(|_, at_ms| *at_ms == 0);
@@ -159,11 +160,14 @@ fn what_expired_on_a_replica_is_removed_soon_after_its_promotion() {
         let name = number.to_le_bytes();
         engine.set(&key(engine.hasher(), 0, &name), write, START_MS).expect("fits");
     }
-    let (half, now_ms) = (SLOT_COUNT as u16 / 2, START_MS + 60_000);
-    engine.set_replica(0..2 * half, true, now_ms);
+    let (half, now_ms) = (Slot::from_index(SLOT_COUNT / 2), START_MS + 60_000);
+    engine.set_replica(SlotRange::ALL, true, now_ms);
     assert!(!engine.maintain(now_ms, 10_000).more);
     assert_eq!(engine.stats().items, 2 * COUNT);
-    for (slots, now_ms) in [(0..half, now_ms + 100), (half..2 * half, now_ms + 200)] {
+    for (slots, now_ms) in [
+        (SlotRange::new(Slot::FIRST, half), now_ms + 100),
+        (SlotRange::new(half, Slot::END), now_ms + 200),
+    ] {
         engine.set_replica(slots, false, now_ms);
         assert!(!engine.maintain(now_ms, 10_000).more);
         assert_eq!(engine.stats().items, engine.stats().replica_items);

@@ -4,7 +4,8 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Condition, Config, Engine, ExpiryUpdate, Key, SLOT_COUNT, Write};
+use velodrome_engine::{Condition, Config, Engine, ExpiryUpdate, Key, Write};
+use velodrome_ids::Slot;
 use velodrome_sample::sample;
 
 use crate::support::{START_MS, config};
@@ -12,15 +13,15 @@ use crate::support::{START_MS, config};
 const ITEMS: u64 = 10_000_000;
 
 /// Either puts all keys in one slot or spreads them.
-fn slot_of(one_slot: bool) -> fn(&[u8]) -> u16 {
-    if one_slot { |_| 77 } else { spread_slot }
+fn slot_of(one_slot: bool) -> fn(&[u8]) -> Slot {
+    if one_slot { |_| Slot::new(77) } else { spread_slot }
 }
 
-fn spread_slot(bytes: &[u8]) -> u16 {
+fn spread_slot(bytes: &[u8]) -> Slot {
     let number = u64::from_le_bytes(bytes.try_into().expect("numbers have eight bytes"));
     let mut spread = number.wrapping_mul(0xbf58_476d_1ce4_e5b9);
     spread = (spread ^ (spread >> 29)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    ((spread >> 33) % SLOT_COUNT as u64) as u16
+    Slot::from_low_bits(spread >> 33)
 }
 
 /// An engine whose keys are numbers.

@@ -1,6 +1,7 @@
 //! An item that is used many times in each turnover is never evicted, as under exact LRU and LFU.
 
 use velodrome_engine::{DatabaseSet, Engine, ExpiryUpdate, Policy, Write};
+use velodrome_ids::{Slot, SlotRange};
 use velodrome_sample::sample;
 
 use crate::support::exact::{Exact, Order, Ranked};
@@ -59,7 +60,9 @@ fn misses(policy: Policy, setup: Setup, load: Load) -> u64 {
     match setup {
         Setup::KeptDatabase => engine.set_kept_databases(DatabaseSet::from_iter([1]), START_MS),
         // No hot item has this slot.
-        Setup::ReplicaSlots => engine.set_replica(16_383..16_384, true, START_MS),
+        Setup::ReplicaSlots => {
+            engine.set_replica(SlotRange::with_len(Slot::LAST, 1), true, START_MS)
+        }
         Setup::Plain | Setup::ItemLimit => {}
     }
     let weight = |len: usize| if items_max.is_some() { 1 } else { len as u64 + 50 };

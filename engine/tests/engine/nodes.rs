@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Cause, Change, Config, Effect, Engine, ExpiryUpdate, Policy, Write};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::support::{
     EffectRecorder, START_MS, check_bounds, config, content, key, seed, slot_of, take,
@@ -16,6 +17,10 @@ use crate::support::{
 
 const GROUP: u16 = 1024;
 const GROUPS: usize = 16;
+
+fn slots_of(group: usize) -> SlotRange {
+    SlotRange::with_len(Slot::new(group as u16 * GROUP), GROUP)
+}
 const DBS: u8 = 2;
 
 struct Nodes {
@@ -49,16 +54,15 @@ impl Nodes {
     }
 
     fn set_primary(&mut self, group: usize, primary: usize) {
-        let first = group as u16 * GROUP;
-        let slots = first..first + GROUP;
+        let slots = slots_of(group);
         self.primaries[group] = primary;
-        self.engines[1 - primary].set_replica(slots.clone(), true, self.now_ms);
-        self.engines[primary].set_replica(slots.clone(), false, self.now_ms);
+        self.engines[1 - primary].set_replica(slots, true, self.now_ms);
+        self.engines[primary].set_replica(slots, false, self.now_ms);
         self.engines[primary].bump_versions(slots, self.now_ms);
     }
 
-    fn primary(&self, slot: u16) -> usize {
-        self.primaries[usize::from(slot / GROUP)]
+    fn primary(&self, slot: Slot) -> usize {
+        self.primaries[slot.index() / usize::from(GROUP)]
     }
 
     /// Sends the effects of each primary to the other engine, until there are none left.
@@ -117,26 +121,26 @@ impl Nodes {
 
     /// Makes the replica of a group diverge, and resynchronises it while operations continue.
     fn resync(&mut self, group: usize) {
-        let (primary, first) = (self.primaries[group], group as u16 * GROUP);
+        let primary = self.primaries[group];
+        let slots = slots_of(group);
         // The replica briefly acts as a primary.
-        self.engines[1 - primary].set_replica(first..first + GROUP, false, self.now_ms);
+        self.engines[1 - primary].set_replica(slots, false, self.now_ms);
         for _ in 0..50 {
             let name = self.rng.random_range(0..self.keys).to_string().into_bytes();
-            if (first..first + GROUP).contains(&slot_of(&name)) {
+            if slots.contains(slot_of(&name)) {
                 self.operate_on(1 - primary, &name);
             }
         }
-        self.engines[1 - primary].set_replica(first..first + GROUP, true, self.now_ms);
+        self.engines[1 - primary].set_replica(slots, true, self.now_ms);
         let (bytes_max, mut next) = (self.rng.random_range(1..200_000), Some(0));
         while let Some(from) = next {
             let (mut bytes, mut ends) = (Vec::new(), vec![0]);
-            let (slots, now_ms) = (first..first + GROUP, self.now_ms);
+            let now_ms = self.now_ms;
             let exporter = &self.engines[primary];
-            next =
-                exporter.export_range(slots.clone(), from, bytes_max, now_ms, &mut |key, item| {
-                    item.written(key).encode(&mut bytes);
-                    ends.push(bytes.len());
-                });
+            next = exporter.export_range(slots, from, bytes_max, now_ms, &mut |key, item| {
+                item.written(key).encode(&mut bytes);
+                ends.push(bytes.len());
+            });
             let items =
                 ends.windows(2).map(|at| Effect::decode(&bytes[at[0]..at[1]]).expect("valid"));
             let replica = &mut self.engines[1 - primary];
@@ -201,9 +205,8 @@ fn primary_and_replica_converge() {
             let mut nodes = Nodes::new(first + at as u64, policy, keys);
             (0..30_000).for_each(|_| nodes.step());
             let primary = nodes.contents();
-            let all = 0..GROUP * GROUPS as u16;
             let now_ms = nodes.now_ms;
-            nodes.engines.iter_mut().for_each(|it| it.set_replica(all.clone(), false, now_ms));
+            nodes.engines.iter_mut().for_each(|it| it.set_replica(SlotRange::ALL, false, now_ms));
             for db in 0..DBS {
                 let [one, other] = nodes.engines.each_mut().map(|it| content(it, db, now_ms));
                 assert!(one == other, "database {db}");

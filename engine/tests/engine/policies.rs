@@ -83,7 +83,7 @@ fn policies_are_close_to_exact_under_a_memory_limit() {
             let value = [7; 5000];
             for number in &load {
                 let len = value_len(*number);
-                let shard = support::slot_of(&number.to_le_bytes()) as usize % shards as usize;
+                let shard = support::slot_of(&number.to_le_bytes()).index() % shards as usize;
                 ours += u64::from(!access(&mut engines[shard], *number, &value[..len]));
                 theirs += u64::from(!exact.access(*number, len as u64 + 8 + OVERHEAD));
             }

@@ -1,21 +1,22 @@
 //! Resynchronisation of slot ranges from one engine to another.
 
 use std::num::NonZeroU64;
-use std::ops::Range;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Effect, Effects, Engine, ExpiryUpdate, Write};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::support::{START_MS, content, engine, key, seed, slot_of};
 
-const GROUP: Range<u16> = 32..48;
+const GROUP: SlotRange = SlotRange::with_len(Slot::new(32), 16);
 
 /// Keys of the group's slots and of its neighbours, and many of a single slot.
 fn names(rng: &mut SmallRng, count: usize) -> Vec<Vec<u8>> {
-    let near = GROUP.start - 2..GROUP.end + 2;
-    let tags: Vec<u32> =
-        (0..200_000).filter(|tag| near.contains(&slot_of(tag.to_string().as_bytes()))).collect();
+    let near = GROUP.start.index() - 2..GROUP.end.index() + 2;
+    let tags: Vec<u32> = (0..200_000)
+        .filter(|tag| near.contains(&slot_of(tag.to_string().as_bytes()).index()))
+        .collect();
     let tag = |rng: &mut SmallRng| tags[rng.random_range(0..tags.len()) * rng.random_range(0..2)];
     (0..count).map(|number| format!("{{{}}}{number}", tag(rng)).into_bytes()).collect()
 }
@@ -70,7 +71,7 @@ fn a_resynchronised_group_is_identical_whatever_it_contained() {
         let now_ms = START_MS + 2000;
         let others = |engine: &mut Engine<()>| {
             let mut all = [0, 1, 2].map(|db| content(engine, db, now_ms));
-            all.iter_mut().for_each(|db| db.retain(|key, _| !GROUP.contains(&slot_of(key))));
+            all.iter_mut().for_each(|db| db.retain(|key, _| !GROUP.contains(slot_of(key))));
             all
         };
         let before = others(to);
@@ -80,7 +81,7 @@ fn a_resynchronised_group_is_identical_whatever_it_contained() {
         for db in 0..3 {
             let stored = [&mut *from, &mut *to].map(|engine| {
                 let mut stored = content(engine, db, now_ms);
-                stored.retain(|key, _| GROUP.contains(&slot_of(key)));
+                stored.retain(|key, _| GROUP.contains(slot_of(key)));
                 stored
             });
             assert!(stored[0].len() > 300 && stored[0] == stored[1], "database {db}");

@@ -9,6 +9,7 @@ use velodrome_engine::{
     Change, Config, Effect, Effects, Engine, EngineError, ExpiryUpdate, Policy, ValueRef, Version,
     Write,
 };
+use velodrome_ids::{Slot, SlotRange};
 use velodrome_sample::sample;
 
 use crate::support::{START_MS, check_bounds, config, content, key, seed, slot_of};
@@ -17,13 +18,13 @@ const GROUP: u16 = 16;
 const MEMORY: u64 = 32 << 20;
 
 /// This node is the primary for one group in three.
-fn is_primary(slot: u16) -> bool {
-    (slot / GROUP).is_multiple_of(3)
+fn is_primary(slot: Slot) -> bool {
+    (slot.number() / GROUP).is_multiple_of(3)
 }
 
 fn set_roles<E: Effects>(engine: &mut Engine<E>, now_ms: u64) {
-    for first in (0..16384).step_by(GROUP.into()) {
-        engine.set_replica(first..first + GROUP, !is_primary(first), now_ms);
+    for first in Slot::all().step_by(GROUP.into()) {
+        engine.set_replica(SlotRange::with_len(first, GROUP), !is_primary(first), now_ms);
     }
 }
 
@@ -146,7 +147,7 @@ fn replica_items_are_readable_but_neither_counted_nor_expired() {
     while engine.maintain(late_ms, 10).more {}
     assert!(engine.get(&replica, late_ms).is_none() && !engine.touch(&replica, late_ms));
     assert_eq!(engine.stats().items, 1);
-    engine.set_replica(replica.slot..replica.slot + 1, false, late_ms);
+    engine.set_replica(SlotRange::with_len(replica.slot, 1), false, late_ms);
     while engine.maintain(late_ms + 20_000, 10).more {}
     assert_eq!(engine.stats().items, 0);
 }

@@ -7,8 +7,9 @@ use rand::{RngExt, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
     Config, DatabaseSet, DictionaryMode, Effect, Effects, Engine, ExpiryUpdate, JobUsage, Limits,
-    Policy, SLOT_COUNT, Write,
+    Policy, Write,
 };
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::support::{
     EffectRecorder, START_MS, check_bounds, config, hasher, key, record, seed, take,
@@ -200,14 +201,16 @@ fn kept_databases_lower_the_allowance_and_do_not_count_towards_it() {
 fn a_promoted_replica_spares_what_it_has_received() {
     let (mut primary, mut replica) =
         (sparing(EffectRecorder::default(), |_| {}), sparing((), |_| {}));
-    replica.set_replica(0..SLOT_COUNT as u16, true, START_MS);
+    replica.set_replica(SlotRange::ALL, true, START_MS);
     add_jobs(&mut primary, 0..3000, JOB_LEN);
     primary.increment(&key(&hasher(), 0, b"id"), 1, START_MS).expect("fits");
     take(&mut primary).iter().for_each(|it| replica.apply(&it.borrow(), START_MS).expect("fits"));
     assert_eq!(replica.job_bytes(), primary.job_bytes());
     // It stays a replica of some slots, as when the primaries are spread.
-    replica.set_replica(1..SLOT_COUNT as u16, false, START_MS);
-    for number in (0..20_000).filter(|it| key(&hasher(), 0, format!("{it}").as_bytes()).slot > 0) {
+    replica.set_replica(SlotRange::new(Slot::new(1), Slot::END), false, START_MS);
+    for number in
+        (0..20_000).filter(|it| key(&hasher(), 0, format!("{it}").as_bytes()).slot > Slot::FIRST)
+    {
         set(&mut replica, &number.to_string(), PAGE);
     }
     while replica.evict_bytes(MEMORY, START_MS) > 0 {}

@@ -4,9 +4,10 @@ use std::num::NonZeroU64;
 
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
-    Cause, Change, Effect, Effects, Engine, EngineError, ExpiryUpdate, Limits, Policy, SLOT_COUNT,
-    SavedValues, Write, export_position, export_slot,
+    Cause, Change, Effect, Effects, Engine, EngineError, ExpiryUpdate, Limits, Policy, SavedValues,
+    Write, export_position, export_slot,
 };
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::support::{START_MS, config, hasher, key, slot_of};
 
@@ -27,7 +28,7 @@ impl Effects for Locker {
             u32::from(matches!(effect.change, Change::Removed { cause: Cause::Expired, .. }));
     }
 
-    fn may_expire(&mut self, _: u16, _: u64) -> bool {
+    fn may_expire(&mut self, _: Slot, _: u64) -> bool {
         self.asked += 1;
         !self.is_locked
     }
@@ -164,11 +165,11 @@ fn an_export_can_start_at_any_slot() {
     let mut engine = locked_engine(Policy::NoEviction);
     set_expiring(&mut engine);
     let slot = slot_of(b"k");
-    for (from, expected) in [(slot, 1), (slot + 1, 0)] {
+    for (from, expected) in [(slot, 1), (slot.next(), 0)] {
         let (position, mut count) = (export_position(from), 0);
-        engine.export_range(0..SLOT_COUNT as u16, position, 100, START_MS, &mut |_, _| count += 1);
+        engine.export_range(SlotRange::ALL, position, 100, START_MS, &mut |_, _| count += 1);
         assert_eq!((export_slot(position), count), (from, expected));
     }
-    assert_eq!(export_slot(export_position(slot + 1) - 1), slot);
-    assert_eq!(usize::from(export_slot(u64::MAX)), SLOT_COUNT);
+    assert_eq!(export_slot(export_position(slot.next()) - 1), slot);
+    assert_eq!(export_slot(u64::MAX), Slot::END);
 }

@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use velodrome_engine::{
     Condition, Effects, Engine, EngineError, ExpiryUpdate, Stored, Version, Write,
 };
+use velodrome_ids::SlotRange;
 
 use crate::support::{self, START_MS, check_bounds, config, content, engine, key, slot_of};
 
@@ -71,11 +72,17 @@ fn a_slot_migrates_with_versions_and_ttls() {
     let mut moved = 0;
     while let Some(at) = cursor {
         let mut visited = 0;
-        cursor = from.export_range(slot..slot + 1, at, 1000, START_MS, &mut |key, item| {
-            assert_eq!(to.import(key, item, START_MS), Ok(true));
-            assert_eq!(to.import(key, item, START_MS), Ok(false), "it is not newer");
-            visited += 1;
-        });
+        cursor = from.export_range(
+            SlotRange::with_len(slot, 1),
+            at,
+            1000,
+            START_MS,
+            &mut |key, item| {
+                assert_eq!(to.import(key, item, START_MS), Ok(true));
+                assert_eq!(to.import(key, item, START_MS), Ok(false), "it is not newer");
+                visited += 1;
+            },
+        );
         assert!(visited <= 256);
         moved += visited;
     }

@@ -12,11 +12,12 @@ use crate::sources::{collect_sources, imports, read_modules};
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "atomics engine net protocol ring tls"),
     ("client", "launcher"),
-    ("engine", "collections sample"),
+    ("engine", "collections ids sample"),
     ("engine/collections", "sample"),
     ("net", ""),
     ("protocol", ""),
     ("ring", ""),
+    ("ring/ids", ""),
     ("server/crates/acl", "commands config protocol ring"),
     (
         "server/crates/cli",
@@ -45,11 +46,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// Crates without I/O, which get time, bytes and randomness as arguments.
-const SANS_IO: [&str; 8] = [
+const SANS_IO: [&str; 9] = [
     "engine",
     "engine/collections",
     "protocol",
     "ring",
+    "ring/ids",
     "server/crates/commands",
     "server/crates/scripts",
     "server/crates/search",

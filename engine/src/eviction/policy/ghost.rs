@@ -162,7 +162,9 @@ impl Ghost {
 
 /// Mixes a key's hash. The bits above the fingerprint select the bucket.
 fn mix(key: KeyHash) -> u64 {
-    let word = (u64::from(key.fragment) << 18) ^ (u64::from(key.slot) << 4) ^ u64::from(key.store);
+    let word = (u64::from(key.fragment) << 18)
+        ^ (u64::from(key.slot.number()) << 4)
+        ^ u64::from(key.store);
     let mixed = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 8
 }
@@ -174,11 +176,13 @@ fn fingerprint(hash: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::Slot;
+
     use super::*;
 
     fn key(i: u64) -> KeyHash {
         let fragment = (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36) as u32;
-        KeyHash { slot: i as u16 % 16384, store: 0, fragment }
+        KeyHash { slot: Slot::from_low_bits(i), store: 0, fragment }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use velodrome_engine::{
     Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, Patch, SpliceList,
     ValueRef, Version,
 };
+use velodrome_ids::Slot;
 
 /// Wall time at which tests start.
 pub const START_MS: u64 = 1_800_000_000_000;
@@ -43,7 +44,7 @@ pub fn engine<E: Effects>(memory: u64, items_max: Option<u64>, effects: E) -> En
 }
 
 /// A key's slot: a hash of the part in `{}`, or of the whole key.
-pub fn slot_of(key: &[u8]) -> u16 {
+pub fn slot_of(key: &[u8]) -> Slot {
     let tag = match memchr(b'{', key).and_then(|open| Some((open, memchr(b'}', key)?))) {
         Some((open, close)) if open + 1 < close => &key[open + 1..close],
         _ => key,
@@ -51,7 +52,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
     let hash = tag.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
     });
-    ((hash ^ (hash >> 29)) % 16384) as u16
+    Slot::from_low_bits(hash ^ (hash >> 29))
 }
 
 pub fn key<'a>(hasher: &KeyHasher, db: u8, bytes: &'a [u8]) -> Key<'a> {
@@ -90,7 +91,7 @@ impl ModelItem {
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub stored: BTreeMap<(u8, Vec<u8>), ModelItem>,
-    pub versions: BTreeMap<u16, Version>,
+    pub versions: BTreeMap<Slot, Version>,
     pub evicted: u64,
     pub expired: u64,
 }
@@ -232,7 +233,7 @@ pub fn log(engine: &mut Engine<EffectRecorder>) -> Vec<Vec<u8>> {
 /// An effect that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedEffect {
-    pub slot: u16,
+    pub slot: Slot,
     pub db: u8,
     pub version: Version,
     pub change: OwnedChange,
