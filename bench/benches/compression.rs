@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Codec, Compression, Config, Engine, KeyHasher, Write};
+use velodrome_ids::Slot;
 
 const MEMORY_BYTES: u64 = 64 << 20;
 const VALUE_LEN: usize = 4 << 10;
@@ -41,11 +42,11 @@ fn json() -> Vec<u8> {
 fn main() {
     let value = json();
     for (name, codec) in CODECS {
-        let mut config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), |_| 7);
+        let mut config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), |_| Slot::new(7));
         config.compression = Compression { codec, ..Compression::default() };
         let mut engine = Engine::new(config, ()).expect("the engine's memory can be allocated");
         let hasher = engine.hasher().clone();
-        let key = hasher.key(0, 7, b"value");
+        let key = hasher.key(0, Slot::new(7), b"value");
         print_median_time(&format!("set 4 KiB, {name}"), |count| {
             time(count, || engine.set(&key, Write::plain(&value), NOW_MS).is_ok())
         });

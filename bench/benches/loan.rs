@@ -12,11 +12,12 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use velodrome_atomics::LoanCell;
 use velodrome_bench::rounds::print_median_time;
 use velodrome_engine::{Config, Engine, KeyHasher, Write};
+use velodrome_ids::Slot;
 
 const KEYS: u64 = 10_000;
 const MEMORY_BYTES: u64 = 64 << 20;
 const NOW_MS: u64 = 1_800_000_000_000;
-const SLOT: u16 = 7;
+const SLOT: Slot = Slot::new(7);
 
 type Command = fn(&mut Engine<()>, &KeyHasher, u64);
 

@@ -14,6 +14,7 @@ use std::hint::black_box;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use velodrome_engine::{Config, Engine, Key, KeyHasher, SLOT_COUNT, ValueRef, Write};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{
     ArgBuf, Encoder, Parsed, Proto, RequestLimits, RequestParser, encode_command,
@@ -236,9 +237,9 @@ fn look_up_on_ring(name: &str, count: u64) -> Result<()> {
 
 /// The slot of a key. Any function will do, because the cost does not depend on it.
 #[inline]
-fn slot_of(key: &[u8]) -> u16 {
+fn slot_of(key: &[u8]) -> Slot {
     let end = key.last_chunk().expect("keys are longer than eight bytes");
-    (u64::from_le_bytes(*end).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> SLOT_SHIFT) as u16
+    Slot::from_low_bits(u64::from_le_bytes(*end).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> SLOT_SHIFT)
 }
 
 #[inline]

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::{GroupId, ShardId, Slot};
 
 use crate::circle::Circle;
 use crate::colocation::{Colocation, MoveEnd, Relocated};
@@ -25,7 +26,7 @@ use crate::placement::Placement;
 use crate::programs::{ProgramEdit, Programs};
 use crate::replication::{Configuration, Member, Proposal, Version};
 use crate::settings::{COLOCATE_DATABASES, REPLICAS, Settings, SettingsEdit};
-pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
+pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP};
 use crate::weights::Weights;
 
 /// What a node advertises when it joins.
@@ -91,7 +92,7 @@ pub struct Group {
     pub configuration: Configuration,
     /// The hosting core on each node that is a replica or learner. It is fixed for as long as the
     /// node has the group.
-    pub cores: Vec<(NodeId, u16)>,
+    pub cores: Vec<(NodeId, ShardId)>,
 }
 
 /// The placement parameters: replication factor and virtual nodes per node.
@@ -210,7 +211,7 @@ pub enum Change {
     /// Removes the node permanently.
     Forget(NodeId),
     /// Configuration changes for groups, applied in order.
-    Groups(Vec<(u16, Proposal)>),
+    Groups(Vec<(GroupId, Proposal)>),
     /// Replaces the users, as a compare-and-set on their revision. Has no effect if a concurrent
     /// change was committed first.
     Users(UserList),
@@ -219,7 +220,7 @@ pub enum Change {
     /// Changes function libraries or scripts.
     EditPrograms(ProgramEdit),
     /// Sets the target primary of each of these groups to one of its owners.
-    Lead(Vec<(u16, NodeId)>),
+    Lead(Vec<(GroupId, NodeId)>),
     /// Sets the sizes of the nodes, by which groups are placed from now on.
     Weigh(Weights),
     /// Sets where primaries are placed.
@@ -270,7 +271,7 @@ impl Cluster {
         let appoint = Proposal::Appoint { revision: 0, copies: vec![info.member] };
         let mut cluster = Cluster::new(Layout { copies: 1, virtual_nodes: VIRTUAL_NODES });
         cluster.apply(Change::Join(info));
-        let groups = (0..GROUP_COUNT as u16).map(|group| (group, appoint.clone())).collect();
+        let groups = GroupId::all().map(|group| (group, appoint.clone())).collect();
         cluster.apply(Change::Groups(groups));
         cluster
     }
@@ -433,7 +434,7 @@ impl Cluster {
     }
 
     /// Applies proposals to the groups' configurations. Returns whether any has changed.
-    fn configure(&mut self, mut proposals: Vec<(u16, Proposal)>) -> bool {
+    fn configure(&mut self, mut proposals: Vec<(GroupId, Proposal)>) -> bool {
         if self.is_new() && self.logs.is_some() {
             let shared = Logs::Shared { first_epoch: self.first_configuration().epoch };
             self.logs = Some(if self.is_together() { shared } else { Logs::Separate });
@@ -444,7 +445,7 @@ impl Cluster {
         let (mut changed, is_new) = (Vec::new(), self.is_new());
         for (group, proposal) in proposals {
             let recovers = matches!(proposal, Proposal::Appoint { .. }) && !is_new;
-            if let Some(state) = self.groups.get_mut(usize::from(group))
+            if let Some(state) = self.groups.get_mut(group.index())
                 && state.configuration.apply(proposal)
             {
                 changed.push(group);
@@ -462,7 +463,7 @@ impl Cluster {
         };
         if let Some((logs, configuration)) = for_all {
             self.groups.iter_mut().for_each(|group| group.configuration = configuration.clone());
-            (self.logs, changed) = (Some(logs), (0..GROUP_COUNT as u16).collect());
+            (self.logs, changed) = (Some(logs), GroupId::all().collect());
         }
         self.assign_cores(&changed);
         !changed.is_empty()
@@ -478,7 +479,7 @@ impl Cluster {
     /// The configuration of the first group, and so that of a shared log.
     #[must_use]
     pub fn first_configuration(&self) -> &Configuration {
-        &self.groups[usize::from(FIRST_GROUP)].configuration
+        &self.groups[FIRST_GROUP.index()].configuration
     }
 
     /// Whether the logs have yet to merge or to split.
@@ -565,19 +566,19 @@ impl Cluster {
 
     /// The group of a slot.
     #[must_use]
-    pub fn group(&self, slot: u16) -> &Group {
-        &self.groups[usize::from(group_of(slot))]
+    pub fn group(&self, slot: Slot) -> &Group {
+        &self.groups[slot.group().index()]
     }
 
     /// The primary of a slot; `None` during a failover.
     #[must_use]
-    pub fn primary(&self, slot: u16) -> Option<Member> {
+    pub fn primary(&self, slot: Slot) -> Option<Member> {
         self.group(slot).configuration.primary
     }
 
     /// The current replicas of a group: those whose node has not restarted or left since.
-    pub fn holders(&self, group: u16) -> impl Iterator<Item = Member> + '_ {
-        let replicas = self.groups[usize::from(group)].configuration.copies.iter();
+    pub fn holders(&self, group: GroupId) -> impl Iterator<Item = Member> + '_ {
+        let replicas = self.groups[group.index()].configuration.copies.iter();
         replicas.copied().filter(|&replica| self.is_member(replica))
     }
 
@@ -661,14 +662,14 @@ impl Cluster {
     pub fn ranges_by<P: PartialEq>(
         &self,
         key_of: impl Fn(&Group) -> Option<P>,
-    ) -> Vec<(RangeInclusive<u16>, P)> {
-        let mut ranges: Vec<(RangeInclusive<u16>, P)> = Vec::new();
-        for (index, group) in self.groups.iter().enumerate() {
+    ) -> Vec<(RangeInclusive<Slot>, P)> {
+        let mut ranges: Vec<(RangeInclusive<Slot>, P)> = Vec::new();
+        for (id, group) in GroupId::all().zip(&self.groups) {
             let Some(key_of) = key_of(group) else { continue };
-            let first = (index * SLOTS_PER_GROUP) as u16;
-            let last = first + (SLOTS_PER_GROUP as u16 - 1);
+            let first = id.first_slot();
+            let last = id.last_slot();
             match ranges.last_mut() {
-                Some((range, known)) if *known == key_of && range.end() + 1 == first => {
+                Some((range, known)) if *known == key_of && range.end().next() == first => {
                     *range = *range.start()..=last;
                 }
                 _ => ranges.push((first..=last, key_of)),
@@ -712,7 +713,7 @@ impl Cluster {
         let state = NodeState { info, is_down, is_replaced, is_leaving, is_yielding };
         self.nodes.insert(node, state);
         // A durable node still has its groups.
-        self.assign_cores(&(0..GROUP_COUNT as u16).collect::<Vec<_>>());
+        self.assign_cores(&GroupId::all().collect::<Vec<_>>());
         self.update_placement()
     }
 
@@ -777,17 +778,17 @@ impl Cluster {
 
     /// Assigns a core to each replica and learner of these groups that has none. A node's primary
     /// groups are divided evenly and in order over its cores, and so are its other groups.
-    fn assign_cores(&mut self, changed: &[u16]) {
+    fn assign_cores(&mut self, changed: &[GroupId]) {
         let mut allocator = None;
         for &group in changed {
-            let configuration = &self.groups[usize::from(group)].configuration;
+            let configuration = &self.groups[group.index()].configuration;
             let learner = configuration.learner.map(|learner| learner.member);
             let members = configuration.copies.iter().copied().chain(learner);
             let members: Vec<NodeId> =
                 members.filter_map(|member| Some(self.heir(member)?.node)).collect();
-            self.groups[usize::from(group)].cores.retain(|(node, _)| members.contains(node));
+            self.groups[group.index()].cores.retain(|(node, _)| members.contains(node));
             for node in members {
-                if self.groups[usize::from(group)].core(node).is_none() {
+                if self.groups[group.index()].core(node).is_none() {
                     let info = &self.nodes[&node].info;
                     let core = match info.is_durable {
                         true => core_in_order(group, info.cores),
@@ -797,7 +798,7 @@ impl Cluster {
                             allocator.take(group, node, info.cores)
                         }
                     };
-                    self.groups[usize::from(group)].cores.push((node, core));
+                    self.groups[group.index()].cores.push((node, core));
                 }
             }
         }
@@ -807,8 +808,8 @@ impl Cluster {
 /// The static group-to-core mapping of a node that persists its data: each core hosts one
 /// contiguous range of groups.
 #[must_use]
-pub fn core_in_order(group: u16, cores: u16) -> u16 {
-    (usize::from(group) * usize::from(cores) / GROUP_COUNT) as u16
+pub fn core_in_order(group: GroupId, cores: u16) -> ShardId {
+    ShardId::from_index(group.index() * usize::from(cores) / GROUP_COUNT)
 }
 
 /// Each node's target groups and the current load of its cores. Primary groups are balanced
@@ -818,15 +819,15 @@ struct CoreAllocator(BTreeMap<(NodeId, bool), Share>);
 /// A node's primary groups, or its other groups.
 #[derive(Default)]
 struct Share {
-    target_groups: Vec<u16>,
-    core_loads: BTreeMap<u16, usize>,
+    target_groups: Vec<GroupId>,
+    core_loads: BTreeMap<ShardId, usize>,
 }
 
 impl CoreAllocator {
     fn new(cluster: &Cluster) -> CoreAllocator {
         let mut shares = BTreeMap::<_, Share>::new();
-        for (group, state) in (0..).zip(&cluster.groups) {
-            let owners = cluster.placement.group_owners(group);
+        for (group, state) in GroupId::all().zip(&cluster.groups) {
+            let owners = cluster.placement.owners(group);
             let key = |node| (node, owners.first() == Some(&node));
             for &node in owners {
                 shares.entry(key(node)).or_default().target_groups.push(group);
@@ -840,17 +841,19 @@ impl CoreAllocator {
 
     /// Assigns `group` to the core that an even, ordered division gives it, or to the least loaded
     /// core if that one already has its share.
-    fn take(&mut self, group: u16, node: NodeId, cores: u16) -> u16 {
+    fn take(&mut self, group: GroupId, node: NodeId, cores: u16) -> ShardId {
         let has_group = |share: &Share| share.target_groups.binary_search(&group).is_ok();
         let is_primary = self.0.get(&(node, true)).is_some_and(has_group);
         let Share { target_groups, core_loads } = self.0.entry((node, is_primary)).or_default();
-        let load = |core: &u16| core_loads.get(core).copied().unwrap_or_default();
+        let load = |core: &ShardId| core_loads.get(core).copied().unwrap_or_default();
         let in_order = target_groups
             .binary_search(&group)
-            .map(|index| (index * usize::from(cores) / target_groups.len()) as u16)
+            .map(|index| ShardId::from_index(index * usize::from(cores) / target_groups.len()))
             .ok()
             .filter(|core| load(core) < target_groups.len().div_ceil(usize::from(cores)));
-        let core = in_order.or_else(|| (0..cores).min_by_key(load)).unwrap_or(0);
+        let core = in_order
+            .or_else(|| ShardId::all(cores.into()).min_by_key(load))
+            .unwrap_or(ShardId::FIRST);
         *core_loads.entry(core).or_default() += 1;
         core
     }
@@ -860,7 +863,7 @@ impl Group {
     /// The core that hosts the group on `node`, if it is a replica or learner.
     #[inline]
     #[must_use]
-    pub fn core(&self, node: NodeId) -> Option<u16> {
+    pub fn core(&self, node: NodeId) -> Option<ShardId> {
         self.cores.iter().find(|(owner, _)| *owner == node).map(|&(_, core)| core)
     }
 }

@@ -8,9 +8,10 @@
 //! ```
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::Slot;
 
 use crate::databases::Databases;
-use crate::slot::{SLOT_COUNT, hash_tag, slot};
+use crate::slot::{SLOT_COUNT, hash_tag, key_slot};
 
 /// Which databases are colocated, and which are on their way there or back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,8 +129,8 @@ impl Slots {
     /// The slot of a key.
     #[inline(always)]
     #[must_use]
-    pub fn of(self, key: &[u8]) -> u16 {
-        if self.is_colocated() { colocated_slot(self.db, key) } else { slot(key) }
+    pub fn of(self, key: &[u8]) -> Slot {
+        if self.is_colocated() { colocated_slot(self.db, key) } else { key_slot(key) }
     }
 
     /// The slots of another database.
@@ -157,14 +158,14 @@ impl Slots {
 /// The slot of a colocated database: the last of a sixteenth of all slots. The bits are reversed, so
 /// that low numbers are far apart, and on different shards.
 #[must_use]
-pub const fn database_slot(db: u8) -> u16 {
-    ((db.reverse_bits() >> 4) as u16 + 1) * (SLOT_COUNT / 16) as u16 - 1
+pub const fn database_slot(db: u8) -> Slot {
+    Slot::from_index(((db.reverse_bits() >> 4) as usize + 1) * (SLOT_COUNT / 16) - 1)
 }
 
 /// The slots between which a key moves when its database is colocated or else spread, if they differ.
 #[must_use]
-pub fn move_of(db: u8, key: &[u8], colocates: bool) -> Option<(u16, u16)> {
-    let (spread, colocated) = (slot(key), colocated_slot(db, key));
+pub fn move_of(db: u8, key: &[u8], colocates: bool) -> Option<(Slot, Slot)> {
+    let (spread, colocated) = (key_slot(key), colocated_slot(db, key));
     (spread != colocated).then_some(if colocates {
         (spread, colocated)
     } else {
@@ -173,8 +174,8 @@ pub fn move_of(db: u8, key: &[u8], colocates: bool) -> Option<(u16, u16)> {
 }
 
 #[inline(never)]
-fn colocated_slot(db: u8, key: &[u8]) -> u16 {
-    if hash_tag(key).len() == key.len() { database_slot(db) } else { slot(key) }
+fn colocated_slot(db: u8, key: &[u8]) -> Slot {
+    if hash_tag(key).len() == key.len() { database_slot(db) } else { key_slot(key) }
 }
 
 #[cfg(test)]
@@ -185,9 +186,12 @@ mod tests {
     fn only_keys_without_a_tag_take_the_slot_of_their_database() {
         let colocation = Colocation::of(Databases::parse("1,2"));
         for key in [&b"queue:default"[..], b"", b"a{}b", b"{open"] {
-            assert_eq!([0, 1, 2].map(|db| colocation.slots(db).of(key)), [slot(key), 9215, 5119]);
+            assert_eq!(
+                [0, 1, 2].map(|db| colocation.slots(db).of(key)),
+                [key_slot(key), Slot::new(9215), Slot::new(5119)]
+            );
         }
-        assert_eq!(colocation.slots(1).of(b"{mail}:wait"), slot(b"mail"));
+        assert_eq!(colocation.slots(1).of(b"{mail}:wait"), key_slot(b"mail"));
     }
 
     #[test]

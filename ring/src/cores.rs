@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use velodrome_ids::GroupId;
+
 use crate::cluster::Cluster;
 use crate::limits::BUSY_PERCENT_MAX;
 use crate::node::NodeId;
@@ -13,14 +15,14 @@ use crate::slot::GROUP_COUNT;
 /// The primary reassignments that even out the number of groups that each core leads. There are none
 /// unless a core exceeds `BUSY_PERCENT_MAX` of its node's mean, or while replicas are missing.
 #[must_use]
-pub fn even_out_cores(cluster: &Cluster) -> Vec<(u16, NodeId)> {
+pub fn even_out_cores(cluster: &Cluster) -> Vec<(GroupId, NodeId)> {
     let Some(mut leaders) = Leaders::of(cluster).filter(Leaders::is_uneven) else {
         return Vec::new();
     };
     let before = leaders.primaries.clone();
     // Each swap lowers the sum of the squared loads, so the loop ends.
     while (0..GROUP_COUNT).filter(|group| leaders.swap(*group)).count() > 0 {}
-    let assignments = (0..).zip(leaders.primaries).zip(before);
+    let assignments = GroupId::all().zip(leaders.primaries).zip(before);
     assignments
         .filter(|((_, now), before)| now != before)
         .map(|(assignment, _)| assignment)
@@ -39,11 +41,11 @@ impl<'a> Leaders<'a> {
     fn of(cluster: &'a Cluster) -> Option<Self> {
         let loads = cluster.nodes.iter().map(|(node, it)| (*node, vec![0; it.info.cores.into()]));
         let mut leaders = Self { cluster, primaries: Vec::new(), loads: loads.collect() };
-        for (group, state) in (0..).zip(&cluster.groups) {
-            let owners = cluster.placement.group_owners(group);
+        for (group, state) in GroupId::all().zip(&cluster.groups) {
+            let owners = cluster.placement.owners(group);
             owners.iter().try_for_each(|owner| state.core(*owner).map(drop))?;
             leaders.primaries.push(*owners.first()?);
-            *leaders.load(owners[0], group.into()) += 1;
+            *leaders.load(owners[0], group.index()) += 1;
         }
         Some(leaders)
     }
@@ -61,7 +63,8 @@ impl<'a> Leaders<'a> {
         let (giver, placement) = (self.primaries[given], &self.cluster.placement);
         for taken in 0..GROUP_COUNT {
             let taker = self.primaries[taken];
-            let owns = |node, group: usize| placement.group_owners(group as u16).contains(&node);
+            let owns =
+                |node, group: usize| placement.owners(GroupId::from_index(group)).contains(&node);
             if taker != giver
                 && owns(taker, given)
                 && owns(giver, taken)
@@ -89,6 +92,6 @@ impl<'a> Leaders<'a> {
     /// The load of the core that has `group` on `node`.
     fn load(&mut self, node: NodeId, group: usize) -> &mut i64 {
         let core = self.cluster.groups[group].core(node).expect("owners have replicas");
-        &mut self.loads.get_mut(&node).expect("owners are members")[usize::from(core)]
+        &mut self.loads.get_mut(&node).expect("owners are members")[core.index()]
     }
 }

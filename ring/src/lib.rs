@@ -12,8 +12,8 @@
 //! and types. `tests/ring/api.rs` is a program that uses all of it.
 //!
 //! The modules `affinity`, `cluster`, `flags`, `indexes`, `logs`, `planner`, `programs`, `replication` and `settings`,
-//! and the function `even_out_cores`, are the server's internals. They are public only because the server is another
-//! crate. They are hidden from this documentation, and any version may change them.
+//! and the functions `even_out_cores`, `key_slot` and `Placement::owners`, are the server's internals. They are public
+//! only because the server is another crate. They are hidden from this documentation, and any version may change them.
 
 #![forbid(unsafe_code)]
 
@@ -90,6 +90,8 @@ pub use databases::Databases;
 pub use error::RingError;
 pub use node::NodeId;
 pub use placement::Placement;
+#[doc(hidden)]
+pub use slot::key_slot;
 pub use slot::{GROUP_COUNT, SLOT_COUNT, SLOTS_PER_GROUP, crc16, group_of, hash_tag, slot};
 pub use spread::{spread, spread_weighted};
 pub use weights::{Weight, Weights};

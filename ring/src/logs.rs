@@ -16,12 +16,13 @@
 //! Otherwise the planner cancels the regrouping, and an ordinary election follows.
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::GroupId;
 
 use crate::replication::fault::{Fault, planted};
 use crate::replication::{Configuration, Proposal};
 
 /// The group that stands for the shared log in proposals.
-pub const FIRST_GROUP: u16 = 0;
+pub const FIRST_GROUP: GroupId = GroupId::FIRST;
 
 /// How groups are assigned to replication logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

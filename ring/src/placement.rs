@@ -16,12 +16,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::GroupId;
 
 use crate::circle::{Circle, slot_point};
 use crate::error::RingError;
 use crate::limits::{COPIES_MAX, LOAD_PERCENT_MAX};
 use crate::node::NodeId;
-use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP};
+use crate::slot::GROUP_COUNT;
 use crate::weights::{Loads, Weights};
 
 /// The target slot assignment: the primary and replica nodes of every replication group.
@@ -83,7 +84,14 @@ impl Placement {
     /// The owners of `group`, with its primary first.
     #[must_use]
     pub fn group_owners(&self, group: u16) -> &[NodeId] {
-        &self.owners[usize::from(group)]
+        self.owners(GroupId::new(group))
+    }
+
+    /// [`Placement::group_owners`] with the server's type for groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owners(&self, group: GroupId) -> &[NodeId] {
+        &self.owners[group.index()]
     }
 
     /// The node that is the primary of all groups, if there is one.
@@ -94,13 +102,13 @@ impl Placement {
 
     /// Makes `node` the primary of all groups that it owns. Returns whether anything changed.
     pub(crate) fn lead_all(&mut self, node: NodeId) -> bool {
-        (0..GROUP_COUNT as u16).fold(false, |any, group| any | self.lead(group, node))
+        GroupId::all().fold(false, |any, group| any | self.lead(group, node))
     }
 
     /// Makes `node` the primary of `group` if it is one of the owners. Returns whether anything
     /// changed.
-    pub(crate) fn lead(&mut self, group: u16, node: NodeId) -> bool {
-        let Some(owners) = self.owners.get_mut(usize::from(group)) else { return false };
+    pub(crate) fn lead(&mut self, group: GroupId, node: NodeId) -> bool {
+        let Some(owners) = self.owners.get_mut(group.index()) else { return false };
         let Some(at) = owners.iter().position(|owner| *owner == node) else { return false };
         owners[..=at].rotate_right(1);
         at > 0
@@ -146,8 +154,8 @@ impl<'a> Draft<'a> {
         for node in previous.owners.iter().flat_map(|owners| owners.iter().take(replicas)) {
             remaining.entry(*node).and_modify(|count| *count += 1);
         }
-        for group in 0..GROUP_COUNT as u16 {
-            let before = previous.group_owners(group).iter().copied().take(replicas);
+        for group in GroupId::all() {
+            let before = previous.owners(group).iter().copied().take(replicas);
             let mut joined =
                 circle.owners(group_point(group), replicas).expect("the ring has nodes");
             joined.retain(|node| !previous.members.contains(node));
@@ -162,13 +170,13 @@ impl<'a> Draft<'a> {
         // The remaining groups go to a node that already has a replica, or else clockwise to the
         // first node with spare capacity. The primary of the preceding group is preferred, which
         // keeps slot ranges long.
-        for group in 0..GROUP_COUNT as u16 {
-            let before = previous.group_owners(group);
-            let neighbour = group.checked_sub(1).map(|left| self.owners[usize::from(left)][0]);
+        for group in GroupId::all() {
+            let before = previous.owners(group);
+            let neighbour = group.index().checked_sub(1).map(|left| self.owners[left][0]);
             let existing = neighbour.filter(|node| before.contains(node)).into_iter();
             let existing = existing.chain(before.iter().copied());
             self.offer(group, replicas, load_max, existing.chain(circle.walk(group_point(group))));
-            while self.owners[usize::from(group)].len() < replicas {
+            while self.owners[group.index()].len() < replicas {
                 let eligible = self.loads.iter().filter(|(node, _)| self.may_own(group, **node));
                 let least_loaded = eligible.min_by_key(|(_, load)| **load).map(|(node, _)| *node);
                 self.assign(group, least_loaded.expect("there are enough nodes"));
@@ -180,15 +188,15 @@ impl<'a> Draft<'a> {
     fn fill_by_memory(&mut self, replicas: usize, weights: &Weights) {
         let (previous, nodes) = (self.previous, self.zones.keys().copied().collect::<Vec<_>>());
         let mut loads = Loads::new(nodes.iter().copied(), weights, |it| it.memory_mib);
-        for group in 0..GROUP_COUNT as u16 {
-            self.offer(group, replicas, GROUP_COUNT, previous.group_owners(group).iter().copied());
-            self.owners[usize::from(group)].iter().for_each(|node| loads.add(*node));
+        for group in GroupId::all() {
+            self.offer(group, replicas, GROUP_COUNT, previous.owners(group).iter().copied());
+            self.owners[group.index()].iter().for_each(|node| loads.add(*node));
         }
-        for group in 0..GROUP_COUNT as u16 {
-            while self.owners[usize::from(group)].len() < replicas {
+        for group in GroupId::all() {
+            while self.owners[group.index()].len() < replicas {
                 let eligible = nodes.iter().copied().filter(|node| self.may_own(group, *node));
                 let node = loads.lightest(eligible).expect("there are enough nodes");
-                self.owners[usize::from(group)].push(node);
+                self.owners[group.index()].push(node);
                 loads.add(node);
             }
         }
@@ -237,13 +245,13 @@ impl<'a> Draft<'a> {
     /// until it has `replicas` owners.
     fn offer(
         &mut self,
-        group: u16,
+        group: GroupId,
         replicas: usize,
         load_max: usize,
         nodes: impl Iterator<Item = NodeId>,
     ) {
         for node in nodes {
-            if self.owners[usize::from(group)].len() == replicas {
+            if self.owners[group.index()].len() == replicas {
                 return;
             }
             let has_capacity = self.loads.get(&node).is_some_and(|&load| load < load_max);
@@ -255,21 +263,21 @@ impl<'a> Draft<'a> {
 
     /// Whether `node` is not yet an owner of `group` and adds a new zone, or all zones are already
     /// covered.
-    fn may_own(&self, group: u16, node: NodeId) -> bool {
-        let owners = &self.owners[usize::from(group)];
+    fn may_own(&self, group: GroupId, node: NodeId) -> bool {
+        let owners = &self.owners[group.index()];
         let zone = self.zones[&node];
         let in_same_zone = |owner| zone.is_some() && self.zones[owner] == zone;
         !owners.contains(&node)
             && (owners.len() >= self.zone_count || !owners.iter().any(in_same_zone))
     }
 
-    fn assign(&mut self, group: u16, node: NodeId) {
-        self.owners[usize::from(group)].push(node);
+    fn assign(&mut self, group: GroupId, node: NodeId) {
+        self.owners[group.index()].push(node);
         *self.loads.get_mut(&node).expect("the node is a member") += 1;
     }
 }
 
 /// A group's position on the ring is that of its first slot.
-fn group_point(group: u16) -> u64 {
-    slot_point(group * SLOTS_PER_GROUP as u16)
+fn group_point(group: GroupId) -> u64 {
+    slot_point(group.first_slot().number())
 }

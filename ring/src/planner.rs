@@ -22,7 +22,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::{Change, Cluster, GROUP_COUNT};
+use velodrome_ids::GroupId;
+
+use crate::cluster::{Change, Cluster};
 use crate::logs::FIRST_GROUP;
 use crate::node::NodeId;
 use crate::replication::{Configuration, Learner, Member, Proposal, SEAL_MS_MAX, Version};
@@ -51,7 +53,7 @@ const _: () = assert!(REPLACE_AFTER_MS > CONTACT_MS_MAX + CONTACT_MS_MAX / 9);
 /// A failover picks the most advanced replica, which tends to be the same node for all of them.
 const SPREAD_AFTER_MS: u64 = 5_000;
 /// Adjacent groups that are spread to the same node, which keeps slot ranges long.
-const SPREAD_GROUPS: u16 = 4;
+const SPREAD_GROUPS: usize = 4;
 /// The delay after a failed merge, which has paused writes. It doubles up to this many times.
 const MERGE_AGAIN_MS: u64 = 5_000;
 const MERGE_DOUBLINGS_MAX: u32 = 7;
@@ -66,7 +68,7 @@ pub struct Planner {
     yields_since_ms: BTreeMap<Member, u64>,
     /// By group: the revision in which it waits for the designated primary's report, and since
     /// when.
-    sealed_since_ms: BTreeMap<u16, (u64, u64)>,
+    sealed_since_ms: BTreeMap<GroupId, (u64, u64)>,
     /// The attempts to merge logs so far, and the earliest time for the next.
     merges: (u32, u64),
     vitals: Arc<ClusterVitals>,
@@ -79,7 +81,7 @@ pub struct Plan {
     pub changes: Vec<Change>,
     /// Groups with an unclean failover: too many of their replicas have returned empty, were forgotten
     /// or were given up. The changes assign them to the remaining replicas, and writes may be lost.
-    pub lost: Vec<u16>,
+    pub lost: Vec<GroupId>,
 }
 
 /// How far the groups are from the target placement.
@@ -110,7 +112,7 @@ impl Planner {
 
     /// The changes to propose now. Call again after each committed change, and about every 100 ms.
     pub fn plan(&mut self, now_ms: u64, cluster: &Cluster) -> Plan {
-        self.plan_groups(now_ms, cluster, 0..GROUP_COUNT as u16)
+        self.plan_groups(now_ms, cluster, GroupId::all())
     }
 
     /// Like [`Planner::plan`], but leaves all other groups as they are. For simulations.
@@ -118,7 +120,7 @@ impl Planner {
         &mut self,
         now_ms: u64,
         cluster: &Cluster,
-        groups: impl Iterator<Item = u16>,
+        groups: impl Iterator<Item = GroupId>,
     ) -> Plan {
         let mut plan = Plan::default();
         if cluster.id == 0 {
@@ -156,7 +158,7 @@ impl Planner {
             plan.changes.push(Change::Groups(proposals));
         }
         if is_shared && !plan.lost.is_empty() {
-            plan.lost = (0..GROUP_COUNT as u16).collect();
+            plan.lost = GroupId::all().collect();
         }
         plan
     }
@@ -232,12 +234,17 @@ impl Planner {
             && cluster.may_be_primary(actual)
             && cluster.placement.members().contains(&actual.node)
             && self.vitals.state_of(cluster, target.node) == SyncState::Lagging;
-        stays.then(|| Change::Lead((0..GROUP_COUNT as u16).map(|it| (it, actual.node)).collect()))
+        stays.then(|| Change::Lead(GroupId::all().map(|it| (it, actual.node)).collect()))
     }
 
     /// Unblocks the election of a group that has no primary, when its replicas' position reports
     /// cannot decide it. Adds the group to `lost` if acknowledged writes may be lost.
-    fn elect(&mut self, now_ms: u64, view: &GroupView, lost: &mut Vec<u16>) -> Option<Proposal> {
+    fn elect(
+        &mut self,
+        now_ms: u64,
+        view: &GroupView,
+        lost: &mut Vec<GroupId>,
+    ) -> Option<Proposal> {
         let &GroupView { group, configuration, .. } = view;
         let Configuration { revision, copies: ref replicas, wanted: designated, .. } =
             *configuration;
@@ -298,16 +305,16 @@ struct Recovered {
 /// The current and target state of one group.
 struct GroupView<'a> {
     cluster: &'a Cluster,
-    group: u16,
+    group: GroupId,
     configuration: &'a Configuration,
     /// The target replicas, with the target primary first.
     targets: Vec<Member>,
 }
 
 impl<'a> GroupView<'a> {
-    fn new(cluster: &'a Cluster, group: u16) -> GroupView<'a> {
-        let configuration = &cluster.groups[usize::from(group)].configuration;
-        let owners = cluster.placement.group_owners(group).iter();
+    fn new(cluster: &'a Cluster, group: GroupId) -> GroupView<'a> {
+        let configuration = &cluster.groups[group.index()].configuration;
+        let owners = cluster.placement.owners(group).iter();
         let targets =
             owners.filter_map(|node| Some(cluster.nodes.get(node)?.info.member)).collect();
         GroupView { cluster, group, configuration, targets }
@@ -461,8 +468,7 @@ impl<'a> GroupView<'a> {
         let current = Some(primary).filter(|it| eligible(it) && !spreads);
         let target = || {
             let targets = self.targets.iter().copied().filter(eligible);
-            let at =
-                usize::from(self.group / SPREAD_GROUPS).checked_rem(targets.clone().count())?;
+            let at = (self.group.index() / SPREAD_GROUPS).checked_rem(targets.clone().count())?;
             targets.clone().nth(at)
         };
         let any_replica = || self.configuration.copies.iter().copied().find(eligible);
@@ -555,7 +561,7 @@ pub fn is_settled(cluster: &Cluster, member: Member) -> bool {
         let GroupView { configuration, targets, .. } = GroupView::new(cluster, group);
         !targets.contains(&member) || configuration.copies.contains(&member)
     };
-    cluster.is_member(member) && cluster.is_served() && (0..GROUP_COUNT as u16).all(has_replica)
+    cluster.is_member(member) && cluster.is_served() && GroupId::all().all(has_replica)
 }
 
 impl Progress {
@@ -563,7 +569,7 @@ impl Progress {
     #[must_use]
     pub fn of(cluster: &Cluster) -> Progress {
         let mut progress = Progress::default();
-        for group in 0..GROUP_COUNT as u16 {
+        for group in GroupId::all() {
             let GroupView { configuration, targets, .. } = GroupView::new(cluster, group);
             let Configuration {
                 primary, copies: ref replicas, learner, wanted: designated, ..

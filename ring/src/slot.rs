@@ -15,13 +15,8 @@
 //!         T7 ^ T6 ^ T5 ^ T4 ^ T3 ^ T2 ^ T1 ^ T0  →  crc
 //! ```
 
-/// Number of slots in a cluster.
-pub const SLOT_COUNT: usize = 16384;
-/// The size of a replication group: adjacent slots that share a replica set, a primary and one
-/// sequence of effects.
-pub const SLOTS_PER_GROUP: usize = 32;
-/// Number of groups.
-pub const GROUP_COUNT: usize = SLOT_COUNT / SLOTS_PER_GROUP;
+use velodrome_ids::Slot;
+pub use velodrome_ids::{GROUP_COUNT, SLOT_COUNT, SLOTS_PER_GROUP};
 
 const SLICE_LEN: usize = 8;
 
@@ -31,15 +26,22 @@ static TABLES: [[u16; 256]; SLICE_LEN] = tables();
 #[inline]
 #[must_use]
 pub fn slot(key: &[u8]) -> u16 {
+    key_slot(key).number()
+}
+
+/// [`slot()`] with the server's type for slots.
+#[inline]
+#[must_use]
+pub fn key_slot(key: &[u8]) -> Slot {
     let hashed = if contains_brace(key) { hash_tag(key) } else { key };
-    crc16(hashed) & (SLOT_COUNT as u16 - 1)
+    Slot::from_low_bits(crc16(hashed).into())
 }
 
 /// The group of a slot.
 #[inline]
 #[must_use]
 pub fn group_of(slot: u16) -> u16 {
-    slot / SLOTS_PER_GROUP as u16
+    Slot::new(slot).group().number()
 }
 
 /// The part of `key` that is hashed: the text between the first `{` and the next `}` if it is not

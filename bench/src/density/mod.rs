@@ -16,7 +16,7 @@ use crate::report::{Output, Record, Table};
 use crate::server::process::resident_bytes;
 use crate::signals;
 use crate::units::{count, lengths};
-use crate::workload::slot_of;
+use crate::workload::engine_slot_of;
 
 const VALUES: [&str; 4] = ["32", "100", "1000", "1-600"];
 /// Chosen so that the index tables are full at some counts and half empty at others.
@@ -109,7 +109,7 @@ impl DensityCase {
         let resident = || resident_bytes(std::process::id()).context("cannot read /proc");
         let before = resident()?;
         let hasher = KeyHasher::new([1, 2]);
-        let config = Config::for_memory(MEMORY_BYTES, hasher.clone(), slot_of);
+        let config = Config::for_memory(MEMORY_BYTES, hasher.clone(), engine_slot_of);
         let mut engine = Engine::new(config, ())?;
         let overhead = |engine: &mut Engine<()>, payload: u64| -> Result<f64> {
             while engine.maintain(NOW_MS, 100).more {}
@@ -164,7 +164,7 @@ fn key_of(number: u64) -> [u8; KEY_LEN] {
 }
 
 fn key<'a>(hasher: &KeyHasher, bytes: &'a [u8; KEY_LEN]) -> Key<'a> {
-    hasher.key(0, slot_of(bytes), bytes)
+    hasher.key(0, engine_slot_of(bytes), bytes)
 }
 
 #[cfg(test)]

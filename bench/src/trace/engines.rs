@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use velodrome_engine::{Config, Engine, HitRatioCurves, Key, KeyHasher, Limits, Policy, Write};
 
 use super::Objects;
-use crate::workload::slot_of;
+use crate::workload::engine_slot_of;
 
 /// Writes between two maintenance passes, as in a shard's turn, and the steps per pass.
 const WRITES_PER_MAINTENANCE: u64 = 16;
@@ -47,7 +47,7 @@ impl<'a> Engines<'a> {
                     (MEMORY_BYTES_MIN + items * item_bytes, Some(items))
                 }
             };
-            let config = Config::for_memory(memory, hasher.clone(), slot_of);
+            let config = Config::for_memory(memory, hasher.clone(), engine_slot_of);
             let limits = Limits { items_max, ..config.limits };
             let config =
                 Config { limits, policy, seed: shard + 1, engines: shards as usize, ..config };
@@ -84,8 +84,8 @@ impl<'a> Engines<'a> {
     /// The engine and the key of an object.
     fn locate(&self, object: u32) -> (usize, Key<'a>) {
         let key = self.objects.key(object);
-        let slot = slot_of(key);
-        (usize::from(slot) % self.engines.len(), self.hasher.key(0, slot, key))
+        let slot = engine_slot_of(key);
+        (slot.index() % self.engines.len(), self.hasher.key(0, slot, key))
     }
 
     /// Average overhead of an item itself, excluding the engine's fixed overhead.

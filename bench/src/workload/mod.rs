@@ -16,6 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 use velodrome_engine::SLOT_COUNT;
+use velodrome_ids::Slot;
 
 pub use mix::Mix;
 pub use profile::Profile;
@@ -206,6 +207,11 @@ impl Workload {
 /// The slot of a key, without regard to hash tags.
 pub fn slot_of(key: &[u8]) -> u16 {
     crc16::State::<crc16::XMODEM>::calculate(key) % SLOT_COUNT as u16
+}
+
+/// [`slot_of`] for an engine in this process.
+pub fn engine_slot_of(key: &[u8]) -> Slot {
+    Slot::new(slot_of(key))
 }
 
 /// Replaces `into` with the value of key `number`: pseudo-random bytes seeded by key and length, so

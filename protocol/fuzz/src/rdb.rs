@@ -62,7 +62,7 @@ impl CommandEffects for NoEffects {
 
 impl Cache {
     pub(super) fn new() -> Self {
-        let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
+        let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::key_slot);
         let engine = Engine::new(config, NoEffects::default()).expect("the limits are valid");
         let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::for_node(0, 0));
         Self {

@@ -1,5 +1,7 @@
 //! Routing by syntax alone. The server maps keys and slots to shards.
 
+use velodrome_ids::Slot;
+
 use super::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand, Keys,
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, Scan, ScriptCommand,
@@ -15,7 +17,7 @@ pub enum Route<'a> {
     /// On the shards that own these keys.
     Keys(Keys<'a>),
     /// On the shard that owns this slot.
-    Slot(u16),
+    Slot(Slot),
     /// On every shard, to gather a result or to broadcast a change.
     AllShards,
     /// It changes the connection's transaction state.

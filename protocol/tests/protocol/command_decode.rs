@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::flags::{BLOCKING, NO_AUTH, READONLY, WRITE};
 use velodrome_protocol::command::{
     BitAction, BitField, BitOp, BitRange, BitUnit, COMMANDS, ClientCommand, ClientKind,
@@ -209,7 +210,7 @@ fn connections() {
     let pause = ClientCommand::Pause { timeout_ms: 100, writes_only: true };
     check("client PAUSE 100 write", Command::Client(pause));
     check("CLIENT no-evict off", Command::Client(ClientCommand::NoEvict { on: false }));
-    let slot = ClusterCommand::GetKeysInSlot { slot: 16383, count: 2 };
+    let slot = ClusterCommand::GetKeysInSlot { slot: Slot::LAST, count: 2 };
     check("cluster getkeysinslot 16383 2", Command::Cluster(slot));
     let leave = |dry_run| Command::Cluster(ClusterCommand::Leave { node: b"n1", dry_run });
     check("cluster leave n1", leave(false));
@@ -278,7 +279,7 @@ fn routes() {
         ("SCRIPT LOAD x", Route::AllShards),
         ("FLUSHALL", Route::AllShards),
         ("CONFIG GET a", Route::Connection),
-        ("CLUSTER COUNTKEYSINSLOT 5", Route::Slot(5)),
+        ("CLUSTER COUNTKEYSINSLOT 5", Route::Slot(Slot::new(5))),
         ("WATCH k", Route::Transaction),
         ("EXEC", Route::Transaction),
     ];

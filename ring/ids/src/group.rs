@@ -38,6 +38,13 @@ impl GroupId {
         Slot::new(self.0 * SLOTS_PER_GROUP as u16)
     }
 
+    /// Its highest slot.
+    #[inline]
+    #[must_use]
+    pub const fn last_slot(self) -> Slot {
+        Slot::new(self.first_slot().number() + (SLOTS_PER_GROUP as u16 - 1))
+    }
+
     /// Its slots.
     #[inline]
     #[must_use]

@@ -19,6 +19,7 @@
 //! - Only reads rely on leases. Writes depend on no clock.
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::ShardId;
 
 use super::Member;
 use super::fault::{Fault, planted};
@@ -51,7 +52,7 @@ pub struct Leases {
 /// A lease granted by another shard.
 #[derive(Debug)]
 struct ReceivedLease {
-    grantor: u16,
+    grantor: ShardId,
     until_ms: u64,
     /// A newer grant, as `(seals, until_ms)`, that becomes valid once this shard knows of that many
     /// ended epochs.
@@ -80,7 +81,7 @@ impl Leases {
     }
 
     /// Records a lease received from the shard at address `grantor`.
-    pub fn take(&mut self, now_ms: u64, grantor: u16, promise: Promise) {
+    pub fn take(&mut self, now_ms: u64, grantor: ShardId, promise: Promise) {
         let margin_ms = if planted(Fault::NoMargin) { 0 } else { LEASE_MARGIN_MS };
         let since_ms =
             if planted(Fault::LateCount) { now_ms } else { promise.asked_ms.min(now_ms) };
@@ -97,7 +98,7 @@ impl Leases {
 
     /// The expiry time of the read lease received from the shard at address `grantor`.
     #[must_use]
-    pub fn lasts_until_ms(&self, grantor: u16) -> u64 {
+    pub fn lasts_until_ms(&self, grantor: ShardId) -> u64 {
         self.received
             .iter()
             .find(|received| received.grantor == grantor)

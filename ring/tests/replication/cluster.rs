@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::ShardId;
 use velodrome_ring::NodeId;
 
 use crate::history::{Operation, Request};
@@ -412,7 +413,9 @@ impl Cluster {
                     LeaseMessage::Promise(node.leases.promise(now_ms, from, asked_ms));
                 self.post(index, from, Event::Lease { from: to, to: from, lease_message });
             }
-            LeaseMessage::Promise(promise) => node.leases.take(now_ms, from.node.0 as u16, promise),
+            LeaseMessage::Promise(promise) => {
+                node.leases.take(now_ms, ShardId::new(from.node.0 as u16), promise)
+            }
         }
     }
 
@@ -502,7 +505,7 @@ impl Cluster {
             }
             None => {
                 operation.seen = found;
-                let promised = |by: Member| leases.lasts_until_ms(by.node.0 as u16);
+                let promised = |by: Member| leases.lasts_until_ms(ShardId::new(by.node.0 as u16));
                 if now_ms >= replica.leased_until_ms(promised) {
                     Err(Refusal::NotPrimary)
                 } else if replica.is_confirmed() || !replica.may_lose(|effect| effect.0 == key) {

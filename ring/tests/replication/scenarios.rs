@@ -1,6 +1,7 @@
 //! Schedules that random seeds rarely find. Each passes normally, and fails with the fault that it
 //! targets.
 
+use velodrome_ids::ShardId;
 use velodrome_ring::NodeId;
 
 use crate::replication::{
@@ -276,9 +277,9 @@ fn lease_expires_on_primary_before_grantor() -> bool {
     let (mut primary, mut replica) = (Leases::default(), Leases::default());
     let promise = replica.promise(5000, member(0), 700);
     // The grant arrives after a long delay.
-    primary.take(900, 1, promise);
+    primary.take(900, ShardId::new(1), promise);
     let kept_ms = replica.kept_until_ms(member(0)) - 5000;
-    let counted_ms = primary.lasts_until_ms(1) - 700;
+    let counted_ms = primary.lasts_until_ms(ShardId::new(1)) - 700;
     // One millisecond on the primary lasts 1.1 milliseconds on the replica.
     counted_ms * 11 / 10 <= kept_ms
 }
@@ -288,11 +289,11 @@ fn an_outdated_primary_gets_no_lease() -> bool {
     let (mut primary, mut replica) = (Leases::default(), Leases::default());
     replica.configure(2);
     let promise = replica.promise(50, member(0), 10);
-    primary.take(20, 1, promise);
+    primary.take(20, ShardId::new(1), promise);
     primary.configure(1);
-    let counted = primary.lasts_until_ms(1) > 0;
+    let counted = primary.lasts_until_ms(ShardId::new(1)) > 0;
     primary.configure(2);
-    !counted && primary.lasts_until_ms(1) == 10 + LEASE_MS - LEASE_MARGIN_MS
+    !counted && primary.lasts_until_ms(ShardId::new(1)) == 10 + LEASE_MS - LEASE_MARGIN_MS
 }
 
 /// Replicas do not wait for the lease to expire when a primary hands over.

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use velodrome_ids::{GroupId, ShardId, Slot};
 use velodrome_ring::cluster::{
     Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries, UserList,
 };
@@ -23,15 +24,11 @@ pub(crate) fn info(node: u64, incarnation: u64, cores: u16) -> NodeInfo {
 }
 
 /// The maximal slot ranges that are served by one core, in order.
-fn core_ranges(cluster: &Cluster) -> Vec<(RangeInclusive<u16>, (NodeId, u16))> {
+fn core_ranges(cluster: &Cluster) -> Vec<(RangeInclusive<Slot>, (NodeId, ShardId))> {
     cluster.ranges_by(|group| {
         let node = group.configuration.primary?.node;
         Some((node, group.core(node)?))
     })
-}
-
-fn groups() -> impl Iterator<Item = u16> {
-    0..GROUP_COUNT as u16
 }
 
 /// A cluster whose groups have their initial replicas.
@@ -42,11 +39,11 @@ pub(crate) fn cluster(nodes: u64, copies: usize, cores: u16) -> Cluster {
         assert!(cluster.apply(Change::Join(info(node, 1, cores))));
     }
     let appoint = |group| {
-        let owners = cluster.placement.group_owners(group).iter();
+        let owners = cluster.placement.owners(group).iter();
         let copies = owners.map(|node| cluster.nodes[node].info.member).collect();
         (group, Proposal::Appoint { revision: 1, copies })
     };
-    let commands = groups().map(appoint).collect();
+    let commands = GroupId::all().map(appoint).collect();
     assert!(cluster.apply(Change::Groups(commands)));
     cluster
 }
@@ -57,7 +54,7 @@ fn loads(cluster: &Cluster, node: NodeId, primary: bool) -> Vec<usize> {
     for group in &cluster.groups {
         let leads = group.configuration.primary.is_some_and(|member| member.node == node);
         if let Some(core) = group.core(node).filter(|_| leads == primary) {
-            loads[usize::from(core)] += 1;
+            loads[core.index()] += 1;
         }
     }
     loads
@@ -75,8 +72,8 @@ fn standalone_node_divides_all_slots_evenly_over_its_cores() {
         assert!(cluster.is_served());
         assert_eq!(core_ranges(&cluster).len(), usize::from(cores));
         assert_even(&loads(&cluster, NodeId(1), true));
-        assert_eq!(cluster.group(0).configuration.epoch, 1);
-        assert_eq!(cluster.primary(9), Some(Member { node: NodeId(1), incarnation: 5 }));
+        assert_eq!(cluster.group(Slot::FIRST).configuration.epoch, 1);
+        assert_eq!(cluster.primary(Slot::new(9)), Some(Member { node: NodeId(1), incarnation: 5 }));
     }
 }
 
@@ -91,7 +88,10 @@ fn primaries_and_replicas_are_each_divided_evenly_over_cores() {
         let led = core_ranges(&cluster).into_iter().filter(|(_, (leader, _))| *leader == node);
         assert!(led.map(|(_, (_, core))| core).is_sorted(), "the ranges are in core order");
     }
-    let slots: usize = core_ranges(&cluster).into_iter().map(|(range, _)| range.len()).sum();
+    let slots: usize = core_ranges(&cluster)
+        .into_iter()
+        .map(|(range, _)| range.end().index() + 1 - range.start().index())
+        .sum();
     assert_eq!(slots, SLOT_COUNT);
     assert_eq!(cluster.peers(NodeId(2)).count(), 2);
 }
@@ -100,9 +100,10 @@ fn primaries_and_replicas_are_each_divided_evenly_over_cores() {
 fn group_keeps_its_core_until_the_replica_is_removed() {
     let mut cluster = cluster(3, 2, 4);
     let member = |node, incarnation| Member { node: NodeId(node), incarnation };
-    let group = groups().find(|&group| cluster.holders(group).all(|copy| copy.node != NodeId(3)));
+    let group =
+        GroupId::all().find(|&group| cluster.holders(group).all(|copy| copy.node != NodeId(3)));
     let group = group.expect("a group that node 3 does not replicate");
-    let at = usize::from(group);
+    let at = group.index();
     let before = cluster.groups[at].clone();
     let primary = before.configuration.primary.expect("appointed");
     let leaver = cluster.holders(group).find(|&copy| copy != primary).expect("two replicas");
@@ -122,7 +123,7 @@ fn restarted_node_without_persistence_has_no_replicas() {
     assert!(!cluster.apply(Change::Join(info(2, 1, 4))), "nothing new");
     assert!(cluster.apply(Change::Join(info(2, 2, 2))));
     assert_eq!(cluster.placement, placement);
-    assert!(groups().all(|group| cluster.holders(group).count() == 2));
+    assert!(GroupId::all().all(|group| cluster.holders(group).count() == 2));
     assert!(cluster.groups.iter().all(|group| group.core(NodeId(2)).is_none()));
     assert_eq!(cluster.groups[0].configuration.copies.len(), 3);
 }
@@ -158,8 +159,11 @@ fn invalid_changes_have_no_effect() {
         Change::Join(info(9, 1, 0)),
         Change::Leave(NodeId(9)),
         Change::Forget(NodeId(9)),
-        Change::Groups(vec![(GROUP_COUNT as u16, seal)]),
-        Change::Groups(vec![(0, Proposal::Appoint { revision: 2, copies: Vec::new() })]),
+        Change::Groups(vec![(GroupId::from_index(GROUP_COUNT), seal)]),
+        Change::Groups(vec![(
+            GroupId::FIRST,
+            Proposal::Appoint { revision: 2, copies: Vec::new() },
+        )]),
     ] {
         assert!(!cluster.apply(change));
     }

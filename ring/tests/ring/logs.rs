@@ -1,5 +1,6 @@
 //! When replication logs merge and split, and when they must not.
 
+use velodrome_ids::GroupId;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::{Planner, SEALED_MS_MAX};
@@ -59,14 +60,14 @@ impl World {
         }
     }
 
-    fn propose(&mut self, proposal: impl Fn(u16, &Configuration) -> Proposal) {
-        let groups = (0..).zip(&self.cluster.groups);
+    fn propose(&mut self, proposal: impl Fn(GroupId, &Configuration) -> Proposal) {
+        let groups = GroupId::all().zip(&self.cluster.groups);
         let all = groups.map(|(at, group)| (at, proposal(at, &group.configuration))).collect();
         self.cluster.apply(Change::Groups(all));
     }
 
     /// A node reports that it is at the end of all logs but that of the group `lagging`.
-    fn report(&mut self, node: u64, lagging: Option<u16>) {
+    fn report(&mut self, node: u64, lagging: Option<GroupId>) {
         self.propose(|group, it| {
             let position = Version::new(2, END - u64::from(Some(group) == lagging));
             Proposal::Report { epoch: it.epoch, copy: member(node), position }
@@ -101,7 +102,9 @@ fn logs_merge_once_every_replica_is_at_every_end() {
 #[test]
 fn logs_do_not_merge_on_different_majorities() {
     let mut world = World::sealed(false);
-    for (node, lagging) in [(1, None), (2, Some(7)), (3, Some(GROUP_COUNT as u16 - 1))] {
+    for (node, lagging) in
+        [(1, None), (2, Some(GroupId::new(7))), (3, Some(GroupId::from_index(GROUP_COUNT - 1)))]
+    {
         world.report(node, lagging);
     }
     world.assert_cancelled();
@@ -110,7 +113,7 @@ fn logs_do_not_merge_on_different_majorities() {
 #[test]
 fn a_log_splits_once_its_primary_and_a_majority_are_at_its_end() {
     let mut world = World::sealed(true);
-    for (node, lagging) in [(1, None), (2, Some(0)), (3, None)] {
+    for (node, lagging) in [(1, None), (2, Some(GroupId::FIRST)), (3, None)] {
         assert!(world.cluster.shares_log());
         world.report(node, lagging);
     }
@@ -120,7 +123,7 @@ fn a_log_splits_once_its_primary_and_a_majority_are_at_its_end() {
 #[test]
 fn a_log_does_not_split_with_an_uncommitted_entry() {
     let mut world = World::sealed(true);
-    for (node, lagging) in [(2, Some(0)), (3, Some(0)), (1, None)] {
+    for (node, lagging) in [(2, Some(GroupId::FIRST)), (3, Some(GroupId::FIRST)), (1, None)] {
         world.report(node, lagging);
     }
     world.assert_cancelled();

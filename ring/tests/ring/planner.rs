@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::{GroupId, Slot};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::{Planner, Progress, is_settled};
@@ -39,7 +40,7 @@ struct Node {
     replicas: Vec<Replica<Number>>,
     items: Vec<Option<(Version, Number)>>,
     /// Proposed together at the end of the tick.
-    proposed: Vec<(u16, Proposal)>,
+    proposed: Vec<(GroupId, Proposal)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,7 +52,7 @@ enum Status {
 }
 
 /// Sender, receiver, group and message.
-type Envelope = (Member, Member, u16, Message<Number>);
+type Envelope = (Member, Member, GroupId, Message<Number>);
 
 struct World {
     rng: SmallRng,
@@ -65,7 +66,7 @@ struct World {
     order: u64,
     /// The last confirmed value in each group.
     confirmed: Vec<u64>,
-    waiting: BTreeMap<u64, (u16, u64)>,
+    waiting: BTreeMap<u64, (GroupId, u64)>,
     commits: usize,
     no_ops: usize,
     trace: bool,
@@ -161,8 +162,8 @@ impl World {
                 continue;
             }
             self.deliver_configuration(node);
-            for group in 0..GROUP_COUNT as u16 {
-                if !self.nodes[node].replicas[usize::from(group)].is_quiet()
+            for group in GroupId::all() {
+                if !self.nodes[node].replicas[group.index()].is_quiet()
                     || now_ms.is_multiple_of(500)
                 {
                     self.step(node, group, |replica, out| replica.end_turn(now_ms, out));
@@ -201,7 +202,7 @@ impl World {
             self.log_event(format!("{} groups lost a majority", plan.lost.len()));
         }
         for group in plan.lost {
-            self.confirmed[usize::from(group)] = 0;
+            self.confirmed[group.index()] = 0;
         }
         plan.changes.into_iter().for_each(|change| self.propose(change));
     }
@@ -226,7 +227,7 @@ impl World {
         }
         if cluster.revision > revision && self.rng.random_bool(0.7) {
             self.nodes[node].revision = cluster.revision;
-            for (group, state) in (0..).zip(&cluster.groups) {
+            for (group, state) in GroupId::all().zip(&cluster.groups) {
                 self.step(node, group, |replica, out| {
                     replica.configure(&state.configuration, &Leases::default(), out);
                 });
@@ -237,11 +238,11 @@ impl World {
     fn step(
         &mut self,
         node: usize,
-        group: u16,
+        group: GroupId,
         step: impl FnOnce(&mut Replica<Number>, &mut Vec<Action<Number>>),
     ) {
         let mut actions = Vec::new();
-        let at = usize::from(group);
+        let at = group.index();
         step(&mut self.nodes[node].replicas[at], &mut actions);
         for action in actions {
             let Node { info, items, .. } = &mut self.nodes[node];
@@ -260,7 +261,7 @@ impl World {
                     if let Some((group, number)) = self.waiting.remove(&ticket)
                         && outcome == Outcome::Confirmed
                     {
-                        let confirmed = &mut self.confirmed[usize::from(group)];
+                        let confirmed = &mut self.confirmed[group.index()];
                         *confirmed = number.max(*confirmed);
                     }
                 }
@@ -269,7 +270,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, from: Member, to: Member, group: u16, message: Message<Number>) {
+    fn send(&mut self, from: Member, to: Member, group: GroupId, message: Message<Number>) {
         if self.nodes[from.node.0 as usize].state == Status::Up {
             self.order += 1;
             self.in_flight.insert((self.now_ms + TICK_MS, self.order), (from, to, group, message));
@@ -277,8 +278,8 @@ impl World {
     }
 
     fn write(&mut self) {
-        let group = self.rng.random_range(0..GROUP_COUNT as u16);
-        let at = usize::from(group);
+        let group = GroupId::new(self.rng.random_range(0..GROUP_COUNT as u16));
+        let at = group.index();
         let Some(primary) = self.cluster.groups[at].configuration.primary else { return };
         let (now_ms, node) = (self.now_ms, primary.node.0 as usize);
         let Node { state, replicas, items, .. } = &mut self.nodes[node];
@@ -575,7 +576,8 @@ fn sole_primary_changes_only_when_it_fails() {
         Rc::make_mut(&mut world.cluster).apply(Change::Begin { id: 1, layout });
         world.propose(Change::Primaries(Primaries::Together));
         world.settle();
-        let primary = |world: &World| world.cluster.primary(0).expect("settled").node.0 as usize;
+        let primary =
+            |world: &World| world.cluster.primary(Slot::FIRST).expect("settled").node.0 as usize;
         for node in [0, 1, 2, 0] {
             let before = primary(&world);
             world.nodes[node].state = Status::Dead(world.now_ms);
@@ -650,7 +652,7 @@ fn survivors_share_the_groups_of_a_dead_node() {
         cluster.apply(Change::Down { member: member(3), is_down: true });
         // Both survivors are equally advanced.
         let mut proposals = Vec::new();
-        for (group, state) in (0..).zip(&cluster.groups) {
+        for (group, state) in GroupId::all().zip(&cluster.groups) {
             let (epoch, revision) = (state.configuration.epoch, state.configuration.revision);
             if state.configuration.primary.is_none() {
                 let report = |node| Proposal::Report {
@@ -689,7 +691,8 @@ fn two_incarnations_of_a_node_have_one_successor() {
     (1..=3).for_each(|node| join(&mut cluster, node, 1));
     let member_of = |node, incarnation| Member { node: NodeId(node), incarnation };
     let copies = vec![member_of(1, 1), member_of(3, 1), member_of(3, 2)];
-    cluster.apply(Change::Groups(vec![(0, Proposal::Appoint { revision: 1, copies })]));
+    cluster
+        .apply(Change::Groups(vec![(GroupId::FIRST, Proposal::Appoint { revision: 1, copies })]));
     (1..=3).for_each(|node| join(&mut cluster, node, 5));
     let mut planner = Planner::new(3, REPLACE_MS);
     let mut step = |cluster: &mut Cluster, now_ms| {
@@ -701,7 +704,10 @@ fn two_incarnations_of_a_node_have_one_successor() {
     for (copy, position) in
         [(member_of(1, 5), Version::new(2, 4)), (member_of(3, 5), Version::new(2, 5))]
     {
-        cluster.apply(Change::Groups(vec![(0, Proposal::Report { epoch, copy, position })]));
+        cluster.apply(Change::Groups(vec![(
+            GroupId::FIRST,
+            Proposal::Report { epoch, copy, position },
+        )]));
     }
     step(&mut cluster, 100);
     assert_eq!(cluster.groups[0].configuration.copies, [member_of(3, 5), member_of(1, 5)]);
@@ -736,7 +742,10 @@ fn after_a_full_restart_the_replicas_that_lag_cannot_elect_one_of_them() {
                 Member { node: NodeId(node), incarnation: 2 },
                 Version::new((*seq > 0).into(), *seq),
             );
-            cluster.apply(Change::Groups(vec![(0, Proposal::Report { epoch, copy, position })]));
+            cluster.apply(Change::Groups(vec![(
+                GroupId::FIRST,
+                Proposal::Report { epoch, copy, position },
+            )]));
         }
         step(&mut cluster);
         let configuration = &cluster.groups[0].configuration;

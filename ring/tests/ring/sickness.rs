@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use velodrome_ids::GroupId;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::{Planner, YIELD_MS_MAX};
@@ -120,11 +121,13 @@ fn a_handover_and_its_clients_avoid_a_replica_that_lags() {
     world.plan(1);
     let log = world.cluster.first_configuration().clone();
     assert_eq!(log.wanted, Some(member(2)));
-    world.cluster.apply(Change::Groups(vec![(0, Proposal::Seal { revision: log.revision })]));
+    world
+        .cluster
+        .apply(Change::Groups(vec![(GroupId::FIRST, Proposal::Seal { revision: log.revision })]));
     assert_eq!(world.cluster.unserved_groups(), 0, "requests only wait");
     for copy in [0, 2].map(member) {
         let report = Proposal::Report { epoch: log.epoch + 1, copy, position: Version::default() };
-        world.cluster.apply(Change::Groups(vec![(0, report)]));
+        world.cluster.apply(Change::Groups(vec![(GroupId::FIRST, report)]));
     }
     assert_eq!(world.plan(2), Some(2));
     assert_eq!(world.cluster.sole_primary().map(|it| it.member), Some(member(2)));

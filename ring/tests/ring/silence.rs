@@ -1,5 +1,6 @@
 //! What a group waits for once most of its replicas have gone silent, restarted or been forgotten.
 
+use velodrome_ids::{GroupId, Slot};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
 use velodrome_ring::flags::{COMPLETE_AOF, NodeFlags, UNCLEAN_CONFIRMED};
@@ -57,7 +58,8 @@ fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
         report(&mut cluster, member(node, 1), 1);
     }
     let copies = (0..fates.len()).map(|node| member(node, 1)).collect();
-    cluster.apply(Change::Groups(vec![(0, Proposal::Appoint { revision: 1, copies })]));
+    cluster
+        .apply(Change::Groups(vec![(GroupId::FIRST, Proposal::Appoint { revision: 1, copies })]));
     let mut reports = Vec::new();
     for (node, fate) in fates.iter().enumerate() {
         let (former, next) = (member(node, 1), member(node, 2));
@@ -74,14 +76,15 @@ fn outcome(fates: &[Fate], is_durable: bool, setting: &str) -> Outcome {
     }
     let (mut planner, mut is_lost) = (Planner::new(7, REPLACE_AFTER_MS), false);
     for now_ms in (0..10 * REPLACE_AFTER_MS).step_by(10_000) {
-        let plan = planner.plan_groups(now_ms, &cluster, 0..1);
+        let plan = planner.plan_groups(now_ms, &cluster, [GroupId::FIRST].into_iter());
         is_lost |= !plan.lost.is_empty();
         plan.changes.into_iter().for_each(|change| _ = cluster.apply(change));
         let epoch = cluster.groups[0].configuration.epoch;
-        let report = |&(copy, position)| (0, Proposal::Report { epoch, copy, position });
+        let report =
+            |&(copy, position)| (GroupId::FIRST, Proposal::Report { epoch, copy, position });
         cluster.apply(Change::Groups(reports.iter().map(report).collect()));
     }
-    match (cluster.primary(0).is_some_and(|it| cluster.is_live(it)), is_lost) {
+    match (cluster.primary(Slot::FIRST).is_some_and(|it| cluster.is_live(it)), is_lost) {
         (false, _) => Waits,
         (true, false) => Clean,
         (true, true) => Unclean,

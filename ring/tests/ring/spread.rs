@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::GroupId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_ring::{GROUP_COUNT, NodeId, spread};
@@ -21,6 +22,10 @@ fn cluster_of(nodes: u64) -> Cluster {
         assert!(cluster.apply(Change::Join(info)));
     }
     cluster
+}
+
+fn lead(assignments: &[(u16, NodeId)]) -> Change {
+    Change::Lead(assignments.iter().map(|&(group, node)| (GroupId::new(group), node)).collect())
 }
 
 /// Each node's load and its number of primary groups.
@@ -47,7 +52,7 @@ fn nodes_swap_primaries_until_the_load_is_balanced() {
         let most = |loads: &BTreeMap<_, (u64, usize)>| loads.values().map(|it| it.0).max();
         for _ in 0..20 {
             let assignments = spread(&cluster.placement, &costs_us);
-            assert_eq!(cluster.apply(Change::Lead(assignments.clone())), !assignments.is_empty());
+            assert_eq!(cluster.apply(lead(&assignments)), !assignments.is_empty());
         }
         assert!(spread(&cluster.placement, &costs_us).is_empty(), "balancing converges");
         let after = loads(&cluster, &costs_us);
@@ -76,7 +81,7 @@ fn hottest_group_gets_a_node_almost_to_itself() {
         }
     }
     for _ in 0..20 {
-        cluster.apply(Change::Lead(spread(&cluster.placement, &costs_us)));
+        cluster.apply(lead(&spread(&cluster.placement, &costs_us)));
     }
     let busiest = loads(&cluster, &costs_us)[&cluster.placement.group_owners(7)[0]].0;
     assert!(busiest < 920_000, "{busiest}");

@@ -98,7 +98,7 @@ fn cores_of_durable_nodes_lead_about_equally_many_groups() {
         let loads = |cluster: &Cluster, node: NodeId| {
             let mut loads = [0; 8];
             for (_, group) in owners(cluster).zip(&cluster.groups).filter(|(it, _)| it[0] == node) {
-                loads[usize::from(group.core(node).unwrap())] += 1;
+                loads[group.core(node).unwrap().index()] += 1;
             }
             loads
         };

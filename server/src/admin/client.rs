@@ -139,7 +139,7 @@ pub(crate) fn run_on_every_shard(
             if let Some(cost) = cost {
                 out.array(4);
                 out.bulk_str(&shard.env.node_state.name);
-                out.integer(shard.env.id.into());
+                out.integer(shard.env.id.number().into());
                 out.double(cost.queued_ns as f64 / 1000.0);
                 out.double(cost.executed_ns as f64 / 1000.0);
             }

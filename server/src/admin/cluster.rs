@@ -14,6 +14,7 @@ use velodrome_config::{ClusterMode, Config, cluster_wide, parse_peers, rules};
 use velodrome_control::Operation;
 use velodrome_control::settings::SettingsReport;
 use velodrome_control::status::{self, RaftStatus};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
 use velodrome_protocol::resp::Encoder;
@@ -37,13 +38,13 @@ const ID_LEN: usize = 40;
 const STANDALONE: &str = "ERR this node is standalone: use --peers or --join to form a cluster";
 
 /// What cluster-aware clients see as a node: a node, or one of its cores if each has a port.
-type Endpoint = (NodeId, Option<u16>);
+type Endpoint = (NodeId, Option<ShardId>);
 
 /// An endpoint as CLUSTER NODES, SLOTS, SHARDS and REPLICAS describe it.
 struct Entry {
     endpoint: Endpoint,
     is_down: bool,
-    ranges: Vec<RangeInclusive<u16>>,
+    ranges: Vec<RangeInclusive<Slot>>,
     /// Set for a replica.
     primary: Option<Endpoint>,
 }
@@ -78,7 +79,7 @@ impl<'a> ClientView<'a> {
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
-    fn moved(&self, slot: u16) -> Option<String> {
+    fn moved(&self, slot: Slot) -> Option<String> {
         let endpoint = self.endpoint(self.cluster.group(slot));
         let (host, port) = self.address(endpoint);
         (endpoint.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
@@ -94,7 +95,7 @@ impl<'a> ClientView<'a> {
         let members = configuration.primary.iter().chain(sole).chain(&configuration.copies);
         let node = members.map(|member| member.node).find(is_up).unwrap_or(self.me);
         let has_ports = self.info(node).is_some_and(|info| !self.core_ports(info).is_empty());
-        (node, has_ports.then(|| group.core(node).unwrap_or(0)))
+        (node, has_ports.then(|| group.core(node).unwrap_or(ShardId::FIRST)))
     }
 
     fn info(&self, node: NodeId) -> Option<&NodeInfo> {
@@ -117,13 +118,13 @@ impl<'a> ClientView<'a> {
             return (self.reached.unwrap_or("127.0.0.1"), self.port);
         };
         let host = self.host(node, info);
-        let port = core.and_then(|core| info.core_ports.get(usize::from(core)));
+        let port = core.and_then(|core| info.core_ports.get(core.index()));
         let node_port = if self.is_encrypted { &info.cluster_tls_port } else { &info.cluster_port };
         (host, *port.unwrap_or(node_port))
     }
 
     /// All slots in order, without gaps, as maximal ranges with one endpoint each.
-    fn ranges(&self) -> Vec<(RangeInclusive<u16>, Endpoint)> {
+    fn ranges(&self) -> Vec<(RangeInclusive<Slot>, Endpoint)> {
         self.cluster.ranges_by(|group| Some(self.endpoint(group)))
     }
 
@@ -134,9 +135,9 @@ impl<'a> ClientView<'a> {
         let mut entries = Vec::new();
         for (node, state) in &self.cluster.nodes {
             let entry = |core| entry((*node, core), state.is_down);
-            match self.core_ports(&state.info).len() as u16 {
+            match self.core_ports(&state.info).len() {
                 0 => entries.push(entry(None)),
-                cores => entries.extend((0..cores).map(Some).map(entry)),
+                cores => entries.extend(ShardId::all(cores).map(Some).map(entry)),
             }
         }
         for (range, endpoint) in self.ranges() {
@@ -149,7 +150,7 @@ impl<'a> ClientView<'a> {
             entries.iter().filter(|it| !it.ranges.is_empty()).map(|it| it.endpoint).collect();
         for Entry { endpoint: (node, core), ranges, primary, .. } in &mut entries {
             if ranges.is_empty() && self.topology.as_ref().is_some_and(|it| it.is_follower(*node)) {
-                *primary = Some(primaries[usize::from(core.unwrap_or(0)) % primaries.len()]);
+                *primary = Some(primaries[core.map_or(0, ShardId::index) % primaries.len()]);
             }
         }
         entries
@@ -159,7 +160,7 @@ impl<'a> ClientView<'a> {
     fn own_endpoint(&self) -> Endpoint {
         let ports = self.info(self.me).map_or(&[][..], |info| self.core_ports(info));
         let core = ports.iter().position(|port| *port == self.port).unwrap_or(0);
-        (self.me, (!ports.is_empty()).then_some(core as u16))
+        (self.me, (!ports.is_empty()).then_some(ShardId::from_index(core)))
     }
 
     /// Writes the reply to CLUSTER SLOTS.
@@ -169,8 +170,8 @@ impl<'a> ClientView<'a> {
         for (range, primary) in ranges {
             let replicas = replicas_of(&entries, primary).filter(|it| !it.is_down);
             out.array(3 + replicas.clone().count());
-            out.integer((*range.start()).into());
-            out.integer((*range.end()).into());
+            out.integer(range.start().number().into());
+            out.integer(range.end().number().into());
             for endpoint in [primary].into_iter().chain(replicas.map(|it| it.endpoint)) {
                 let (host, port) = self.address(endpoint);
                 out.array(4);
@@ -192,8 +193,8 @@ impl<'a> ClientView<'a> {
             out.map(2);
             out.field("slots").array(ranges.len() * 2);
             for range in ranges {
-                out.integer((*range.start()).into());
-                out.integer((*range.end()).into());
+                out.integer(range.start().number().into());
+                out.integer(range.end().number().into());
             }
             let nodes = [primary].into_iter().chain(replicas_of(&entries, primary.endpoint));
             out.field("nodes").array(nodes.clone().count());
@@ -320,7 +321,7 @@ fn replicas_of(entries: &[Entry], primary: Endpoint) -> impl Iterator<Item = &En
 }
 
 /// The MOVED error for a client that contacted the wrong node; `None` if no other node is better.
-pub(crate) fn moved(shard: &Shard, session: &Session, slot: u16) -> Option<String> {
+pub(crate) fn moved(shard: &Shard, session: &Session, slot: Slot) -> Option<String> {
     ClientView::of(shard, session).moved(slot)
 }
 
@@ -333,7 +334,7 @@ pub(super) fn reported_cluster(shard: &Shard) -> Arc<Cluster> {
 fn id((node, core): Endpoint) -> String {
     match core {
         None => long_id(node),
-        Some(core) => format!("{node}{:024x}", u32::from(core) + 1),
+        Some(core) => format!("{node}{:024x}", u32::from(core.number()) + 1),
     }
 }
 
@@ -396,7 +397,9 @@ pub(crate) fn cluster(
         },
         ClusterCommand::MyShardId => out.bulk_str(&view.shard_id()),
         ClusterCommand::MyId => out.bulk_str(&id(view.own_endpoint())),
-        ClusterCommand::KeySlot { key } => out.integer(velodrome_ring::slot(key).into()),
+        ClusterCommand::KeySlot { key } => {
+            out.integer(velodrome_ring::key_slot(key).number().into())
+        }
         ClusterCommand::Replicas { node } => view.replicas(node, out),
         ClusterCommand::Links => view.links(out),
         ClusterCommand::Status => {
@@ -472,6 +475,7 @@ fn join(shard: &Shard, nodes: &[u8], is_member: bool) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::GroupId;
     use velodrome_protocol::resp::Proto;
     use velodrome_ring::cluster::{Change, Layout};
     use velodrome_ring::replication::{Member, Proposal};
@@ -541,13 +545,13 @@ mod tests {
         let mut cluster = Cluster::new(layout);
         (1..=3).for_each(|number| _ = cluster.apply(Change::Join(info(number, core_ports))));
         cluster.apply(Change::Begin { id: 7, layout });
-        let appoint = |group: u16| {
-            let owners = cluster.placement.group_owners(group).iter();
+        let appoint = |group: GroupId| {
+            let owners = cluster.placement.owners(group).iter();
             let replicas = owners.map(|&node| Member { node, incarnation: 1 }).collect();
-            let revision = cluster.groups[usize::from(group)].configuration.revision;
+            let revision = cluster.groups[group.index()].configuration.revision;
             (group, Proposal::Appoint { revision, copies: replicas })
         };
-        let groups = (0..cluster.groups.len() as u16).map(appoint).collect();
+        let groups = GroupId::all().map(appoint).collect();
         cluster.apply(Change::Groups(groups));
         assert!(cluster.is_served());
         cluster
@@ -567,13 +571,13 @@ mod tests {
         }
     }
 
-    fn check_no_holes(ranges: &[(RangeInclusive<u16>, Endpoint)]) {
-        let mut next = 0;
+    fn check_no_holes(ranges: &[(RangeInclusive<Slot>, Endpoint)]) {
+        let mut next = Slot::FIRST;
         for (range, _) in ranges {
             assert_eq!(*range.start(), next);
-            next = range.end() + 1;
+            next = range.end().next();
         }
-        assert_eq!(usize::from(next), SLOT_COUNT);
+        assert_eq!(next, Slot::END);
     }
 
     #[test]
@@ -597,7 +601,7 @@ mod tests {
         assert!(view(&cluster).nodes().contains("master,fail"));
 
         let revision = cluster.groups[5].configuration.revision;
-        cluster.apply(Change::Groups(vec![(5, Proposal::Seal { revision })]));
+        cluster.apply(Change::Groups(vec![(GroupId::new(5), Proposal::Seal { revision })]));
         check_no_holes(&view(&cluster).ranges());
         let info = view(&cluster).info_text();
         let failed = format!("cluster_slots_fail:{SLOTS_PER_GROUP}\r\n");
@@ -614,7 +618,7 @@ mod tests {
         assert_eq!(reported().nodes.values().filter(|node| node.is_down).count(), 2);
         let view = view(&reported());
         assert!(view.info_text().contains("cluster_state:fail\r\n"));
-        assert_eq!(view.ranges(), [(0..=SLOT_COUNT as u16 - 1, (NodeId(1), None))]);
+        assert_eq!(view.ranges(), [(Slot::FIRST..=Slot::LAST, (NodeId(1), None))]);
         node_state.set_unreachable([].into());
         assert!(reported().is_served());
     }
@@ -629,7 +633,8 @@ mod tests {
         let ranges = view.ranges();
         check_no_holes(&ranges);
         assert!(ranges.iter().all(|(_, (_, core))| core.is_some()));
-        let slot = ranges.iter().find(|(_, endpoint)| *endpoint == (NodeId(2), Some(1)));
+        let slot =
+            ranges.iter().find(|(_, endpoint)| *endpoint == (NodeId(2), Some(ShardId::new(1))));
         let slot = *slot.expect("each core has slots").0.start();
         assert_eq!(view.moved(slot), Some(format!("MOVED {slot} 10.0.0.2:27901")));
         view.is_encrypted = true;
@@ -642,7 +647,7 @@ mod tests {
         let cluster = Cluster::new(Layout { copies: 3, virtual_nodes: 150 });
         let view = view(&cluster);
         check_no_holes(&view.ranges());
-        assert_eq!(view.moved(1), None);
+        assert_eq!(view.moved(Slot::new(1)), None);
         let mut bytes = Vec::new();
         view.shards(&mut Encoder::new(&mut bytes, Proto::Resp3));
         assert!(view.info_text().contains("cluster_state:fail"));

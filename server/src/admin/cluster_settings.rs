@@ -3,6 +3,7 @@
 
 use velodrome_config::{Config, cluster_wide, settings};
 use velodrome_control::Operation;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::Keys;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::settings::Settings;
@@ -67,7 +68,7 @@ fn adopt(
     let (setting, _) = settings::find(name).ok_or("this release has no such setting")?;
     let own = (setting.show)(&shard.env.node_state.startup_config);
     let value = value.unwrap_or(&own);
-    if shard.env.id == 0 && value != (setting.show)(config) {
+    if shard.env.id == ShardId::FIRST && value != (setting.show)(config) {
         match value == own || own == (setting.show)(&Config::default()) {
             true => tracing::info!("{name} is now '{value}'"),
             false => tracing::warn!("the cluster's {name} '{value}' overrides this node's '{own}'"),

@@ -17,7 +17,7 @@ use crate::shard::Shard;
 pub(crate) fn of_shard(shard: &mut Shard) -> String {
     shard.publish();
     let node_state = &shard.env.node_state;
-    let published = node_state.gauges[usize::from(shard.env.id)].snapshot();
+    let published = node_state.gauges[shard.env.id.index()].snapshot();
     let calls = |names: &[&str]| {
         let ids = names.iter().filter_map(|name| find(name.as_bytes())).map(|spec| spec.id);
         ids.map(|id| shard.env.metrics.calls.called[usize::from(id)]).sum()

@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 use serde::Serialize;
 use velodrome_commands::{MemcachedStats, NO_DATABASE};
 use velodrome_config::ClusterMode;
+use velodrome_ids::ShardId;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{
@@ -175,7 +176,7 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         }
         Command::Cluster(ClusterCommand::Help) => container_help(b"cluster", out),
         Command::Cluster(ClusterCommand::KeySlot { key }) => {
-            out.integer(velodrome_ring::slot(key).into())
+            out.integer(velodrome_ring::key_slot(key).number().into())
         }
         _ => return false,
     }
@@ -315,8 +316,8 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
     if node != b"*" && node != shard.env.node_state.name.as_bytes() {
         return out.array(0);
     }
-    let lists_http =
-        matches!(command, Command::Client(ClientCommand::List(_))) && shard.env.id == 0;
+    let lists_http = matches!(command, Command::Client(ClientCommand::List(_)))
+        && shard.env.id == ShardId::FIRST;
     out.array(1 + usize::from(lists_http));
     if lists_http {
         let node_state = &shard.env.node_state;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
 use velodrome_acl::user::User;
+use velodrome_ids::ShardId;
 use velodrome_metrics::slow_log::Thresholds;
 
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
@@ -47,7 +48,7 @@ impl Callers {
     }
 
     /// Restores the clients and the thresholds of a batch from the shard at `from`.
-    pub(crate) fn receive(&mut self, batch: &mut MessageBatch, from: u16) {
+    pub(crate) fn receive(&mut self, batch: &mut MessageBatch, from: ShardId) {
         if self.has_http_clients
             || !self.received.is_empty() && batch.requests.iter().any(|it| it.needs_client())
         {
@@ -71,7 +72,7 @@ impl Callers {
         batch.thresholds = self.received_thresholds;
     }
 
-    fn client_of(&mut self, introduction: &Introduction, from: u16) -> Client {
+    fn client_of(&mut self, introduction: &Introduction, from: ShardId) -> Client {
         let Introduction { identity, user: name, permissions, is_http } = introduction;
         if self.users.len() >= USERS_MAX {
             self.users.clear();

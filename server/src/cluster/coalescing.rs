@@ -7,6 +7,7 @@
 //! while it waits, never lets that happen, so a turn with such input delays nothing.
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 
@@ -43,7 +44,7 @@ impl Coalescing {
     }
 
     /// Whether the changes in a shard's store wait for the next turn.
-    pub(crate) fn delays(&mut self, shard: u16) -> bool {
+    pub(crate) fn delays(&mut self, shard: ShardId) -> bool {
         if self.is_worth_waiting() {
             self.stores.insert(shard);
         }
@@ -74,8 +75,11 @@ mod tests {
     fn turn(coalescing: &mut Coalescing, changes: u64) -> bool {
         coalescing.begin_turn();
         coalescing.count(changes as usize);
-        let were_due = coalescing.take_due().contains(3);
-        assert_eq!(coalescing.delays(3), coalescing.delayed().contains(3));
+        let were_due = coalescing.take_due().contains(ShardId::new(3));
+        assert_eq!(
+            coalescing.delays(ShardId::new(3)),
+            coalescing.delayed().contains(ShardId::new(3))
+        );
         were_due
     }
 

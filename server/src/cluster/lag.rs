@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::SmallVec;
+use velodrome_ids::LogId;
 use velodrome_ring::replication::{Member, Replica, Version};
 use velodrome_ring::vitals::Lag;
 
@@ -14,7 +15,7 @@ const SAMPLES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct LagMeter {
     /// By log and replica: sampled positions that it lacks, with their moments, oldest first.
-    lacking: BTreeMap<(u16, Member), VecDeque<(Version, Moment)>>,
+    lacking: BTreeMap<(LogId, Member), VecDeque<(Version, Moment)>>,
     /// The sum over all logs of the slowest replica's lag.
     entries: u64,
     by_replica: BTreeMap<Member, Lag>,
@@ -42,7 +43,7 @@ struct ReplicaProgress {
 
 impl LagMeter {
     /// Takes the progress of all logs. An age is short by at most the interval between two calls.
-    pub(crate) fn sample(&mut self, now: Moment, logs: impl Iterator<Item = (u16, LogProgress)>) {
+    pub(crate) fn sample(&mut self, now: Moment, logs: impl Iterator<Item = (LogId, LogProgress)>) {
         let mut before = std::mem::take(self).lacking;
         for (log, LogProgress { latest, replicas }) in logs {
             self.entries += replicas.iter().filter_map(|it| it.entries).max().unwrap_or(0);
@@ -109,7 +110,7 @@ mod tests {
             let (latest, replicas) = (Version::new(1, tick * 10), [replica].into_iter().collect());
             meter.sample(
                 Moment { ms: tick * 100, offset: 0 },
-                [(0, LogProgress { latest, replicas })].into_iter(),
+                [(LogId::SHARED, LogProgress { latest, replicas })].into_iter(),
             );
             meter.age_ms()
         };

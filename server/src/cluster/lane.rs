@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 use velodrome_engine::LongValue;
+use velodrome_ids::{LogId, ShardId};
 use velodrome_net::ConnId;
 
 use crate::cluster::links::{frame_header, write_frame};
@@ -33,15 +34,14 @@ use crate::mail::batch::{
     BatchEntry, ForwardedRequest, Message, MessageBatch, OpKind, Ticket, TransactionBatch,
 };
 use crate::mail::distributed::RemoteStep;
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::GroupMessage;
 use crate::session::wire::Wire;
 
 /// The destination core in the header of a frame that carries a chunk.
-pub(crate) const CHUNK: u16 = u16::MAX;
+pub(crate) const CHUNK: ShardId = ShardId::new(u16::MAX);
 
-/// An ordered stream: the replication messages of one group, or `None` for pub/sub.
-type Stream = Option<u16>;
+/// An ordered stream: the replication messages of one log, or `None` for pub/sub.
+type Stream = Option<LogId>;
 
 const PUBSUB: Stream = None;
 
@@ -74,14 +74,14 @@ pub(crate) struct BulkLane {
 struct Frame {
     transfers: Transfers,
     /// The receiving core.
-    to: u16,
+    to: ShardId,
     bytes: Pieces,
     reply_bytes: usize,
 }
 
 impl Frame {
     /// Appends the next slice to `out` in its own frame. Returns false if no slices are left.
-    fn write_slice(&mut self, from: u16, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
+    fn write_slice(&mut self, from: ShardId, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
         let Some(slice) = self.transfers.next_slice(chunk_bytes) else { return false };
         let mut batch = MessageBatch::default();
         batch.push_message(Message::Slice(slice));
@@ -127,7 +127,7 @@ impl BulkLane {
         &mut self,
         transfers: Transfers,
         large: &mut MessageBatch,
-        (to, from): (u16, u16),
+        (to, from): (ShardId, ShardId),
     ) {
         let bytes = Pieces::new(large, |len| frame_header(len, to, from));
         self.bytes += bytes.len() + transfers.replies_len();
@@ -240,10 +240,10 @@ impl BulkLane {
 
     /// Whether a replication message must use the bulk lane: it is large, or would otherwise
     /// overtake an earlier one of its group.
-    fn accepts_group_message(&self, (group, group_message): &GroupMessage) -> bool {
+    fn accepts_group_message(&self, (log, group_message): &GroupMessage) -> bool {
         // An entry of the shared log has a whole turn's changes.
-        let chunks = if *group == SHARED_LOG { 4 } else { 1 };
-        group_message.bytes() >= chunks * self.chunk_bytes || self.is_queued(Some(*group))
+        let chunks = if *log == LogId::SHARED { 4 } else { 1 };
+        group_message.bytes() >= chunks * self.chunk_bytes || self.is_queued(Some(*log))
     }
 
     /// Whether a message other than replication traffic must use the lane. Most kinds are small and
@@ -263,8 +263,8 @@ impl BulkLane {
         len >= self.chunk_bytes
     }
 
-    /// The groups that have replication messages in the lane.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
+    /// The replication logs that have messages in the lane.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = LogId> + '_ {
         let is_queued_last = |(_, last): &(&Stream, &u64)| **last >= self.frames_sent;
         self.last_frame.iter().filter(is_queued_last).filter_map(|(stream, _)| *stream)
     }
@@ -280,7 +280,7 @@ impl BulkLane {
     pub(crate) fn send(
         &mut self,
         conn: ConnId,
-        from: u16,
+        from: ShardId,
         wire: &mut impl Wire,
         mut release: impl FnMut(LongValue),
     ) -> usize {

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use velodrome_engine::{Effect, LongValue, aof};
-use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ids::{GroupId, Slot};
+use velodrome_ring::cluster::GROUP_COUNT;
 
 use crate::durability::records::Records;
 use crate::limits::{FORGET_MS, INQUIRY_INTERVAL_MS};
@@ -32,7 +33,7 @@ pub(crate) struct Ledger {
     entries: Vec<Vec<Entry>>,
     /// By group of which this shard is the primary: the slots that a prepared record would change,
     /// whose participant is gone. They serve nothing until its outcome is known.
-    in_doubt: BTreeMap<u16, BTreeSet<u16>>,
+    in_doubt: BTreeMap<GroupId, BTreeSet<Slot>>,
 }
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ pub(crate) struct Record {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Header {
-    group: u16,
+    group: GroupId,
     state: State,
     commit: Commit,
 }
@@ -79,28 +80,28 @@ pub(crate) enum State {
 }
 
 impl Ledger {
-    pub(crate) fn get(&self, group: u16, id: CommitId) -> Option<&Record> {
+    pub(crate) fn get(&self, group: GroupId, id: CommitId) -> Option<&Record> {
         self.of_group(group).find(|record| record.id() == id)
     }
 
     /// The records of a group.
-    pub(crate) fn of_group(&self, group: u16) -> impl Iterator<Item = &Record> {
+    pub(crate) fn of_group(&self, group: GroupId) -> impl Iterator<Item = &Record> {
         self.entries_of(group).map(|it| &it.record)
     }
 
-    fn entries_of(&self, group: u16) -> impl Iterator<Item = &Entry> {
-        self.entries.get(usize::from(group)).into_iter().flatten()
+    fn entries_of(&self, group: GroupId) -> impl Iterator<Item = &Entry> {
+        self.entries.get(group.index()).into_iter().flatten()
     }
 
     /// A settled record of a group that is due by `now_ms`.
-    pub(crate) fn settled(&self, group: u16, now_ms: u64) -> Option<&Record> {
+    pub(crate) fn settled(&self, group: GroupId, now_ms: u64) -> Option<&Record> {
         let is_due =
             |it: &&Entry| matches!(it.status, Status::Settled { due_ms } if due_ms <= now_ms);
         self.entries_of(group).find(is_due).map(|it| &it.record)
     }
 
     /// The large value that a group's prepared record has for this write.
-    pub(crate) fn prepared_value(&self, group: u16, write: &Effect<'_>) -> Option<LongValue> {
+    pub(crate) fn prepared_value(&self, group: GroupId, write: &Effect<'_>) -> Option<LongValue> {
         let identity = |it: &Effect<'_>| (it.slot, it.db, it.version);
         let mut effects = self.of_group(group).flat_map(Record::effects);
         let prepared =
@@ -111,7 +112,7 @@ impl Ledger {
     /// Stores or removes a record.
     pub(crate) fn apply(&mut self, record: Record) {
         self.entries.resize_with(GROUP_COUNT, Vec::new);
-        let entries = &mut self.entries[usize::from(record.group())];
+        let entries = &mut self.entries[record.group().index()];
         entries.retain(|it| it.record.id() != record.id());
         match record.state() {
             State::Forgotten if entries.is_empty() => entries.shrink_to(ENTRIES_KEPT),
@@ -120,19 +121,19 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn set_status(&mut self, group: u16, id: CommitId, status: Status) {
-        let entries = self.entries.get_mut(usize::from(group)).into_iter().flatten();
+    pub(crate) fn set_status(&mut self, group: GroupId, id: CommitId, status: Status) {
+        let entries = self.entries.get_mut(group.index()).into_iter().flatten();
         entries.filter(|it| it.record.id() == id).for_each(|it| it.status = status);
     }
 
     #[inline]
-    pub(crate) fn is_in_doubt(&self, slot: u16) -> bool {
-        self.in_doubt.get(&group_of(slot)).is_some_and(|slots| slots.contains(&slot))
+    pub(crate) fn is_in_doubt(&self, slot: Slot) -> bool {
+        self.in_doubt.get(&slot.group()).is_some_and(|slots| slots.contains(&slot))
     }
 
     /// Whether any slot of a group is in doubt.
     #[inline]
-    pub(crate) fn has_doubt(&self, group: u16) -> bool {
+    pub(crate) fn has_doubt(&self, group: GroupId) -> bool {
         self.in_doubt.contains_key(&group)
     }
 
@@ -141,7 +142,7 @@ impl Ledger {
     }
 
     /// Determines which slots of a group are in doubt. Returns whether that has changed.
-    pub(crate) fn update_doubt(&mut self, group: u16, is_primary: bool) -> bool {
+    pub(crate) fn update_doubt(&mut self, group: GroupId, is_primary: bool) -> bool {
         let mut slots = BTreeSet::new();
         for entry in self.entries_of(group).filter(|it| is_primary && it.status != Status::Locked) {
             slots.extend(entry.record.effects().map(|effect| effect.slot));
@@ -159,7 +160,7 @@ impl Ledger {
     pub(crate) fn take_due(
         &mut self,
         now_ms: u64,
-        is_primary: impl Fn(u16) -> bool,
+        is_primary: impl Fn(GroupId) -> bool,
     ) -> Vec<(Commit, State)> {
         let mut due = BTreeMap::new();
         let entries = self.entries.iter_mut().flatten();
@@ -180,7 +181,7 @@ impl Ledger {
 impl Record {
     /// A group's record of a transaction that would make these changes to it.
     pub(crate) fn prepared<'a>(
-        group: u16,
+        group: GroupId,
         commit: Commit,
         changes: impl Iterator<Item = &'a Change> + Clone,
     ) -> Self {
@@ -201,7 +202,7 @@ impl Record {
     /// `None` if the change is no valid record.
     pub(crate) fn decode(encoded: Change) -> Option<Self> {
         let header: Header = postcard::from_bytes(encoded.record_header()?).ok()?;
-        (usize::from(header.group) < GROUP_COUNT).then_some(Self { header, encoded })
+        (header.group.index() < GROUP_COUNT).then_some(Self { header, encoded })
     }
 
     /// Decodes a metadata record of the append-only log or of a snapshot, if it is a commit record.
@@ -222,7 +223,7 @@ impl Record {
         });
     }
 
-    pub(crate) fn group(&self) -> u16 {
+    pub(crate) fn group(&self) -> GroupId {
         self.header.group
     }
 
@@ -250,6 +251,7 @@ mod tests {
     use std::num::NonZeroU64;
 
     use velodrome_engine::{Change as What, Version};
+    use velodrome_ids::ShardId;
     use velodrome_ring::replication::Member;
 
     use super::*;
@@ -263,20 +265,23 @@ mod tests {
     }
 
     fn commit() -> Commit {
-        let attempt = TransactionId { shard: 0, table_index: 0, serial: 1 };
+        let attempt = TransactionId { shard: ShardId::FIRST, table_index: 0, serial: 1 };
         let id = CommitId { coordinator: Member::default(), attempt };
-        Commit { id, groups: [0, 9].into_iter().collect() }
+        Commit { id, groups: [0, 9].map(GroupId::new).into_iter().collect() }
     }
 
     fn expiry(at_ms: u64) -> Effect<'static> {
         let change = What::ExpirySet { key: b"k", expires_at_ms: NonZeroU64::new(at_ms) };
-        Effect { slot: 1, db: 0, version: Version(7), change }
+        Effect { slot: Slot::new(1), db: 0, version: Version(7), change }
     }
 
     #[test]
     fn a_record_keeps_its_changes_in_the_log_and_has_no_effects() {
-        let record =
-            Record::prepared(0, commit(), [Change::of(&expiry(500), &mut Vec::new())].iter());
+        let record = Record::prepared(
+            GroupId::FIRST,
+            commit(),
+            [Change::of(&expiry(500), &mut Vec::new())].iter(),
+        );
         assert_eq!(record.encoded().effects().count(), 0);
         let (mut log, mut read) = (Records::default(), Vec::new());
         record.write(20, &mut log);
@@ -294,18 +299,30 @@ mod tests {
     fn only_a_primary_without_the_locks_is_in_doubt() {
         let (mut ledger, record) = (
             Ledger::default(),
-            Record::prepared(0, commit(), [Change::of(&expiry(5), &mut Vec::new())].iter()),
+            Record::prepared(
+                GroupId::FIRST,
+                commit(),
+                [Change::of(&expiry(5), &mut Vec::new())].iter(),
+            ),
         );
         ledger.apply(record.clone());
-        assert!(!ledger.update_doubt(0, false));
-        ledger.set_status(0, commit().id, Status::Locked);
-        assert!(!ledger.update_doubt(0, true) && ledger.take_due(0, |_| true).is_empty());
-        ledger.set_status(0, commit().id, Status::Open { due_ms: None });
-        assert!(ledger.update_doubt(0, true) && ledger.is_in_doubt(1) && !ledger.is_in_doubt(2));
+        assert!(!ledger.update_doubt(GroupId::FIRST, false));
+        ledger.set_status(GroupId::FIRST, commit().id, Status::Locked);
+        assert!(
+            !ledger.update_doubt(GroupId::FIRST, true) && ledger.take_due(0, |_| true).is_empty()
+        );
+        ledger.set_status(GroupId::FIRST, commit().id, Status::Open { due_ms: None });
+        assert!(
+            ledger.update_doubt(GroupId::FIRST, true)
+                && ledger.is_in_doubt(Slot::new(1))
+                && !ledger.is_in_doubt(Slot::new(2))
+        );
         assert_eq!(ledger.take_due(0, |_| true), [(commit(), State::Prepared)]);
 
         ledger.apply(record.next(State::Committed));
-        assert!(ledger.update_doubt(0, true) && ledger.take_due(1, |_| true).is_empty());
+        assert!(
+            ledger.update_doubt(GroupId::FIRST, true) && ledger.take_due(1, |_| true).is_empty()
+        );
         assert_eq!(ledger.take_due(1 + FORGET_MS, |_| true), [(commit(), State::Committed)]);
         ledger.apply(record.next(State::Forgotten));
         assert!(ledger.is_empty());

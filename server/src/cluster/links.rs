@@ -16,6 +16,7 @@
 
 use std::collections::BTreeSet;
 
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::Member;
@@ -115,7 +116,7 @@ impl Link {
     pub(crate) fn post(
         &mut self,
         batch: &mut MessageBatch,
-        (to, from): (u16, u16),
+        (to, from): (ShardId, ShardId),
         sliced_count: &mut u64,
         out: &mut Vec<u8>,
     ) {
@@ -157,7 +158,7 @@ impl Link {
             && let Some(out) = wire.output(self.conn)
         {
             self.own_accepts = class;
-            write_frame(out, class.code(), 0, |_| {});
+            write_frame(out, ShardId::new(class.code()), ShardId::FIRST, |_| {});
         }
     }
 
@@ -217,7 +218,12 @@ pub(crate) fn node_lost_reply(writes: bool, proto: Proto) -> Vec<u8> {
 }
 
 /// Appends a link frame from core `from` to core `to`; `write` produces its payload.
-pub(crate) fn write_frame(out: &mut Vec<u8>, to: u16, from: u16, write: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn write_frame(
+    out: &mut Vec<u8>,
+    to: ShardId,
+    from: ShardId,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_LEN]);
     write(out);
@@ -225,6 +231,7 @@ pub(crate) fn write_frame(out: &mut Vec<u8>, to: u16, from: u16, write: impl FnO
     out[start..start + HEADER_LEN].copy_from_slice(&header);
 }
 
-pub(super) fn frame_header(len: usize, to: u16, from: u16) -> [u8; HEADER_LEN] {
-    (u64::from(len as u32) | u64::from(to) << 32 | u64::from(from) << 48).to_le_bytes()
+pub(super) fn frame_header(len: usize, to: ShardId, from: ShardId) -> [u8; HEADER_LEN] {
+    (u64::from(len as u32) | u64::from(to.number()) << 32 | u64::from(from.number()) << 48)
+        .to_le_bytes()
 }

@@ -106,6 +106,7 @@ impl Flavor for Encoder {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::LogId;
     use velodrome_ring::replication::{Message as ReplicationMessage, Version};
 
     use super::*;
@@ -118,7 +119,7 @@ mod tests {
         let items = [SLICED_VALUE_BYTES, 3, 3 * SLICED_VALUE_BYTES + 1].map(change).into();
         let range = ReplicationMessage::Range { epoch: 1, seq: 1, after: 0, until: None, items };
         let (mut batch, mut expected, mut sent) = (MessageBatch::default(), Vec::new(), Vec::new());
-        batch.push_message(Message::Replication(vec![(0, range)]));
+        batch.push_message(Message::Replication(vec![(LogId::new(0), range)]));
         batch.write(&mut expected);
 
         let mut pieces = Pieces::new(&mut batch, usize::to_le_bytes);

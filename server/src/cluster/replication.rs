@@ -1,15 +1,13 @@
 //! The terms of replication that requests, stores and the node's log have in common.
 
-use std::ops::Range;
-
 use smallvec::SmallVec;
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_ids::GroupId;
 use velodrome_ring::replication::Member;
 
 use crate::mail::routes::Routes;
 
 /// The groups that one request touches.
-pub(crate) type Groups = SmallVec<u16, 8>;
+pub(crate) type Groups = SmallVec<GroupId, 8>;
 
 /// Why a command cannot run on this shard now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,15 +18,10 @@ pub(crate) enum Unavailable {
     Error(&'static str),
 }
 
-pub(crate) fn slots_of(group: u16) -> Range<u16> {
-    let first = group * SLOTS_PER_GROUP as u16;
-    first..first + SLOTS_PER_GROUP as u16
-}
-
 /// Whether a replica of a group is down or has restarted, so that no write reaches consistency `all`.
-pub(crate) fn lacks_replica(routes: &Routes, group: u16) -> bool {
+pub(crate) fn lacks_replica(routes: &Routes, group: GroupId) -> bool {
     routes.cluster.as_ref().is_some_and(|cluster| {
-        let replicas = &cluster.groups[usize::from(group)].configuration.copies;
+        let replicas = &cluster.groups[group.index()].configuration.copies;
         replicas.iter().any(|it| !cluster.is_member(*it) || cluster.nodes[&it.node].is_down)
     })
 }

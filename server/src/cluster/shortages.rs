@@ -1,5 +1,6 @@
 //! Tracks memory shortages on replicas, in both of a shard's roles: replica and primary.
 
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::QUIET_BEAT_MS;
 use velodrome_ring::vitals::{Lag, SyncState};
 
@@ -15,7 +16,7 @@ const LAG_ERROR_MS: u64 = 2 * LINK_HEARTBEAT_MS;
 #[derive(Debug, Default)]
 pub(crate) struct Shortages {
     /// The primaries to which this shard has reported its shortage.
-    notified: Vec<u16>,
+    notified: Vec<ShardId>,
     /// The replicas that have reported a shortage.
     reported: Vec<Report>,
     /// How far this primary shrinks for each of them.
@@ -29,7 +30,7 @@ pub(crate) struct Shortages {
 /// it has applied that, and only a later one can lower the target.
 #[derive(Clone, Copy, Debug)]
 struct Target {
-    address: u16,
+    address: ShardId,
     stored_bytes: u64,
     /// What the replica lacked, for as long as it reports nothing else.
     unchanged_bytes: Option<u64>,
@@ -40,14 +41,14 @@ struct Target {
 /// An uninterrupted shortage of the replica at `address`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
-    pub(crate) address: u16,
+    pub(crate) address: ShardId,
     pub(crate) since_ms: u64,
     until_ms: u64,
 }
 
 impl Shortages {
     /// Records that this shard has reported its shortage to the primary at `address`.
-    pub(crate) fn notify(&mut self, address: u16) {
+    pub(crate) fn notify(&mut self, address: ShardId) {
         if !self.notified.contains(&address) {
             self.notified.push(address);
         }
@@ -60,7 +61,7 @@ impl Shortages {
 
     /// Clears this replica's memory shortage. Returns the addresses of the primaries that must be
     /// notified.
-    pub(crate) fn end(&mut self) -> Vec<u16> {
+    pub(crate) fn end(&mut self) -> Vec<ShardId> {
         std::mem::take(&mut self.notified)
     }
 
@@ -69,7 +70,7 @@ impl Shortages {
     pub(crate) fn receive(
         &mut self,
         now_ms: u64,
-        (address, lacking_bytes): (u16, u64),
+        (address, lacking_bytes): (ShardId, u64),
         stored_bytes: u64,
         lag: impl FnOnce() -> Lag,
     ) -> u64 {
@@ -148,7 +149,7 @@ mod tests {
         for now_ms in (0..10_000).step_by(100) {
             let (bytes, age_ms) = report(now_ms);
             let lag = || Lag { age_ms, ..Lag::default() };
-            stored_bytes -= shortages.receive(now_ms, (7, bytes), stored_bytes, lag);
+            stored_bytes -= shortages.receive(now_ms, (ShardId::new(7), bytes), stored_bytes, lag);
         }
         (stored_bytes, shortages.reports(10_000).next().is_some())
     }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use velodrome_collections::Kind;
 use velodrome_engine::{Effect, LargeValue, LongValue, ValueBuilder, ValueSlices, Version};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_ring::replication::BACKLOG_BYTES_MAX;
 
 use crate::limits::{PREPARED_VALUES_MAX, SLICED_VALUE_BYTES};
@@ -30,7 +31,7 @@ const PREPARED: u64 = u64::MAX;
 #[derive(Debug, Default)]
 pub(crate) struct SliceSender {
     /// The writes that were sent in prepared records: receiving core, slot and version.
-    prepared: VecDeque<(u16, u16, Version)>,
+    prepared: VecDeque<(ShardId, Slot, Version)>,
 }
 
 impl SliceSender {
@@ -38,7 +39,7 @@ impl SliceSender {
     pub(crate) fn detach(
         &mut self,
         batch: &mut MessageBatch,
-        to: u16,
+        to: ShardId,
         count: &mut u64,
     ) -> Transfers {
         let mut transfers = Transfers { first_number: *count, ..Transfers::default() };
@@ -68,7 +69,7 @@ impl SliceSender {
     }
 
     /// Remembers a write that is in a record. For any other, returns whether it was in one, once.
-    fn was_prepared(&mut self, to: u16, write: &Effect<'_>, is_recorded: bool) -> bool {
+    fn was_prepared(&mut self, to: ShardId, write: &Effect<'_>, is_recorded: bool) -> bool {
         let id = (to, write.slot, write.version);
         let found = self.prepared.iter().position(|it| *it == id);
         let was_prepared = found.and_then(|at| self.prepared.remove(at)).is_some();

@@ -42,6 +42,7 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::LogId;
     use velodrome_ring::replication::Message;
 
     use super::*;
@@ -49,7 +50,7 @@ mod tests {
     /// A window with one heartbeat for each of these groups.
     fn window(groups: impl Iterator<Item = u16>) -> Window {
         let mut window = Window::default();
-        for group in groups {
+        for group in groups.map(LogId::new) {
             let (origin, effects) = (None, Default::default());
             let heartbeat = Message::Append { epoch: 1, origin, oldest: 9, effects, barrier: 0 };
             window.push(0, Member::default(), (group, heartbeat));
@@ -58,8 +59,8 @@ mod tests {
     }
 
     fn drain(window: &mut Window, now_ms: u64, is_early: fn(u16) -> bool) -> Vec<u16> {
-        let popped = std::iter::from_fn(|| window.pop(now_ms, |(group, _)| is_early(*group)));
-        popped.map(|(_, (group, _))| group).collect()
+        let popped = std::iter::from_fn(|| window.pop(now_ms, |(log, _)| is_early(log.number())));
+        popped.map(|(_, (log, _))| log.number()).collect()
     }
 
     #[test]

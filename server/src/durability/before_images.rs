@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashSet;
+use velodrome_ids::GroupId;
 use velodrome_protocol::resp::{Encoder, Proto};
 
 use crate::limits::{
@@ -30,7 +31,7 @@ const NOT_RUNNING: &str = "ERR the export has not begun on a shard that is now a
 const OLD_ROUND: &str = "ERR this round of the export has been acknowledged";
 
 /// The groups that a store is the primary of, with their epochs.
-pub(crate) type Epochs = Vec<(u16, u32)>;
+pub(crate) type Epochs = Vec<(GroupId, u32)>;
 
 /// The point-in-time exports of one store.
 #[derive(Debug, Default)]
@@ -117,7 +118,7 @@ impl Exports {
     pub(crate) fn fetch(
         &mut self,
         (id, round): (u64, u64),
-        epochs: &[(u16, u32)],
+        epochs: &[(GroupId, u32)],
         now_ms: u64,
     ) -> Result<Chunk, &'static str> {
         // Changes that arrive by replication leave no images.

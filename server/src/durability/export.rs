@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use velodrome_acl::new_secret;
+use velodrome_ids::ShardId;
 use velodrome_process::failure::Failure;
 
 use crate::limits::{EXPORTS_MAX, LOADING_POLL_INTERVAL};
@@ -25,7 +26,7 @@ static RUNNING: AtomicUsize = AtomicUsize::new(0);
 /// The connection that gets an export.
 pub(crate) struct Export {
     pub(crate) mailboxes: Arc<Mailboxes>,
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) ticket: Ticket,
     pub(crate) client: u64,
 }

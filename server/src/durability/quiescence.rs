@@ -7,6 +7,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
+use velodrome_ids::ShardId;
+
 use crate::limits::QUIESCE_MAX;
 use crate::mail::mailbox::Mailboxes;
 
@@ -50,12 +52,12 @@ impl Quiescence {
         Some(self.round.load(SeqCst)).filter(|it| *it > 0)
     }
 
-    pub(crate) fn is_unanswered(&self, shard: u16, round: u64) -> bool {
-        self.answers[usize::from(shard)].load(SeqCst) < round
+    pub(crate) fn is_unanswered(&self, shard: ShardId, round: u64) -> bool {
+        self.answers[shard.index()].load(SeqCst) < round
     }
 
-    pub(crate) fn answer(&self, shard: u16, round: u64) {
-        self.answers[usize::from(shard)].store(round, SeqCst);
+    pub(crate) fn answer(&self, shard: ShardId, round: u64) {
+        self.answers[shard.index()].store(round, SeqCst);
     }
 
     /// Admits writes again.

@@ -123,6 +123,7 @@ mod tests {
 
     use velodrome_collections::{Collection, Kind, Row, flat};
     use velodrome_engine::{Change, LargeValue, ValueRef, Version};
+    use velodrome_ids::Slot;
 
     use super::*;
 
@@ -140,7 +141,7 @@ mod tests {
         ] {
             let change =
                 Change::Written { key: b"k", value, expires_at_ms: None, client_flags: 3, tag };
-            let effect = Effect { slot: 1, db: 0, version: Version(7), change };
+            let effect = Effect { slot: Slot::new(1), db: 0, version: Version(7), change };
             records.push(&effect);
             aof::push_effect(&effect, &mut expected);
         }

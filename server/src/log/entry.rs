@@ -6,7 +6,7 @@
 //! ```
 
 use smallvec::SmallVec;
-use velodrome_ring::cluster::group_of;
+use velodrome_ids::{GroupId, Slot};
 
 use crate::durability::aof::Aof;
 use crate::durability::records::{Buffer, Records};
@@ -37,8 +37,8 @@ impl Entry {
     }
 
     #[inline]
-    pub(super) fn push(&mut self, slot: u16, change: Change) {
-        self.groups.add(group_of(slot));
+    pub(super) fn push(&mut self, slot: Slot, change: Change) {
+        self.groups.add(slot.group());
         self.changes.push(change);
     }
 
@@ -75,7 +75,9 @@ impl Entry {
         if changes_len > 0 {
             self.changes.iter().for_each(|change| change.append_as_part(out));
             push_len(self.groups.len(), out);
-            self.groups.iter().for_each(|group| out.extend_from_slice(&group.to_le_bytes()));
+            self.groups
+                .iter()
+                .for_each(|group| out.extend_from_slice(&group.number().to_le_bytes()));
         }
         for Buffer { records, era, snapshot } in &self.buffers {
             out.extend_from_slice(&era.unwrap_or(NONE).to_le_bytes());
@@ -113,7 +115,9 @@ impl Merger {
         if !changes.is_empty() {
             self.parts.extend_from_slice(changes);
             let groups = take_counted(&mut flat, size_of::<u16>()).as_chunks().0;
-            groups.iter().for_each(|group| self.entry.groups.add(u16::from_le_bytes(*group)));
+            groups
+                .iter()
+                .for_each(|group| self.entry.groups.add(GroupId::new(u16::from_le_bytes(*group))));
         }
         let buffers = &mut self.entry.buffers;
         while !flat.is_empty() {
@@ -164,7 +168,7 @@ fn take_counted<'a>(flat: &mut &'a [u8], element_len: usize) -> &'a [u8] {
 mod tests {
     use super::*;
 
-    fn entry(slot: u16, text: &[u8], snapshot: Option<u64>) -> Entry {
+    fn entry(slot: Slot, text: &[u8], snapshot: Option<u64>) -> Entry {
         let mut entry = Entry::default();
         entry.push(slot, Change::Bytes(text.into()));
         entry.buffers.push(Buffer { records: text.to_vec().into(), era: Some(0), snapshot });
@@ -173,7 +177,11 @@ mod tests {
 
     #[test]
     fn merged_entries_keep_their_order_their_groups_and_their_files() {
-        let entries = [entry(0, b"a", None), entry(64, b"bc", None), entry(0, b"d", Some(1))];
+        let entries = [
+            entry(Slot::FIRST, b"a", None),
+            entry(Slot::new(64), b"bc", None),
+            entry(Slot::FIRST, b"d", Some(1)),
+        ];
         let (mut merger, mut flat) = (Merger::default(), Vec::new());
         for entry in &entries {
             assert!(entry.flatten(&mut flat));
@@ -182,10 +190,10 @@ mod tests {
         let merged = merger.take();
         let expected = Change::compound(entries.iter().map(|it| &it.changes[0]));
         assert_eq!(merged.changes[0].as_bytes(), expected.as_bytes());
-        assert!(merged.groups.iter().eq([0, 2]));
+        assert!(merged.groups.iter().eq([0, 2].map(GroupId::new)));
         let buffers = merged.buffers.iter().map(|it| (it.records.to_bytes(), it.era, it.snapshot));
         assert!(buffers.eq([(b"abc".to_vec(), Some(0), None), (b"d".to_vec(), Some(0), Some(1))]));
         assert!(merger.take().is_empty());
-        assert!(!entry(0, &[0; FLAT_ENTRY_BYTES_MAX / 2], None).flatten(&mut flat));
+        assert!(!entry(Slot::FIRST, &[0; FLAT_ENTRY_BYTES_MAX / 2], None).flatten(&mut flat));
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use velodrome_atomics::{Duty, ShardSet};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::replication::{BacklogPool, Level, Member, Message, Refusal, Version};
 
@@ -33,7 +34,7 @@ use crate::planted::Bug;
 use crate::pubsub::Confirmation;
 
 /// The shard whose links carry the shared log.
-pub(crate) const SENDER: u16 = 0;
+pub(crate) const SENDER: ShardId = ShardId::FIRST;
 /// In place of the number of an entry that is still open.
 const OPEN: u64 = u64::MAX;
 /// The initial capacity for a turn's replies.
@@ -100,10 +101,10 @@ impl NodeLog {
 pub(crate) struct LogHandle {
     shared: Arc<NodeLog>,
     aof: Option<Arc<Aof>>,
-    shard: u16,
+    shard: ShardId,
     /// The changes that have no number yet, and their slots.
     open: Entry,
-    slots: Vec<u16>,
+    slots: Vec<Slot>,
     /// What follows them in the order.
     items: Vec<Item>,
     waiters: Waiters,
@@ -132,7 +133,7 @@ pub(crate) struct LogHandle {
 }
 
 impl LogHandle {
-    pub(crate) fn new(shared: Arc<NodeLog>, shard: u16) -> Self {
+    pub(crate) fn new(shared: Arc<NodeLog>, shard: ShardId) -> Self {
         let (ring, aof) = (shared.log.lock().ring(), shared.aof.clone());
         let waiters = Waiters::new(shard, aof.clone(), shared.outcomes.clone());
         Self { aof, ring, waiters, shared, shard, ..Self::default() }
@@ -152,8 +153,8 @@ impl LogHandle {
     }
 
     #[inline]
-    pub(crate) fn last_entry(&self, slot: u16) -> &AtomicU64 {
-        &self.shared.last_entries[usize::from(slot)]
+    pub(crate) fn last_entry(&self, slot: Slot) -> &AtomicU64 {
+        &self.shared.last_entries[slot.index()]
     }
 
     /// At least the number of every entry with changes of the stores that this thread has.
@@ -197,7 +198,7 @@ impl LogHandle {
 
     /// Adds a change to the open entry.
     #[inline]
-    pub(crate) fn record(&mut self, slot: u16, change: Change) {
+    pub(crate) fn record(&mut self, slot: Slot, change: Change) {
         self.last_entry(slot).store(OPEN, Relaxed);
         self.slots.push(slot);
         self.open.push(slot, change);
@@ -235,7 +236,7 @@ impl LogHandle {
     }
 
     /// The same for a reply that stays in a store.
-    pub(crate) fn defer_stored(&mut self, condition: Condition, store: u16, id: u64) {
+    pub(crate) fn defer_stored(&mut self, condition: Condition, store: ShardId, id: u64) {
         self.waiters.open(store, condition).stored.push(id);
     }
 
@@ -254,14 +255,14 @@ impl LogHandle {
     }
 
     /// Sends `Message::Fsynced` if all changes so far become durable in time.
-    pub(crate) fn defer_fsynced(&mut self, until_ms: u64, to: u16, id: u64) {
+    pub(crate) fn defer_fsynced(&mut self, until_ms: u64, to: ShardId, id: u64) {
         let condition =
             Condition { until_ms: Some(until_ms), ..Condition::logged(Durability::Synced) };
         self.waiters.open(self.shard, condition).fsyncs.push((to, id));
     }
 
     /// Ends a store's `WAIT` commands with these ids.
-    pub(crate) fn cancel_counts(&mut self, store: u16, ids: Vec<u64>) {
+    pub(crate) fn cancel_counts(&mut self, store: ShardId, ids: Vec<u64>) {
         self.items.push(Item::Cancel(store, ids));
     }
 
@@ -439,7 +440,7 @@ impl LogHandle {
     pub(crate) fn fill(
         &mut self,
         (reserved, records): (u64, Option<Buffer>),
-        changes: impl Iterator<Item = (u16, Change)>,
+        changes: impl Iterator<Item = (Slot, Change)>,
     ) {
         let mut part = Entry { buffers: records.into_iter().collect(), ..Entry::default() };
         for (slot, change) in changes {
@@ -488,7 +489,7 @@ impl LogHandle {
     /// What the log has for this shard, if that was notified. [`LogHandle::take_ended`] must follow.
     #[inline]
     pub(crate) fn take_notices(&mut self) -> Option<Notices> {
-        take(&self.shared.has_work[usize::from(self.shard)]).then(|| {
+        take(&self.shared.has_work[self.shard.index()]).then(|| {
             let mut notices = self.shared.log.lock().take_notices(self.shard);
             self.waiters.adopt(&mut notices.waiters);
             notices
@@ -496,13 +497,13 @@ impl LogHandle {
     }
 
     /// A borrowed store's tasks in the current round.
-    pub(crate) fn take_tasks(&self, store: u16) -> Vec<Task> {
+    pub(crate) fn take_tasks(&self, store: ShardId) -> Vec<Task> {
         self.shared.log.lock().take_tasks(store)
     }
 
     /// Makes a shard look for notices and tasks.
-    pub(crate) fn notify(&mut self, shard: u16) {
-        if !self.shared.has_work[usize::from(shard)].swap(true, SeqCst) && shard != self.shard {
+    pub(crate) fn notify(&mut self, shard: ShardId) {
+        if !self.shared.has_work[shard.index()].swap(true, SeqCst) && shard != self.shard {
             self.to_wake.insert(shard);
         }
     }
@@ -526,7 +527,7 @@ impl LogHandle {
     /// Whether the log needs another turn of this shard.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
-        self.shared.has_work[usize::from(self.shard)].load(Acquire)
+        self.shared.has_work[self.shard.index()].load(Acquire)
             || self.shard == SENDER && self.shared.has_output.load(Acquire)
             || self.must_sequence
             || self.is_aof_due()

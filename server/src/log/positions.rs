@@ -5,10 +5,11 @@
 //! only the groups that differ. Those are *mixed* until they have been copied.
 
 use velodrome_engine::{export_position, export_slot};
-use velodrome_ring::cluster::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
+use velodrome_ids::{GroupId, LogId};
+use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Standing, Version};
 
-use crate::mail::groups::{GroupSet, SHARED_LOG};
+use crate::mail::groups::GroupSet;
 use crate::planted::Bug;
 
 /// The position of a group that has never had data. The default position means unknown data.
@@ -51,7 +52,7 @@ impl Positions {
         GroupSet::ALL.iter().for_each(|group| self.set(group, Standing::default()));
     }
 
-    pub(super) fn set(&mut self, group: u16, position: Standing) {
+    pub(super) fn set(&mut self, group: GroupId, position: Standing) {
         self.group(group).current = position;
         self.changed.add(group);
     }
@@ -70,7 +71,7 @@ impl Positions {
         self.complete(log);
     }
 
-    pub(super) fn set_mixed(&mut self, group: u16, is_mixed: bool) {
+    pub(super) fn set_mixed(&mut self, group: GroupId, is_mixed: bool) {
         self.group(group).current.is_mixed = is_mixed;
         self.changed.add(group);
     }
@@ -106,8 +107,8 @@ impl Positions {
         self.groups.iter().map(|it| it.current)
     }
 
-    fn group(&mut self, group: u16) -> &mut GroupPosition {
-        &mut self.groups[usize::from(group)]
+    fn group(&mut self, group: GroupId) -> &mut GroupPosition {
+        &mut self.groups[group.index()]
     }
 
     /// The groups whose data may differ from that of a primary with these positions.
@@ -116,7 +117,7 @@ impl Positions {
             true => own.position >= other,
             false => is_known(own) && own.position == other,
         };
-        let pairs = (0..).zip(self.current().zip(primary));
+        let pairs = GroupId::all().zip(self.current().zip(primary));
         let equal = pairs.filter(|(_, (own, other))| is_equal(*own, *other));
         GroupSet::ALL.without(equal.map(|(group, _)| group).collect())
     }
@@ -125,12 +126,16 @@ impl Positions {
     pub(super) fn compare_with(&mut self, primary: impl Iterator<Item = Version> + Clone) {
         let differing = self.differing(primary.clone());
         for (group, position) in GroupSet::ALL.iter().zip(primary) {
-            self.set(group, Standing { position, is_mixed: differing.contains(group.into()) });
+            self.set(group, Standing { position, is_mixed: differing.contains(group) });
         }
     }
 
     pub(super) fn mixed(&self) -> GroupSet {
-        (0..).zip(self.current()).filter(|(_, it)| it.is_mixed).map(|(group, _)| group).collect()
+        GroupId::all()
+            .zip(self.current())
+            .filter(|(_, it)| it.is_mixed)
+            .map(|(group, _)| group)
+            .collect()
     }
 
     /// Records that all stores have reached this position of the log.
@@ -146,14 +151,14 @@ impl Positions {
     }
 
     /// The positions that the append-only log lacks.
-    pub(super) fn take_unlogged(&mut self) -> Option<impl Iterator<Item = (u16, Standing)>> {
+    pub(super) fn take_unlogged(&mut self) -> Option<impl Iterator<Item = (LogId, Standing)>> {
         self.unlogged.take().map(|groups| self.of(groups))
     }
 
     /// The complete positions of these groups and of the log.
-    pub(super) fn of(&self, groups: GroupSet) -> impl Iterator<Item = (u16, Standing)> {
-        let groups = groups.iter().map(|it| (it, self.groups[usize::from(it)].complete));
-        groups.chain([(SHARED_LOG, self.complete)])
+    pub(super) fn of(&self, groups: GroupSet) -> impl Iterator<Item = (LogId, Standing)> {
+        let groups = groups.iter().map(|it| (it.own_log(), self.groups[it.index()].complete));
+        groups.chain([(LogId::SHARED, self.complete)])
     }
 }
 
@@ -162,14 +167,14 @@ fn is_known(group: Standing) -> bool {
 }
 
 /// The group of a position of an export.
-pub(super) fn group_at(position: u64) -> u16 {
-    group_of(export_slot(position))
+pub(super) fn group_at(position: u64) -> GroupId {
+    export_slot(position).group()
 }
 
 /// The first position of an export, from this one on, that is in one of these groups.
 pub(super) fn skip_to(groups: GroupSet, from: u64) -> Option<u64> {
     let group = groups.iter().find(|group| *group >= group_at(from))?;
-    Some(export_position(group * SLOTS_PER_GROUP as u16).max(from))
+    Some(export_position(group.first_slot()).max(from))
 }
 
 #[cfg(test)]
@@ -181,13 +186,13 @@ mod tests {
         let [mut primary, mut follower] = [(); 2].map(|()| Positions::default());
         assert_eq!(follower.differing(primary.iter()), GroupSet::ALL);
         assert_eq!(primary.begin_log(1), follower.begin_log(1));
-        primary.advance([1, 2].into_iter().collect(), Version::new(2, 1));
-        follower.advance([2, 3].into_iter().collect(), Version::new(2, 1));
-        follower.set_mixed(7, true);
+        primary.advance([1, 2].map(GroupId::new).into_iter().collect(), Version::new(2, 1));
+        follower.advance([2, 3].map(GroupId::new).into_iter().collect(), Version::new(2, 1));
+        follower.set_mixed(GroupId::new(7), true);
         let differing = follower.differing(primary.iter());
-        assert!(differing.iter().eq([1, 3, 7]));
+        assert!(differing.iter().eq([1, 3, 7].map(GroupId::new)));
 
-        let start = |group: u16| export_position(group * SLOTS_PER_GROUP as u16);
+        let start = |group| export_position(GroupId::new(group).first_slot());
         let next = [0, start(3) + 5, start(4), start(8)].map(|from| skip_to(differing, from));
         assert_eq!(next, [Some(start(1)), Some(start(3) + 5), Some(start(7)), None]);
     }

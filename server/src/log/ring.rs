@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicIsize, fence};
 use crossbeam_queue::SegQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::{Ring, ShardSet};
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::{Member, Message};
 
 use crate::durability::snapshot::feed::ItemChunk;
@@ -29,7 +30,7 @@ const _: () = assert!(Ring::lines_for(FLAT_ENTRY_BYTES_MAX) * 4 <= LOG_RING_LINE
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     /// An entry, which may be empty, and what its shard's replies wait for.
-    Entry { shard: u16, waits: Waits },
+    Entry { shard: ShardId, waits: Waits },
     /// The place of a transaction's entry, which this many stores will fill.
     Reservation { stores: u16 },
     /// One store's part of the entry with this number.
@@ -46,7 +47,7 @@ pub(super) enum Item {
     /// A waiter that needs its exact positions, or belongs to another shard than its writer.
     Waiter(Waiter),
     /// Ends the `WAIT` commands with these ids in a store.
-    Cancel(u16, Vec<u64>),
+    Cancel(ShardId, Vec<u64>),
     /// Items for a snapshot, which include exactly the entries before them.
     Chunk(ItemChunk),
     /// Pub/sub messages at these shards, which wait like replies.
@@ -177,7 +178,7 @@ impl Reader {
 impl Spilled {
     /// One that only takes an offset.
     pub(super) fn empty() -> Self {
-        let kind = Kind::Entry { shard: 0, waits: Waits::default() };
+        let kind = Kind::Entry { shard: ShardId::FIRST, waits: Waits::default() };
         Self { kind, entry: Entry::default(), items: Vec::new(), is_overflow: false }
     }
 }
@@ -190,7 +191,7 @@ impl Kind {
     fn encode(self) -> (u32, u64) {
         match self {
             Self::Entry { shard, waits } => {
-                (Self::ENTRY, u64::from(shard) << u8::BITS | u64::from(waits.bits()))
+                (Self::ENTRY, u64::from(shard.number()) << u8::BITS | u64::from(waits.bits()))
             }
             Self::Reservation { stores } => (Self::RESERVATION, stores.into()),
             Self::Part { reserved } => (Self::PART, reserved),
@@ -200,7 +201,8 @@ impl Kind {
     fn decode(tag: u32, label: u64) -> Self {
         match tag {
             Self::ENTRY => {
-                let (shard, waits) = ((label >> u8::BITS) as u16, Waits::from_bits(label as u8));
+                let (shard, waits) =
+                    (ShardId::new((label >> u8::BITS) as u16), Waits::from_bits(label as u8));
                 Self::Entry { shard, waits }
             }
             Self::RESERVATION => Self::Reservation { stores: label as u16 },

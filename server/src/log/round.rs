@@ -2,7 +2,8 @@
 
 use smallvec::SmallVec;
 use velodrome_atomics::ShardSet;
-use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ids::{GroupId, ShardId};
+use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Standing, Version};
 
 use crate::cluster::ledger::Record;
@@ -27,16 +28,16 @@ pub(crate) enum Task {
     /// Rolls back its transactions, and stops being the primary.
     Demote,
     /// Applies these parts of an entry, each with its group.
-    Apply(Change, Vec<(u16, PartAt)>),
+    Apply(Change, Vec<(GroupId, PartAt)>),
     /// Replaces a range of a group's items.
-    Replace { group: u16, after: u64, until: Option<u64>, items: Vec<(Version, Change)> },
+    Replace { group: GroupId, after: u64, until: Option<u64>, items: Vec<(Version, Change)> },
 }
 
 /// What has become of a store's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     /// The groups that it has brought into the log or has cleared, with their positions.
-    pub(crate) groups: Vec<(u16, Standing)>,
+    pub(crate) groups: Vec<(GroupId, Standing)>,
     /// The log's position on disk, if those have come from there.
     pub(crate) recovered: Option<Standing>,
     /// The groups in which it could not store something.
@@ -55,14 +56,14 @@ pub(crate) struct Capacity {
 /// The groups of an entry, and each store's parts.
 pub(super) struct Layout {
     pub(super) groups: GroupSet,
-    parts: SmallVec<Vec<(u16, PartAt)>, 4>,
+    parts: SmallVec<Vec<(GroupId, PartAt)>, 4>,
 }
 
 /// The node's stores, with their tasks in the current round.
 #[derive(Debug, Default)]
 pub(super) struct Stores {
     /// The store of each group; empty unless this node has a replica.
-    by_group: Vec<u16>,
+    by_group: Vec<ShardId>,
     tasks: Vec<Vec<Task>>,
     capacities: Vec<Capacity>,
     /// How many have yet to report.
@@ -87,16 +88,16 @@ impl Stores {
         self.by_group = stores.collect::<Option<_>>().unwrap_or_default();
     }
 
-    pub(super) fn of(&self, group: u16) -> Option<u16> {
-        self.by_group.get(usize::from(group)).copied()
+    pub(super) fn of(&self, group: GroupId) -> Option<ShardId> {
+        self.by_group.get(group.index()).copied()
     }
 
     pub(super) fn set_parallel(&mut self, is_parallel: bool) {
         self.is_parallel = is_parallel;
     }
 
-    pub(super) fn set_capacity(&mut self, store: u16, capacity: Capacity) {
-        self.capacities[usize::from(store)] = capacity;
+    pub(super) fn set_capacity(&mut self, store: ShardId, capacity: Capacity) {
+        self.capacities[store.index()] = capacity;
     }
 
     /// Reserves memory for an entry in all its stores, so that none refuses its part.
@@ -107,10 +108,10 @@ impl Stores {
         };
         for (at, part) in entry.located_parts() {
             let (group, bytes, key_len) = match part.effect() {
-                Some(it) => (group_of(it.slot), it.added_len(), it.key().map_or(0, <[u8]>::len)),
+                Some(it) => (it.slot.group(), it.added_len(), it.key().map_or(0, <[u8]>::len)),
                 None => (Record::decode(part.to_change())?.group(), 0, 0),
             };
-            let store = usize::from(self.of(group)?);
+            let store = self.of(group)?.index();
             let capacity = &mut self.capacities[store];
             let is_storable = bytes == 0 || key_len <= capacity.key_len_max;
             capacity.bytes = capacity.bytes.checked_sub(bytes as u64).filter(|_| is_storable)?;
@@ -125,7 +126,9 @@ impl Stores {
     }
 
     pub(super) fn assign_entry(&mut self, entry: &Change, layout: Layout) {
-        for (store, parts) in (0..).zip(layout.parts).filter(|(_, parts)| !parts.is_empty()) {
+        for (store, parts) in
+            ShardId::all(self.tasks.len()).zip(layout.parts).filter(|(_, parts)| !parts.is_empty())
+        {
             self.effects += parts.len();
             self.assign(store, Task::Apply(entry.clone(), parts));
         }
@@ -137,29 +140,30 @@ impl Stores {
         (after, until): (u64, Option<u64>),
         items: Vec<(Version, Change)>,
     ) -> GroupSet {
-        let (first, end) = (group_at(after), until.map_or(GROUP_COUNT as u16, group_at));
+        let first = group_at(after).index();
+        let end = until.map_or(GROUP_COUNT, |until| group_at(until).index());
         let mut items = items.into_iter().peekable();
-        for group in first..=end {
+        for group in (first..=end).map(GroupId::from_index) {
             let Some(store) = self.of(group) else { break };
             // An item has its group in place of a version.
-            let next = || items.next_if(|(tag, _)| tag.0 == u64::from(group));
+            let next = || items.next_if(|(tag, _)| tag.0 == u64::from(group.number()));
             let (items, until) =
-                (std::iter::from_fn(next).collect(), until.filter(|_| group == end));
+                (std::iter::from_fn(next).collect(), until.filter(|_| group.index() == end));
             self.assign(store, Task::Replace { group, after, until, items });
         }
         // Only owners free memory for it.
         self.added_bytes += BORROWED_ROUND_BYTES_MAX;
-        (first..end).collect()
+        (first..end).map(GroupId::from_index).collect()
     }
 
     pub(super) fn assign_all(&mut self, task: &Task) {
         assert!(self.are_done(), "such a task has a round of its own");
-        (0..self.tasks.len() as u16).for_each(|store| self.assign(store, task.clone()));
+        ShardId::all(self.tasks.len()).for_each(|store| self.assign(store, task.clone()));
         self.added_bytes += BORROWED_ROUND_BYTES_MAX;
     }
 
-    fn assign(&mut self, store: u16, task: Task) {
-        let tasks = &mut self.tasks[usize::from(store)];
+    fn assign(&mut self, store: ShardId, task: Task) {
+        let tasks = &mut self.tasks[store.index()];
         self.pending += usize::from(tasks.is_empty());
         self.assigned.insert(store);
         tasks.push(task);
@@ -176,8 +180,8 @@ impl Stores {
     }
 
     /// A store's tasks. A borrower only applies entries.
-    pub(super) fn take_tasks(&mut self, store: u16, is_owner: bool) -> Vec<Task> {
-        let tasks = &mut self.tasks[usize::from(store)];
+    pub(super) fn take_tasks(&mut self, store: ShardId, is_owner: bool) -> Vec<Task> {
+        let tasks = &mut self.tasks[store.index()];
         let may_take = is_owner || tasks.iter().all(|it| matches!(it, Task::Apply(..)));
         if may_take { std::mem::take(tasks) } else { Vec::new() }
     }

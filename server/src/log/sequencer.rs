@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::durability::aof::Aof;
 use crate::limits::{MERGED_ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
@@ -78,7 +79,7 @@ impl Sequencer {
         self.queue_merged(self.reader.offset());
     }
 
-    fn merge(&mut self, shard: u16, waits: Waits) {
+    fn merge(&mut self, shard: ShardId, waits: Waits) {
         self.merger.add(&self.flat, self.aof.as_deref());
         self.add_waits(shard, waits);
         if self.merger.flat_len() >= MERGED_ENTRY_BYTES_MAX {
@@ -86,7 +87,7 @@ impl Sequencer {
         }
     }
 
-    fn add_waits(&mut self, shard: u16, waits: Waits) {
+    fn add_waits(&mut self, shard: ShardId, waits: Waits) {
         self.waits.0.merge(waits);
         if waits.needs_replicas() {
             self.waits.1.insert(shard);

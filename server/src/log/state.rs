@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::ShardSet;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_ring::NodeId;
 use velodrome_ring::logs::{FIRST_GROUP, Logs};
 use velodrome_ring::replication::{
@@ -65,7 +66,7 @@ pub(crate) struct Log {
     permits: Arc<CachePadded<Permits>>,
     leases: Leases,
     /// The address from which each replica grants its lease.
-    grantors: BTreeMap<Member, u16>,
+    grantors: BTreeMap<Member, ShardId>,
     /// The primary's messages that wait for the next round, and their size.
     inbox: (VecDeque<Addressed>, usize),
     is_disk_behind: bool,
@@ -74,7 +75,7 @@ pub(crate) struct Log {
     decline_warning: DeclineWarning,
     read_ahead: BTreeMap<NodeId, ReadAhead>,
     outbox: Outbox,
-    proposals: Vec<(u16, Proposal)>,
+    proposals: Vec<(GroupId, Proposal)>,
     /// By shard.
     notices: Vec<Notices>,
     notified: ShardSet,
@@ -110,7 +111,7 @@ enum Purpose {
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     pub(crate) messages: Vec<Addressed>,
-    pub(crate) proposals: Vec<(u16, Proposal)>,
+    pub(crate) proposals: Vec<(GroupId, Proposal)>,
 }
 
 /// What the log has for one shard.
@@ -157,7 +158,7 @@ impl Log {
     }
 
     /// Takes a cluster state from a shard. Returns false if its store adopts that by itself.
-    pub(crate) fn take_update(&mut self, shard: u16, update: Update) -> bool {
+    pub(crate) fn take_update(&mut self, shard: ShardId, update: Update) -> bool {
         self.updates.receive(shard, update, self.replica.is_some() || self.round.is_some())
     }
 
@@ -193,7 +194,7 @@ impl Log {
         self.leases.promise(self.now_ms, to, requested_ms)
     }
 
-    pub(crate) fn take_lease(&mut self, (from, address): (Member, u16), promise: Promise) {
+    pub(crate) fn take_lease(&mut self, (from, address): (Member, ShardId), promise: Promise) {
         self.grantors.retain(|member, _| !from.follows(*member));
         self.grantors.insert(from, address);
         self.leases.take(self.now_ms, address, promise);
@@ -233,12 +234,12 @@ impl Log {
         (Output { messages, proposals }, due_ms)
     }
 
-    pub(super) fn take_notices(&mut self, shard: u16) -> Notices {
+    pub(super) fn take_notices(&mut self, shard: ShardId) -> Notices {
         let tasks = self.stores.take_tasks(shard, true);
-        Notices { tasks, ..std::mem::take(&mut self.notices[usize::from(shard)]) }
+        Notices { tasks, ..std::mem::take(&mut self.notices[shard.index()]) }
     }
 
-    pub(super) fn take_tasks(&mut self, store: u16) -> Vec<Task> {
+    pub(super) fn take_tasks(&mut self, store: ShardId) -> Vec<Task> {
         self.stores.take_tasks(store, false)
     }
 
@@ -252,7 +253,7 @@ impl Log {
         self.stores.finish();
     }
 
-    pub(crate) fn set_capacity(&mut self, store: u16, capacity: Capacity) {
+    pub(crate) fn set_capacity(&mut self, store: ShardId, capacity: Capacity) {
         self.stores.set_capacity(store, capacity);
     }
 
@@ -391,7 +392,7 @@ impl Log {
     /// Lets a waiter go on at its shard.
     fn hand_back(&mut self, waiter: Waiter) {
         self.notified.insert(waiter.shard);
-        self.notices[usize::from(waiter.shard)].waiters.push(waiter);
+        self.notices[waiter.shard.index()].waiters.push(waiter);
     }
 
     /// Gives the files the entries up to an offset, and the positions that they lead to. During a
@@ -448,7 +449,7 @@ impl Log {
     fn request_range(&mut self, to: Member, epoch: u32, after: u64) {
         let from = after - FIRST_ITEM;
         let Some(store) = self.stores.of(group_at(from)) else { return };
-        self.notices[usize::from(store)].ranges.push(RangeRequest { to, epoch, from });
+        self.notices[store.index()].ranges.push(RangeRequest { to, epoch, from });
         self.notified.insert(store);
     }
 
@@ -684,6 +685,6 @@ impl Log {
     /// Has all shards retry the requests that could not be served.
     fn resume_requests(&mut self) {
         self.notices.iter_mut().for_each(|it| it.has_resumed = true);
-        self.notified = (0..self.notices.len() as u16).collect();
+        self.notified = ShardId::all(self.notices.len()).collect();
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::{Level, Outcome, Replica, Version, WAITING_MAX};
 
 use crate::durability::aof::Durability;
@@ -148,7 +149,7 @@ impl Tickets {
     }
 
     /// Whether a ticket is for one of these replies in a shard's store.
-    pub(super) fn is_for(&self, id: u64, shard: u16, replies: &[u64]) -> bool {
+    pub(super) fn is_for(&self, id: u64, shard: ShardId, replies: &[u64]) -> bool {
         match &self.open[self.index_of(id)].1 {
             Ticket::Count(waiter) => {
                 waiter.shard == shard && waiter.stored.iter().any(|it| replies.contains(it))

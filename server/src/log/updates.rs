@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use velodrome_ids::ShardId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
@@ -32,11 +33,11 @@ impl Updates {
     }
 
     /// Notes that a shard has received an update. Returns false if its store adopts that by itself.
-    pub(super) fn receive(&mut self, shard: u16, update: Update, is_log_in_use: bool) -> bool {
-        let ((incarnations, _), me) = self.received[usize::from(shard)];
+    pub(super) fn receive(&mut self, shard: ShardId, update: Update, is_log_in_use: bool) -> bool {
+        let ((incarnations, _), me) = self.received[shard.index()];
         let order = (incarnations + u32::from(me != Some(update.me)), update.cluster.revision);
         let is_new = self.received.iter().all(|(other, _)| *other < order);
-        self.received[usize::from(shard)] = (order, Some(update.me));
+        self.received[shard.index()] = (order, Some(update.me));
         let is_for_log = is_log_in_use || update.cluster.shares_log() || !self.queue.is_empty();
         if is_new && is_for_log {
             self.queue.push_back((order, update));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::Outcomes;
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::{Level, Member, Version};
 
 use crate::durability::aof::{Aof, Durability};
@@ -104,7 +105,7 @@ impl Waits {
 /// What one turn has deferred for one shard, on one condition.
 #[derive(Debug, Default)]
 pub(crate) struct Waiter {
-    pub(super) shard: u16,
+    pub(super) shard: ShardId,
     pub(super) condition: Condition,
     pub(crate) replies: Vec<DeferredReply>,
     /// How many of those are for the shard's own clients.
@@ -114,7 +115,7 @@ pub(crate) struct Waiter {
     /// Acknowledgements to primaries.
     pub(crate) acks: Vec<(Member, GroupMessage)>,
     /// Requests for an fsync, by address and id.
-    pub(crate) fsyncs: Vec<(u16, u64)>,
+    pub(crate) fsyncs: Vec<(ShardId, u64)>,
     /// Its position in the shared log, for a `WAIT`.
     pub(crate) position: Option<Version>,
     /// Its offset in the node's log, and so the submission to the append-only log that it waits for.
@@ -164,7 +165,7 @@ impl Waiter {
 /// The waiters of one shard.
 #[derive(Default)]
 pub(super) struct Waiters {
-    shard: u16,
+    shard: ShardId,
     aof: Option<Arc<Aof>>,
     outcomes: Arc<ClassOutcomes>,
     /// Those that have no offset yet.
@@ -178,13 +179,13 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    pub(super) fn new(shard: u16, aof: Option<Arc<Aof>>, outcomes: Arc<ClassOutcomes>) -> Self {
+    pub(super) fn new(shard: ShardId, aof: Option<Arc<Aof>>, outcomes: Arc<ClassOutcomes>) -> Self {
         Self { shard, aof, outcomes, ..Self::default() }
     }
 
     /// The open waiter for a shard and a condition.
     #[inline]
-    pub(super) fn open(&mut self, shard: u16, condition: Condition) -> &mut Waiter {
+    pub(super) fn open(&mut self, shard: ShardId, condition: Condition) -> &mut Waiter {
         let Condition { level, needs_barrier, until_ms, .. } = condition;
         debug_assert!(until_ms.is_some() || !matches!(level, Level::Copies(_)), "only WAIT counts");
         debug_assert!(level != Level::One || !needs_barrier, "a barrier needs replicas");

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_commands::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_config::Consistency;
 use velodrome_engine::LargeRequest;
+use velodrome_ids::{GroupId, ShardId, ShardRange, Slot};
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
@@ -39,13 +40,13 @@ use crate::pubsub::{Loss, Publication};
 use crate::tracking::{Invalidation, SharedBytes};
 
 /// Placeholder slot of a request without a key. No decision may depend on it.
-pub(crate) const NO_SLOT: u16 = 0;
+pub(crate) const NO_SLOT: Slot = Slot::FIRST;
 
 /// Identifies a transaction within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct TransactionId {
     /// The coordinating shard.
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     /// The index in the coordinator's table.
     pub(crate) table_index: u32,
     /// Distinguishes the transactions that have used this index.
@@ -135,7 +136,7 @@ pub(crate) struct Request {
     pub(crate) ticket: Ticket,
     pub(crate) caller: Caller,
     /// The slot of its key; unused for a command on the whole shard.
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     pub(crate) args: ArgumentRange,
 }
 
@@ -165,7 +166,7 @@ pub(crate) enum OpKind {
     /// Delete the key, whose item has been stored under another key.
     Remove,
     /// Fail unless the shard is the primary of exactly these groups, in these epochs.
-    CheckPrimary(Vec<(u16, u32)>),
+    CheckPrimary(Vec<(GroupId, u32)>),
     /// Like `Run`, without counting keyspace hits or misses.
     RunUncounted,
     /// Like `Fetch`, without counting a keyspace hit or miss.
@@ -285,7 +286,7 @@ pub(crate) enum Message {
     /// Reads of items that the receiver replicates, as `velodrome_engine::Access`.
     Accesses(Vec<u64>),
     /// Asks a replica for an fsync, for a `WAITAOF` on this core of the sender's node.
-    Fsync { core: u16, id: u64 },
+    Fsync { core: ShardId, id: u64 },
     /// Reply to [`Message::Fsync`].
     Fsynced { id: u64 },
     /// Reads keys of any shards of the receiver's node without locks.
@@ -377,10 +378,10 @@ pub(crate) enum Message {
     /// A batch from a remote shard that arrived on one of the sender's links but is addressed to
     /// the receiver.
     #[serde(skip)]
-    Remote { from: u16, batch: Box<MessageBatch> },
+    Remote { from: ShardId, batch: Box<MessageBatch> },
     /// The remote shards at these addresses have become unreachable.
     #[serde(skip)]
-    NodeLost(Range<u16>),
+    NodeLost(ShardRange),
     /// Requests part of the receiver's item quota.
     #[serde(skip)]
     QuotaRequest(Quota),
@@ -407,7 +408,7 @@ pub(crate) struct ForwardedRequest {
     pub(crate) args: ArgumentRange,
     /// The slot of its key; unused for a command on the whole shard.
     #[serde(skip)]
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     /// For a local shard: its offset from the position of the batch.
     #[serde(skip)]
     pub(crate) offset: u32,
@@ -446,7 +447,7 @@ impl Request {
     /// [`Request::reuse_for`] fills it in for each.
     pub(crate) fn for_run(run: &RequestRun) -> Self {
         let ticket = Ticket::Reply { conn: run.conn, reply_index: 0 };
-        Self { ticket, caller: run.caller, slot: 0, args: ArgumentRange::default() }
+        Self { ticket, caller: run.caller, slot: NO_SLOT, args: ArgumentRange::default() }
     }
 
     /// Overwrites this template with the reply index, slot and arguments of the next forwarded

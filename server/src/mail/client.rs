@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde::{Deserialize, Serialize};
 use velodrome_acl::audit;
 use velodrome_acl::user::User;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::Source;
@@ -18,7 +19,7 @@ use crate::limits::AUDITED_RESTORES_MAX;
 pub(crate) struct Client {
     pub(crate) identity: Identity,
     /// The shard that has its connection.
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) user: Option<Arc<User>>,
     pub(crate) is_http: bool,
     /// The user lacks some permission.
@@ -57,7 +58,7 @@ pub(crate) struct Audit {
 impl Client {
     pub(crate) fn new(
         identity: Identity,
-        shard: u16,
+        shard: ShardId,
         user: Option<Arc<User>>,
         is_http: bool,
     ) -> Self {

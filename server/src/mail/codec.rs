@@ -3,6 +3,7 @@
 //! The bytes never leave the process, so they need no validation and their layout may change freely.
 //! With postcard's variable-length integers, forwarding a `GET` took 1,400 instructions more.
 
+use velodrome_ids::Slot;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
 
@@ -69,6 +70,18 @@ macro_rules! flat_integers {
     )+};
 }
 flat_integers!(u8, u16, u32, u64);
+
+impl Flat for Slot {
+    #[inline(always)]
+    fn put(&self, out: &mut Vec<u8>) {
+        self.number().put(out);
+    }
+
+    #[inline(always)]
+    fn take(bytes: &mut &[u8]) -> Self {
+        Self::new(take(bytes))
+    }
+}
 
 impl Flat for bool {
     #[inline(always)]

@@ -1,10 +1,10 @@
 //! Replies that are deferred until the write has reached the append-only log or enough replicas.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use smallvec::SmallVec;
 use velodrome_commands::ZeroCopyValue;
+use velodrome_ids::{GroupId, ShardId, ShardRange};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::{Outcome, Version};
 
@@ -28,7 +28,7 @@ pub(crate) struct DeferredReplies {
 #[derive(Debug)]
 pub(crate) struct DeferredReply {
     /// Address of the requesting shard.
-    pub(crate) to: u16,
+    pub(crate) to: ShardId,
     pub(crate) ticket: Ticket,
     pub(crate) proto: Proto,
     pub(crate) bytes: SmallVec<u8, 16>,
@@ -57,7 +57,7 @@ pub(crate) struct Counted {
     pub(crate) replicas_wanted: usize,
     pub(crate) until_ms: u64,
     /// The positions of groups when the wait began. `WAIT` needs only those with a replica that lagged.
-    pub(crate) positions: Vec<(u16, Version)>,
+    pub(crate) positions: Vec<(GroupId, Version)>,
     pub(crate) shared_position: Option<Version>,
     /// It is for `WAITAOF`, which reports whether this submission to the append-only log is durable.
     pub(crate) reports_fsync: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Counted {
 impl DeferredReply {
     /// An empty reply to shard `to`, which waits for one acknowledgement.
     #[inline]
-    pub(crate) fn new(to: u16, request: &Request) -> Self {
+    pub(crate) fn new(to: ShardId, request: &Request) -> Self {
         Self {
             to,
             ticket: request.ticket,
@@ -91,7 +91,7 @@ impl DeferredReply {
 
     /// Whether it is a whole reply to a client of this shard. Parts are counted by their transaction.
     #[inline]
-    pub(crate) fn is_for_client_of(&self, shard: u16) -> bool {
+    pub(crate) fn is_for_client_of(&self, shard: ShardId) -> bool {
         self.to == shard && matches!(self.ticket, Ticket::Reply { .. })
     }
 }
@@ -110,7 +110,7 @@ impl DeferredReplies {
 
     /// Defers a reply in the store of `shard`, and returns its id.
     #[inline]
-    pub(crate) fn defer(&mut self, shard: u16, mut reply: DeferredReply) -> u64 {
+    pub(crate) fn defer(&mut self, shard: ShardId, mut reply: DeferredReply) -> u64 {
         reply.is_local = reply.is_for_client_of(shard);
         self.local_count += usize::from(reply.is_local);
         let index = self.free.pop_front().unwrap_or_else(|| {
@@ -146,8 +146,8 @@ impl DeferredReplies {
     }
 
     /// The ids of the replies to `WAIT` and `WAITAOF` from these shards, in ascending order.
-    pub(crate) fn waits_of(&self, shards: &Range<u16>) -> Vec<u64> {
-        let is_wait = |it: &DeferredReply| it.counted.is_some() && shards.contains(&it.to);
+    pub(crate) fn waits_of(&self, shards: ShardRange) -> Vec<u64> {
+        let is_wait = |it: &DeferredReply| it.counted.is_some() && shards.contains(it.to);
         let waits = (0..).zip(&self.entries).filter(|(_, it)| it.as_ref().is_some_and(is_wait));
         waits.map(|(id, _)| id).collect()
     }

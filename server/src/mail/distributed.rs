@@ -10,6 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 use velodrome_config::Consistency;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::{LockSet, Mode};
@@ -54,7 +55,7 @@ pub(crate) struct LockShards {
     pub(crate) transaction: TransactionId,
     pub(crate) watcher: Option<u64>,
     /// By the shard's number on its node.
-    pub(crate) locks: Vec<(u16, RemoteLocks)>,
+    pub(crate) locks: Vec<(ShardId, RemoteLocks)>,
 }
 
 /// One node's part of a read without locks (`transaction/validated_read.rs`). The answer is the version of
@@ -80,7 +81,7 @@ pub(crate) type KeysVersion = [u64; 3];
 /// A [`LockSet`] on the wire. `true` stands for an exclusive lock.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RemoteLocks {
-    slots: Vec<(u16, bool)>,
+    slots: Vec<(Slot, bool)>,
     whole: Option<bool>,
 }
 
@@ -137,7 +138,7 @@ impl CommitId {
             return Some(self.attempt);
         }
         let peer = routes.peer_of(self.coordinator)?;
-        let shard = peer.addresses.clone().nth(self.attempt.shard.into())?;
+        let shard = peer.addresses.checked_address_of(self.attempt.shard)?;
         Some(TransactionId { shard, ..self.attempt })
     }
 }

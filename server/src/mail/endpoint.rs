@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use velodrome_atomics::{Body, Letter, Port};
+use velodrome_ids::ShardId;
 use velodrome_transactions::Position;
 
 use crate::mail::batch::MessageBatch;
@@ -12,7 +13,7 @@ use crate::mail::mailbox::Mailboxes;
 use crate::mail::{Delivery, Mail, flat};
 
 pub(crate) struct Endpoint {
-    id: u16,
+    id: ShardId,
     mailboxes: Arc<Mailboxes>,
     port: Port<MessageBatch>,
     /// The outbox has waited for a full inbox since the last send.
@@ -27,7 +28,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn new(id: u16, mailboxes: Arc<Mailboxes>) -> Self {
+    pub(crate) fn new(id: ShardId, mailboxes: Arc<Mailboxes>) -> Self {
         Self {
             id,
             port: mailboxes.port(id),
@@ -77,8 +78,8 @@ impl Endpoint {
     pub(crate) fn send<T: AsMut<Mail>>(
         &mut self,
         (sender, queued_ns): (&mut T, u64),
-        mut take: impl FnMut(&mut T, u16) -> Box<MessageBatch>,
-        mut wake: impl FnMut(u16),
+        mut take: impl FnMut(&mut T, ShardId) -> Box<MessageBatch>,
+        mut wake: impl FnMut(ShardId),
     ) {
         if self.is_sending() {
             self.port.complete(&mut wake);
@@ -184,6 +185,7 @@ mod tests {
     fn shards(lines: usize) -> [Shard; 3] {
         let mailboxes = Arc::new(Mailboxes::with_capacity(3, lines));
         [0, 1, 2]
+            .map(ShardId::new)
             .map(|id| Shard { endpoint: Endpoint::new(id, mailboxes.clone()), mail: Mail::new(3) })
     }
 
@@ -192,16 +194,16 @@ mod tests {
         fn send(&mut self, receivers: &[u16]) -> Vec<u16> {
             let mut woken = Vec::new();
             for to in receivers {
-                self.mail.outbox[*to].push_message(Message::MemoryRequest);
+                self.mail.outbox[ShardId::new(*to)].push_message(Message::MemoryRequest);
             }
             let take = |mail: &mut Mail, to| Box::new(std::mem::take(&mut mail.outbox[to]));
-            self.endpoint.send((&mut self.mail, 0), take, |shard| woken.push(shard));
+            self.endpoint.send((&mut self.mail, 0), take, |shard| woken.push(shard.number()));
             woken
         }
 
         fn senders(&mut self) -> Vec<u16> {
             self.endpoint.receive(&mut self.mail);
-            self.mail.undelivered.drain(..).map(|delivery| delivery.from).collect()
+            self.mail.undelivered.drain(..).map(|delivery| delivery.from.number()).collect()
         }
     }
 
@@ -245,12 +247,12 @@ mod tests {
     fn a_shard_lags_while_large_batches_wait_for_it() {
         let [mut a, mut b, _] = shards(16);
         for _ in 0..LAGGING_BATCHES_MIN {
-            assert!(!a.endpoint.mailboxes.is_lagging(0, 1));
-            a.mail.outbox[1].reply_bytes.resize(LARGE_BATCH_BYTES_MIN, 0);
+            assert!(!a.endpoint.mailboxes.is_lagging(ShardId::FIRST, ShardId::new(1)));
+            a.mail.outbox[ShardId::new(1)].reply_bytes.resize(LARGE_BATCH_BYTES_MIN, 0);
             a.send(&[1]);
         }
-        assert!(a.endpoint.mailboxes.is_lagging(0, 1));
+        assert!(a.endpoint.mailboxes.is_lagging(ShardId::FIRST, ShardId::new(1)));
         b.senders();
-        assert!(!a.endpoint.mailboxes.is_lagging(0, 1));
+        assert!(!a.endpoint.mailboxes.is_lagging(ShardId::FIRST, ShardId::new(1)));
     }
 }

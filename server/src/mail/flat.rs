@@ -3,6 +3,7 @@
 //! Under load most batches have one request or one reply. As bytes that is a cache line or two,
 //! whereas the batch itself and its buffers take about thirty.
 
+use velodrome_ids::Slot;
 use velodrome_protocol::command::COMMANDS;
 
 use crate::limits::FLAT_BATCH_BYTES_MAX;
@@ -21,7 +22,7 @@ struct RequestHead {
     /// The index in [`COMMANDS`].
     command: u16,
     reply_index: u32,
-    slot: u16,
+    slot: Slot,
     offset: u32,
     arg_count: u16,
 }
@@ -152,7 +153,7 @@ mod tests {
             spec: find_full(words[0].as_bytes()),
             reply_index: u32::MAX - batch.requests.len() as u32,
             args: batch.args.push(words.iter().map(|word| word.as_bytes())),
-            slot: 16383,
+            slot: Slot::new(16383),
             offset: 70_000,
             is_large: false,
             core: None,

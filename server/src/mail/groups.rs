@@ -1,10 +1,8 @@
 //! A set of replication groups.
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::GroupId;
 use velodrome_ring::cluster::GROUP_COUNT;
-
-/// In place of a group, in messages and on disk: the replication log that all groups share.
-pub(crate) const SHARED_LOG: u16 = GROUP_COUNT as u16;
 
 /// A bitset of groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,12 +11,12 @@ pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
 impl GroupSet {
     pub(crate) const ALL: Self = Self([u64::MAX; GROUP_COUNT / 64]);
 
-    pub(crate) fn add(&mut self, group: u16) {
-        self.0[usize::from(group / 64)] |= 1 << (group % 64);
+    pub(crate) fn add(&mut self, group: GroupId) {
+        self.0[group.index() / 64] |= 1 << (group.index() % 64);
     }
 
-    pub(crate) fn remove(&mut self, group: u16) {
-        self.0[usize::from(group / 64)] &= !(1 << (group % 64));
+    pub(crate) fn remove(&mut self, group: GroupId) {
+        self.0[group.index() / 64] &= !(1 << (group.index() % 64));
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
@@ -32,15 +30,15 @@ impl GroupSet {
 
     /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
     /// the hardware prefetcher.
-    pub(crate) fn take(&mut self) -> Option<u16> {
+    pub(crate) fn take(&mut self) -> Option<GroupId> {
         let at = self.0.iter().position(|word| *word != 0)?;
         let bit = self.0[at].trailing_zeros();
         self.0[at] &= self.0[at] - 1;
-        Some((at * 64) as u16 + bit as u16)
+        Some(GroupId::from_index(at * 64 + bit as usize))
     }
 
     /// The groups in ascending order.
-    pub(crate) fn iter(mut self) -> impl Iterator<Item = u16> {
+    pub(crate) fn iter(mut self) -> impl Iterator<Item = GroupId> {
         // A bit for each word that has groups.
         let mut words = self.0.iter().rfold(0_u64, |bits, word| bits << 1 | u64::from(*word != 0));
         std::iter::from_fn(move || {
@@ -49,7 +47,7 @@ impl GroupSet {
             let bit = word.trailing_zeros();
             *word &= *word - 1;
             words ^= u64::from(*word == 0) << at;
-            Some((at * 64) as u16 + bit as u16)
+            Some(GroupId::from_index(at * 64 + bit as usize))
         })
     }
 
@@ -61,13 +59,13 @@ impl GroupSet {
         self.0.iter().all(|word| *word == 0)
     }
 
-    pub(crate) fn contains(&self, group: usize) -> bool {
-        self.0[group / 64] & 1 << (group % 64) != 0
+    pub(crate) fn contains(&self, group: GroupId) -> bool {
+        self.0[group.index() / 64] & 1 << (group.index() % 64) != 0
     }
 }
 
-impl FromIterator<u16> for GroupSet {
-    fn from_iter<I: IntoIterator<Item = u16>>(groups: I) -> Self {
+impl FromIterator<GroupId> for GroupSet {
+    fn from_iter<I: IntoIterator<Item = GroupId>>(groups: I) -> Self {
         let mut set = Self::default();
         groups.into_iter().for_each(|group| set.add(group));
         set

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::{AtomicShardSet, Inboxes, Port, ShardSet, TurnCounter};
+use velodrome_ids::ShardId;
 use velodrome_net::Waker;
 
 use crate::limits::{INBOX_LINES, LAGGING_BATCHES_MIN, SHARD_EVENTS_MAX};
@@ -59,55 +60,55 @@ impl Mailboxes {
     }
 
     /// A shard's access to the inboxes. It can be taken once.
-    pub(super) fn port(&self, shard: u16) -> Port<MessageBatch> {
+    pub(super) fn port(&self, shard: ShardId) -> Port<MessageBatch> {
         Port::new(shard, self.inboxes.clone())
     }
 
     /// Registers a shard's waker, once its driver exists.
-    pub(crate) fn set_waker(&self, shard: u16, waker: Waker) {
-        let set = self.wakers[usize::from(shard)].set(waker);
+    pub(crate) fn set_waker(&self, shard: ShardId, waker: Waker) {
+        let set = self.wakers[shard.index()].set(waker);
         assert!(set.is_ok(), "the waker is set once");
     }
 
     /// The waker of a shard; `None` until its driver exists.
-    pub(crate) fn waker(&self, shard: u16) -> Option<&Waker> {
-        self.wakers[usize::from(shard)].get()
+    pub(crate) fn waker(&self, shard: ShardId) -> Option<&Waker> {
+        self.wakers[shard.index()].get()
     }
 
     /// Whether `to` is falling behind on the batches from `from`. If both directions are backed up,
     /// neither shard counts as lagging, or each would wait for the other.
-    pub(crate) fn is_lagging(&self, from: u16, to: u16) -> bool {
+    pub(crate) fn is_lagging(&self, from: ShardId, to: ShardId) -> bool {
         let is_backed_up =
             |from, to| self.large_batches(from, to).load(Ordering::Relaxed) >= LAGGING_BATCHES_MIN;
         is_backed_up(from, to) && !is_backed_up(to, from)
     }
 
-    pub(super) fn large_batches(&self, from: u16, to: u16) -> &AtomicU16 {
-        &self.large_batches[usize::from(to) * self.count + usize::from(from)]
+    pub(super) fn large_batches(&self, from: ShardId, to: ShardId) -> &AtomicU16 {
+        &self.large_batches[to.index() * self.count + from.index()]
     }
 
     /// Whether an event or a nudge is pending for this shard.
     #[inline]
-    pub(super) fn has_signals(&self, to: u16) -> bool {
-        !self.nudges[usize::from(to)].is_empty() || !self.events[usize::from(to)].is_empty()
+    pub(super) fn has_signals(&self, to: ShardId) -> bool {
+        !self.nudges[to.index()].is_empty() || !self.events[to.index()].is_empty()
     }
 
     /// Makes a shard run a turn, in which it retries what has waited for shard `about`. The caller
     /// wakes it.
-    pub(crate) fn nudge(&self, shard: u16, about: u16) {
-        self.nudges[usize::from(shard)].insert(about);
+    pub(crate) fn nudge(&self, shard: ShardId, about: ShardId) {
+        self.nudges[shard.index()].insert(about);
     }
 
     /// The shards about which a shard was nudged since the last call.
     #[inline]
-    pub(crate) fn take_nudges(&self, shard: u16) -> ShardSet {
-        self.nudges[usize::from(shard)].take()
+    pub(crate) fn take_nudges(&self, shard: ShardId) -> ShardSet {
+        self.nudges[shard.index()].take()
     }
 
     /// Whether a batch for a shard's store is in transit. That covers all batches whose numbers
     /// are below one that the caller has drawn.
     #[inline]
-    pub(crate) fn has_store_batches(&self, shard: u16) -> bool {
+    pub(crate) fn has_store_batches(&self, shard: ShardId) -> bool {
         self.inboxes.has_store_batches(shard)
     }
 
@@ -116,26 +117,26 @@ impl Mailboxes {
         self.inboxes.draw_number()
     }
 
-    pub(crate) fn turns_of(&self, shard: u16) -> &TurnCounter {
-        &self.turns[usize::from(shard)]
+    pub(crate) fn turns_of(&self, shard: ShardId) -> &TurnCounter {
+        &self.turns[shard.index()]
     }
 
     /// The shards that are in a turn, each with that turn.
-    pub(crate) fn current_turns(&self) -> impl Iterator<Item = (u16, u64)> {
+    pub(crate) fn current_turns(&self) -> impl Iterator<Item = (ShardId, u64)> {
         TurnCounter::current(self.turns.iter().map(|turns| &**turns))
     }
 
     /// Sends an event to a shard and wakes it. Returns the event if the queue is full because the
     /// shard has stalled.
-    pub(crate) fn notify(&self, shard: u16, event: ShardEvent) -> Result<(), ShardEvent> {
-        self.events[usize::from(shard)].push(event)?;
+    pub(crate) fn notify(&self, shard: ShardId, event: ShardEvent) -> Result<(), ShardEvent> {
+        self.events[shard.index()].push(event)?;
         self.waker(shard).into_iter().for_each(Waker::wake);
         Ok(())
     }
 
     /// Dequeues the next event for a shard.
-    pub(crate) fn next_event(&self, shard: u16) -> Option<ShardEvent> {
-        self.events[usize::from(shard)].pop()
+    pub(crate) fn next_event(&self, shard: ShardId) -> Option<ShardEvent> {
+        self.events[shard.index()].pop()
     }
 
     /// Signals every shard to drain and stop.

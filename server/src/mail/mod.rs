@@ -28,8 +28,8 @@ pub(crate) mod store_queue;
 pub(crate) mod waiting;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_transactions::Position;
 
 use crate::allocator::mimalloc::RemoteFrees;
@@ -44,7 +44,7 @@ use crate::mail::waiting::Waiting;
 /// A batch that has been received.
 #[derive(Debug)]
 pub(crate) struct Delivery {
-    pub(crate) from: u16,
+    pub(crate) from: ShardId,
     /// Its place in the node's serial order; `None` if it comes from another node.
     pub(crate) position: Option<Position>,
     pub(crate) batch: Box<MessageBatch>,
@@ -64,13 +64,13 @@ pub(crate) struct Mail {
     pub(crate) remote_frees: RemoteFrees,
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
     /// may be delayed.
-    pub(crate) lagging: Option<(u16, u64)>,
+    pub(crate) lagging: Option<(ShardId, u64)>,
     /// The batches below the horizon that have not been processed, in their serial order.
     pub(crate) undelivered: VecDeque<Delivery>,
     /// Batches from other nodes, which are processed after the next horizon.
     pub(crate) remote: Vec<Delivery>,
     /// Those that have arrived here for other shards of this node.
-    pub(crate) for_stores: Vec<(u16, Delivery)>,
+    pub(crate) for_stores: Vec<(ShardId, Delivery)>,
     pub(crate) waiting: Waiting,
     pub(crate) store_queue: StoreQueue,
     pub(crate) records: RemoteRecords,
@@ -125,8 +125,8 @@ impl Mail {
     }
 
     /// Drops what these shards of another node have sent and this one has not processed.
-    pub(crate) fn discard_from(&mut self, addresses: &Range<u16>) {
-        let stays = |delivery: &Delivery| !addresses.contains(&delivery.from);
+    pub(crate) fn discard_from(&mut self, addresses: ShardRange) {
+        let stays = |delivery: &Delivery| !addresses.contains(delivery.from);
         self.undelivered.retain(stays);
         self.remote.retain(stays);
         self.waiting.discard_from(addresses);

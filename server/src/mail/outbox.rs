@@ -3,6 +3,7 @@
 use std::ops::{Index, IndexMut};
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::mail::batch::MessageBatch;
 
@@ -24,14 +25,14 @@ impl Outbox {
     }
 
     /// Grows to cover `address`. Another local shard may learn of a new address before this one.
-    pub(crate) fn cover(&mut self, address: u16) {
-        let len = self.batches.len().max(usize::from(address) + 1);
+    pub(crate) fn cover(&mut self, address: ShardId) {
+        let len = self.batches.len().max(address.index() + 1);
         self.batches.resize_with(len, MessageBatch::default);
     }
 
     /// The batch for an address, unless that is not covered yet.
-    pub(crate) fn get_mut(&mut self, address: u16) -> Option<&mut MessageBatch> {
-        (usize::from(address) < self.batches.len()).then(|| &mut self[address])
+    pub(crate) fn get_mut(&mut self, address: ShardId) -> Option<&mut MessageBatch> {
+        (address.index() < self.batches.len()).then(|| &mut self[address])
     }
 
     /// Whether there is anything for a shard of this node.
@@ -65,21 +66,21 @@ impl Outbox {
     }
 }
 
-impl Index<u16> for Outbox {
+impl Index<ShardId> for Outbox {
     type Output = MessageBatch;
 
     #[inline]
-    fn index(&self, address: u16) -> &MessageBatch {
-        &self.batches[usize::from(address)]
+    fn index(&self, address: ShardId) -> &MessageBatch {
+        &self.batches[address.index()]
     }
 }
 
-impl IndexMut<u16> for Outbox {
+impl IndexMut<ShardId> for Outbox {
     #[inline]
-    fn index_mut(&mut self, address: u16) -> &mut MessageBatch {
-        if usize::from(address) < self.local_count {
+    fn index_mut(&mut self, address: ShardId) -> &mut MessageBatch {
+        if address.index() < self.local_count {
             self.written.insert(address);
         }
-        &mut self.batches[usize::from(address)]
+        &mut self.batches[address.index()]
     }
 }

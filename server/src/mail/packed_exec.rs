@@ -8,21 +8,22 @@
 //! cannot be mistaken for one.
 
 use smallvec::SmallVec;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
-use velodrome_ring::SLOT_COUNT;
 
 /// Packs a transaction for the shard of `slot`. `name` is `EXEC` as its client has spelt it.
 pub(crate) fn pack<'a>(
     name: [u8; 4],
-    slot: u16,
-    watched: impl Iterator<Item = (u16, u16)>,
+    slot: Slot,
+    watched: impl Iterator<Item = (ShardId, Slot)>,
     commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
 ) -> ArgumentBuffer {
     let mut packed = ArgumentBuffer::default();
-    let mut slots = SmallVec::<u8, 16>::inline(slot.to_le_bytes());
-    watched
-        .for_each(|(core, slot)| slots.extend([core, slot].into_iter().flat_map(u16::to_le_bytes)));
+    let mut slots = SmallVec::<u8, 16>::inline(slot.number().to_le_bytes());
+    watched.for_each(|(core, slot)| {
+        slots.extend([core.number(), slot.number()].into_iter().flat_map(u16::to_le_bytes))
+    });
     packed.push([&name[..], &slots].into_iter());
     for (_, args) in commands {
         packed.push([&(args.len() as u32).to_le_bytes()[..]].into_iter().chain(args.iter()));
@@ -31,17 +32,19 @@ pub(crate) fn pack<'a>(
 }
 
 /// The row of `EXEC` and the slot, if this request is a packed transaction.
-pub(crate) fn recognise(args: Args<'_>) -> Option<(&'static Spec, u16)> {
-    let slot = u16::from_le_bytes(*args.try_get(1)?.first_chunk()?);
+pub(crate) fn recognise(args: Args<'_>) -> Option<(&'static Spec, Slot)> {
+    let slot = Slot::new(u16::from_le_bytes(*args.try_get(1)?.first_chunk()?));
     let spec = Spec::lookup(args).filter(|spec| spec.name == "exec")?;
     let mut slots = watched(args).map(|(_, slot)| slot).chain([slot]);
-    slots.all(|it| usize::from(it) < SLOT_COUNT).then_some((spec, slot))
+    slots.all(Slot::is_valid).then_some((spec, slot))
 }
 
 /// The slots of the watched keys, each with the receiver's shard that watches it.
-pub(crate) fn watched(args: Args<'_>) -> impl Iterator<Item = (u16, u16)> {
+pub(crate) fn watched(args: Args<'_>) -> impl Iterator<Item = (ShardId, Slot)> {
     let pairs = args.try_get(1).and_then(|it| it.get(2..)).unwrap_or_default().as_chunks().0;
-    pairs.iter().map(|&[a, b, c, d]| (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d])))
+    pairs.iter().map(|&[a, b, c, d]| {
+        (ShardId::new(u16::from_le_bytes([a, b])), Slot::new(u16::from_le_bytes([c, d])))
+    })
 }
 
 /// Visits the commands. `None` if they are malformed, or this release lacks one.
@@ -77,15 +80,15 @@ mod tests {
         let sent = ["SET a 1", "INCR b"].map(words);
         let packed = pack(
             *b"exec",
-            7,
-            [(1, 300)].into_iter(),
+            Slot::new(7),
+            [(ShardId::new(1), Slot::new(300))].into_iter(),
             sent.iter().map(|it| (Spec::of(it.all()).unwrap(), it.all())),
         );
         assert_eq!(
             recognise(packed.all()).map(|(spec, slot)| (spec.name, slot)),
-            Some(("exec", 7))
+            Some(("exec", Slot::new(7)))
         );
-        assert!(watched(packed.all()).eq([(1, 300)]));
+        assert!(watched(packed.all()).eq([(ShardId::new(1), Slot::new(300))]));
         let mut found = Vec::new();
         unpack(packed.all(), |spec, args| found.push((spec.name, args.len(), args.get(1)[0])))
             .unwrap();

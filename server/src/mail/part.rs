@@ -10,6 +10,7 @@
 //!
 //! They stay within a node, and are copied through its inboxes like forwarded requests.
 
+use velodrome_ids::ShardId;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
 
@@ -96,7 +97,7 @@ pub(crate) struct PartResult<'a> {
 
 impl PartId {
     /// The name of a logged part among the participants of its store. No coordinator's table is that long.
-    pub(crate) fn as_transaction(self, shard: u16) -> TransactionId {
+    pub(crate) fn as_transaction(self, shard: ShardId) -> TransactionId {
         TransactionId { shard, table_index: 1 << 31 | self.join, serial: 0 }
     }
 }

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use velodrome_acl::permission::{Context, Reason};
+use velodrome_ids::ShardId;
 use velodrome_metrics::slow_log::{Excerpt, Thresholds};
 use velodrome_protocol::command::{Spec, find_full};
 
@@ -92,8 +93,8 @@ impl Records {
 }
 
 impl RemoteRecords {
-    pub(crate) fn set_thresholds(&mut self, address: u16, thresholds: Option<Thresholds>) {
-        let at = usize::from(address);
+    pub(crate) fn set_thresholds(&mut self, address: ShardId, thresholds: Option<Thresholds>) {
+        let at = address.index();
         if at >= self.0.len() {
             self.0.resize_with(at + 1, || None);
         }
@@ -104,20 +105,20 @@ impl RemoteRecords {
     }
 
     #[inline]
-    pub(crate) fn thresholds_of(&self, address: u16) -> Option<&Thresholds> {
-        Some(&self.0.get(usize::from(address))?.as_ref()?.0)
+    pub(crate) fn thresholds_of(&self, address: ShardId) -> Option<&Thresholds> {
+        Some(&self.0.get(address.index())?.as_ref()?.0)
     }
 
     #[inline]
-    pub(crate) fn unsent(&mut self, address: u16) -> Option<&mut Records> {
-        Some(&mut self.0.get_mut(usize::from(address))?.as_mut()?.1)
+    pub(crate) fn unsent(&mut self, address: ShardId) -> Option<&mut Records> {
+        Some(&mut self.0.get_mut(address.index())?.as_mut()?.1)
     }
 
     /// Takes the records for a shard, if there are any and they are due.
     #[inline]
     pub(crate) fn take_if(
         &mut self,
-        address: u16,
+        address: ShardId,
         is_due: impl FnOnce(&Records) -> bool,
     ) -> Option<Records> {
         let records = self.unsent(address)?;

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use postcard::ser_flavors::Flavor;
 use velodrome_commands::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
+use velodrome_ids::{LogId, ShardId, Slot};
 use velodrome_protocol::command::{Command, Route, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::colocation::{Colocation, Slots, move_of};
@@ -19,7 +20,6 @@ use crate::mail::batch::{
     BatchEntry, Caller, ForwardedRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
 };
 use crate::mail::distributed::{LockShards, RemoteStep};
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::packed_exec;
 use crate::mail::records::Record;
 use crate::mail::replication::Change;
@@ -127,14 +127,19 @@ impl MessageBatch {
 
     /// Decodes a batch that the remote shard at address `from` sent to local shard `to`. Returns
     /// `None` if it is malformed.
-    pub(crate) fn read(bytes: &[u8], from: u16, to: u16, colocation: &Colocation) -> Option<Self> {
+    pub(crate) fn read(
+        bytes: &[u8],
+        from: ShardId,
+        to: ShardId,
+        colocation: &Colocation,
+    ) -> Option<Self> {
         let mut batch: Self = postcard::from_bytes(bytes).ok()?;
         batch.validate(from, to, colocation).then_some(batch)
     }
 
     /// Checks every invariant that the receiver relies on, and restores the fields that are not
     /// transmitted. Returns whether the batch is valid.
-    fn validate(&mut self, from: u16, to: u16, colocation: &Colocation) -> bool {
+    fn validate(&mut self, from: ShardId, to: ShardId, colocation: &Colocation) -> bool {
         let (mut requests, mut replies, mut last_end) = (0, 0, 0);
         let mut valid = self.args.is_valid();
         for entry in &mut self.entries {
@@ -176,9 +181,10 @@ impl MessageBatch {
     }
 
     /// Ends a batch for core `to` with the cores of its requests, if any is another one.
-    pub(crate) fn append_cores(&mut self, to: u16) {
+    pub(crate) fn append_cores(&mut self, to: ShardId) {
         if self.requests.iter().any(|it| it.core.is_some()) {
-            let cores = self.requests.iter().map(|it| it.core.unwrap_or(to as u8)).collect();
+            let cores =
+                self.requests.iter().map(|it| it.core.unwrap_or(to.number() as u8)).collect();
             self.push_message(Message::Cores(cores));
         }
     }
@@ -226,9 +232,9 @@ impl MessageBatch {
 fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
     match message {
         Message::Replication(messages) => {
-            for (group, message) in messages {
+            for (log, message) in messages {
                 let is_appended =
-                    *group != SHARED_LOG && matches!(message, ReplicationMessage::Append { .. });
+                    *log != LogId::SHARED && matches!(message, ReplicationMessage::Append { .. });
                 for change in message.changes_mut() {
                     visit(Carrier::Change { change, is_appended });
                 }
@@ -279,7 +285,7 @@ fn validate_request(request: &mut ForwardedRequest, args: &ArgumentBuffer, slots
 
 /// Validates a message from another node. Shard addresses are local to a node, so its transaction
 /// and client ids are rewritten to the receiver's addresses. Returns whether it is valid.
-fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
+fn validate_message(message: &mut Message, from: ShardId, to: ShardId) -> bool {
     match message {
         Message::RemoteStep(RemoteStep { transaction, watcher, .. })
         | Message::LockShards(LockShards { transaction, watcher, .. }) => {
@@ -326,7 +332,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
 /// Validates a transaction's operations from another node, and recomputes their slots.
 fn validate_transaction_batch(
     batch: &mut TransactionBatch,
-    from: u16,
+    from: ShardId,
     colocation: &Colocation,
 ) -> bool {
     let TransactionBatch { args, ops, .. } = batch;
@@ -349,14 +355,14 @@ fn validate_transaction_batch(
 }
 
 /// The slot in the third argument of an operation, if it is one of the two that its key can have.
-pub(crate) fn named_slot(db: u8, args: Args<'_>) -> Option<u16> {
-    let slot = u16::from_le_bytes(args.try_get(2)?.try_into().ok()?);
+pub(crate) fn named_slot(db: u8, args: Args<'_>) -> Option<Slot> {
+    let slot = Slot::new(u16::from_le_bytes(args.try_get(2)?.try_into().ok()?));
     move_of(db, args.get(0), true).filter(|it| [it.0, it.1].contains(&slot)).map(|_| slot)
 }
 
 /// The slot by which a request is routed. `None` if it has no key or invalid arguments.
 #[inline]
-pub(crate) fn slot_of(spec: &Spec, args: Args<'_>, slots: Slots) -> Option<u16> {
+pub(crate) fn slot_of(spec: &Spec, args: Args<'_>, slots: Slots) -> Option<Slot> {
     if let Some(key) = spec.only_key(args) {
         return Some(slots.of(key));
     }
@@ -365,7 +371,7 @@ pub(crate) fn slot_of(spec: &Spec, args: Args<'_>, slots: Slots) -> Option<u16> 
 
 /// The slot by which a command on keys is routed.
 #[inline]
-pub(crate) fn first_slot(command: &Command<'_>, slots: Slots) -> Option<u16> {
+pub(crate) fn first_slot(command: &Command<'_>, slots: Slots) -> Option<Slot> {
     match command.route() {
         Route::Key(key) => Some(slots.of(key)),
         Route::Keys(keys) => Some(slots.of(keys.key(0))),
@@ -375,14 +381,14 @@ pub(crate) fn first_slot(command: &Command<'_>, slots: Slots) -> Option<u16> {
 }
 
 /// Remaps a remote client's id, and returns whether its database number is in range.
-fn validate_caller(caller: &mut Caller, from: u16) -> bool {
+fn validate_caller(caller: &mut Caller, from: ShardId) -> bool {
     caller.client = remote_client_id(caller.client, from);
     usize::from(caller.db) < DATABASES_MAX
 }
 
 /// Maps the id of a remote client into a range that cannot collide with local ids.
-pub(crate) fn remote_client_id(client: u64, from: u16) -> u64 {
-    local_client_id(client) | u64::from(from) << CLIENT_BITS
+pub(crate) fn remote_client_id(client: u64, from: ShardId) -> u64 {
+    local_client_id(client) | u64::from(from.number()) << CLIENT_BITS
 }
 
 /// The id that a client has on its own node.
@@ -391,8 +397,8 @@ pub(crate) fn local_client_id(client: u64) -> u64 {
 }
 
 /// The address of the shard that has a remote client.
-pub(crate) fn address_of_client(client: u64) -> Option<u16> {
-    (!is_local_client(client)).then_some((client >> CLIENT_BITS) as u16)
+pub(crate) fn address_of_client(client: u64) -> Option<ShardId> {
+    (!is_local_client(client)).then_some(ShardId::new((client >> CLIENT_BITS) as u16))
 }
 
 /// Whether the id belongs to a client of this node.

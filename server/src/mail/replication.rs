@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use velodrome_collections::Kind;
 use velodrome_engine::{Change as EngineChange, Effect, LongValue, ValueRef};
+use velodrome_ids::LogId;
 use velodrome_ring::replication::{Message, Weight};
 
 use crate::limits::SLICED_VALUE_BYTES;
@@ -476,7 +477,7 @@ pub(crate) struct Slice {
 }
 
 /// A replication message and the group that it belongs to.
-pub(crate) type GroupMessage = (u16, Message<Change>);
+pub(crate) type GroupMessage = (LogId, Message<Change>);
 
 #[cfg(test)]
 mod tests {
@@ -484,13 +485,14 @@ mod tests {
 
     use velodrome_collections::{Collection, Row, flat};
     use velodrome_engine::{Change as What, LargeValue, Version};
+    use velodrome_ids::Slot;
 
     use super::*;
 
     #[test]
     fn compound_change_yields_its_effects_in_order() {
         let written = |key, expires_at_ms: u64| Effect {
-            slot: 1,
+            slot: Slot::new(1),
             db: 0,
             version: Version(7),
             change: What::Written {
@@ -525,7 +527,10 @@ mod tests {
         let write = |value, tag| {
             let expires_at_ms = NonZeroU64::new(500);
             let change = What::Written { key: b"l", value, expires_at_ms, client_flags: 0, tag };
-            Change::of(&Effect { slot: 1, db: 0, version: Version(7), change }, &mut Vec::new())
+            Change::of(
+                &Effect { slot: Slot::new(1), db: 0, version: Version(7), change },
+                &mut Vec::new(),
+            )
         };
         let list = write(ValueRef::Collection(&collection), Kind::List.tag());
         let parts =

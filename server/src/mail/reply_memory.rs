@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_utils::CachePadded;
+use velodrome_ids::ShardId;
 
 /// How long the reply to a read can be. As memory runs out, the classes wait from the last one up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ impl ReplyClass {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyNeed {
     /// The address of the shard that gets the reply.
-    pub(crate) to: u16,
+    pub(crate) to: ShardId,
     pub(crate) class: ReplyClass,
     /// A transaction produces the reply in a later turn, so it takes a reservation.
     pub(crate) is_delayed: bool,

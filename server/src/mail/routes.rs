@@ -10,10 +10,10 @@
 //! Each incarnation of a node gets addresses of its own, so a reply to an earlier incarnation is never
 //! delivered to its successor. They are reused only after hundreds of later incarnations have departed too.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use velodrome_ids::{LogId, ShardId, ShardRange, Slot};
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::colocation::{Colocation, Slots};
@@ -25,7 +25,7 @@ use crate::mail::batch::Scope;
 use crate::mail::groups::GroupSet;
 
 /// The address of a slot that currently has no primary.
-pub(crate) const NO_ADDRESS: u16 = u16::MAX;
+pub(crate) const NO_ADDRESS: ShardId = ShardId::new(u16::MAX);
 
 /// Departed incarnations keep their addresses until there are more than this many, or with more than
 /// this many addresses. Everything that was begun with the oldest has ended long before.
@@ -40,18 +40,18 @@ pub(crate) struct Routes {
     pub(crate) colocation: Colocation,
     /// Number of local shards.
     shards: u16,
-    addresses: Box<[u16; SLOT_COUNT]>,
+    addresses: Box<[ShardId; SLOT_COUNT]>,
     /// The slots at which the address changes, in ascending order.
-    run_starts: Vec<u16>,
+    run_starts: Vec<Slot>,
     /// The members, then the departed incarnations from the latest to the earliest.
     peers: Vec<Peer>,
     /// How many of them are members.
     member_count: usize,
-    end: u16,
+    end: ShardId,
     /// The addresses of the local shards.
-    local_shards: Vec<u16>,
+    local_shards: Vec<ShardId>,
     /// The shards of all live nodes, in an order on which the nodes agree.
-    all_shards: Vec<u16>,
+    all_shards: Vec<ShardId>,
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
     are_together: bool,
@@ -66,17 +66,17 @@ pub(crate) struct Routes {
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) member: Member,
-    pub(crate) addresses: Range<u16>,
+    pub(crate) addresses: ShardRange,
     /// By group: the address of the peer's shard that is a replica or learner of it.
-    replica_addresses: Box<[u16; GROUP_COUNT]>,
+    replica_addresses: Box<[ShardId; GROUP_COUNT]>,
 }
 
 impl Routes {
     /// The routes of a standalone node: each shard serves an equal range of slots.
     pub(crate) fn standalone(shards: u16) -> Self {
-        let mut addresses = Box::new([0; SLOT_COUNT]);
+        let mut addresses = Box::new([ShardId::FIRST; SLOT_COUNT]);
         for (slot, address) in addresses.iter_mut().enumerate() {
-            *address = (slot * usize::from(shards) / SLOT_COUNT) as u16;
+            *address = ShardId::from_index(slot * usize::from(shards) / SLOT_COUNT);
         }
         Self {
             cluster: None,
@@ -86,9 +86,9 @@ impl Routes {
             addresses,
             peers: Vec::new(),
             member_count: 0,
-            end: shards,
-            local_shards: (0..shards).collect(),
-            all_shards: (0..shards).collect(),
+            end: ShardId::new(shards),
+            local_shards: ShardId::all(shards.into()).collect(),
+            all_shards: ShardId::all(shards.into()).collect(),
             was_served: true,
             are_together: false,
             has_own_slots: true,
@@ -114,7 +114,7 @@ impl Routes {
                 continue;
             }
 
-            match free_addresses(&peers, self.shards, node.cores) {
+            match free_addresses(&peers, ShardId::new(self.shards), node.cores) {
                 Some(addresses) => peers.push(Peer {
                     member: node.member,
                     addresses,
@@ -134,26 +134,29 @@ impl Routes {
             departed_addresses <= DEPARTED_ADDRESSES_MAX
         });
         peers.truncate(members + kept.count());
-        let end = peers.iter().map(|peer| peer.addresses.end).fold(self.end, u16::max);
+        let end = peers.iter().map(|peer| peer.addresses.end).fold(self.end, ShardId::max);
         for Peer { member, addresses, replica_addresses } in &mut peers {
             for (address, group) in replica_addresses.iter_mut().zip(&cluster.groups) {
                 *address =
-                    group.core(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
+                    group.core(member.node).map_or(NO_ADDRESS, |core| addresses.address_of(core));
             }
         }
         let addresses_of = |member| match peers.iter().find(|peer| peer.member == member) {
-            Some(peer) => Some(peer.addresses.clone()),
-            None => (member == me).then_some(0..self.shards),
+            Some(peer) => Some(peer.addresses),
+            None => (member == me).then_some(ShardRange::local(self.shards.into())),
         };
         let mut addresses = Box::new([NO_ADDRESS; SLOT_COUNT]);
         for (group, slots) in cluster.groups.iter().zip(addresses.chunks_mut(SLOTS_PER_GROUP)) {
             let Some(primary) = group.configuration.primary else { continue };
             if let (Some(all), Some(core)) = (addresses_of(primary), group.core(primary.node)) {
-                slots.fill(all.start + core);
+                slots.fill(all.address_of(core));
             }
         }
         let live = cluster.nodes.values().filter(|node| !node.is_down);
-        let all_shards = live.filter_map(|node| addresses_of(node.info.member)).flatten().collect();
+        let all_shards = live
+            .filter_map(|node| addresses_of(node.info.member))
+            .flat_map(ShardRange::iter)
+            .collect();
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
         let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
@@ -190,23 +193,25 @@ impl Routes {
 
     /// The address of the shard that serves a key.
     #[inline]
-    pub(crate) fn shard_of_key(&self, db: u8, key: &[u8]) -> u16 {
+    pub(crate) fn shard_of_key(&self, db: u8, key: &[u8]) -> ShardId {
         self.shard_of(self.slots(db).of(key))
     }
 
     /// The address of the shard that serves a slot.
     #[inline]
-    pub(crate) fn shard_of(&self, slot: u16) -> u16 {
+    pub(crate) fn shard_of(&self, slot: Slot) -> ShardId {
         // If one shard has all slots, reading the first entry avoids a CPU cache miss.
-        self.addresses[if self.run_starts.is_empty() { 0 } else { usize::from(slot) }]
+        self.addresses[if self.run_starts.is_empty() { 0 } else { slot.index() }]
     }
 
     /// The address of each group's primary, in group order; `NO_ADDRESS` if it is down.
-    pub(crate) fn primaries(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn primaries(&self) -> impl Iterator<Item = ShardId> {
         let addresses = self.addresses.iter().step_by(SLOTS_PER_GROUP);
         #[cfg(test)]
-        let addresses =
-            addresses.enumerate().filter(|it| self.groups.contains(it.0)).map(|it| it.1);
+        let addresses = velodrome_ids::GroupId::all()
+            .zip(addresses)
+            .filter(|it| self.groups.contains(it.0))
+            .map(|it| it.1);
         addresses
             .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
     }
@@ -220,12 +225,12 @@ impl Routes {
     /// Whether this node belongs to a cluster or is waiting to join one.
     #[inline]
     pub(crate) fn is_clustered(&self) -> bool {
-        self.cluster.is_some() || self.shard_of(0) == NO_ADDRESS
+        self.cluster.is_some() || self.shard_of(Slot::FIRST) == NO_ADDRESS
     }
 
     /// Whether this node has not joined its cluster yet, and so knows neither keys nor users.
     pub(crate) fn awaits_cluster(&self) -> bool {
-        self.cluster.is_none() && self.shard_of(0) == NO_ADDRESS
+        self.cluster.is_none() && self.shard_of(Slot::FIRST) == NO_ADDRESS
     }
 
     /// Whether the keys that this node counts are its share of the cluster's. After a restart they
@@ -236,27 +241,27 @@ impl Routes {
 
     /// Whether this is a standalone node with a single shard.
     pub(crate) fn has_one_shard(&self) -> bool {
-        self.cluster.is_none() && self.shards == 1 && self.shard_of(0) != NO_ADDRESS
+        self.cluster.is_none() && self.shards == 1 && self.shard_of(Slot::FIRST) != NO_ADDRESS
     }
 
     /// Whether the address belongs to a shard of this node.
     #[inline]
-    pub(crate) fn is_local(&self, address: u16) -> bool {
-        address < self.shards
+    pub(crate) fn is_local(&self, address: ShardId) -> bool {
+        address.number() < self.shards
     }
 
     /// The shards of all live nodes, in the order in which SCAN visits them.
-    pub(crate) fn all_shards(&self) -> &[u16] {
+    pub(crate) fn all_shards(&self) -> &[ShardId] {
         &self.all_shards
     }
 
     /// The addresses of the local shards.
-    pub(crate) fn local_shards(&self) -> &[u16] {
+    pub(crate) fn local_shards(&self) -> &[ShardId] {
         &self.local_shards
     }
 
     /// The shards that a client of shard `own` sees.
-    pub(crate) fn within<'a>(&'a self, scope: Scope, own: &'a u16) -> &'a [u16] {
+    pub(crate) fn within<'a>(&'a self, scope: Scope, own: &'a ShardId) -> &'a [ShardId] {
         match scope {
             Scope::Cluster => &self.all_shards,
             Scope::Node => &self.local_shards,
@@ -265,7 +270,7 @@ impl Routes {
     }
 
     /// The shards that serve these slots, in ascending order.
-    pub(crate) fn shards_of(&self, slots: &[(u16, Mode)]) -> SmallVec<u16, 8> {
+    pub(crate) fn shards_of(&self, slots: &[(Slot, Mode)]) -> SmallVec<ShardId, 8> {
         let mut shards = SmallVec::new();
         for shard in slots.iter().map(|(slot, _)| self.shard_of(*slot)) {
             if let Err(at) = shards.binary_search(&shard) {
@@ -277,23 +282,26 @@ impl Routes {
 
     /// The first slot after `from` that another shard serves.
     pub(crate) fn end_of_run(&self, from: usize) -> usize {
-        let next = self.run_starts.partition_point(|start| usize::from(*start) <= from);
-        self.run_starts.get(next).map_or(SLOT_COUNT, |start| usize::from(*start))
+        let next = self.run_starts.partition_point(|start| start.index() <= from);
+        self.run_starts.get(next).map_or(SLOT_COUNT, |start| start.index())
     }
 
     /// The shards that lose slots under `next`, possibly repeated. `NO_ADDRESS` stands for slots
     /// that get a primary.
-    pub(crate) fn shards_losing_slots<'a>(&'a self, next: &'a Self) -> impl Iterator<Item = u16> {
-        let starts = [0].iter().chain(&self.run_starts).chain(&next.run_starts);
+    pub(crate) fn shards_losing_slots<'a>(
+        &'a self,
+        next: &'a Self,
+    ) -> impl Iterator<Item = ShardId> {
+        let starts = [Slot::FIRST].iter().chain(&self.run_starts).chain(&next.run_starts);
         starts
             .filter(|slot| self.shard_of(**slot) != next.shard_of(**slot))
             .map(|slot| self.shard_of(*slot))
     }
 
     /// Whether two shards belong to one node.
-    pub(crate) fn on_same_node(&self, one: u16, other: u16) -> bool {
+    pub(crate) fn on_same_node(&self, one: ShardId, other: ShardId) -> bool {
         match (self.is_local(one), self.is_local(other)) {
-            (false, false) => self.peer(one).is_some_and(|peer| peer.addresses.contains(&other)),
+            (false, false) => self.peer(one).is_some_and(|peer| peer.addresses.contains(other)),
             (one, other) => one == other,
         }
     }
@@ -314,8 +322,8 @@ impl Routes {
     }
 
     /// The peer that owns this address.
-    pub(crate) fn peer(&self, address: u16) -> Option<&Peer> {
-        self.peers.iter().find(|peer| peer.addresses.contains(&address))
+    pub(crate) fn peer(&self, address: ShardId) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.addresses.contains(address))
     }
 
     #[inline]
@@ -323,38 +331,39 @@ impl Routes {
         self.peers.iter().find(|peer| peer.member == member)
     }
 
-    /// The address of the shard on `member` that is a replica or learner of `group`.
-    pub(crate) fn replica_address(&self, group: u16, member: Member) -> Option<u16> {
+    /// The address of the shard on `member` that is a replica or learner of `log`.
+    pub(crate) fn replica_address(&self, log: LogId, member: Member) -> Option<ShardId> {
         let peer = self.peer_of(member)?;
         // The shared log goes to the first shard.
-        let address = peer.replica_addresses.get(usize::from(group));
+        let address = peer.replica_addresses.get(log.index());
         Some(address.map_or(peer.addresses.start, |it| *it))
             .filter(|address| *address != NO_ADDRESS)
     }
 
     /// One more than the highest shard address that has been in use.
-    pub(crate) fn end(&self) -> u16 {
+    pub(crate) fn end(&self) -> ShardId {
         self.end
     }
 }
 
 /// The slots at which the address changes, which it does only at multiples of `step`.
-fn run_starts(addresses: &[u16; SLOT_COUNT], step: usize) -> Vec<u16> {
+fn run_starts(addresses: &[ShardId; SLOT_COUNT], step: usize) -> Vec<Slot> {
     let slots = (step..SLOT_COUNT).step_by(step);
-    slots.filter(|slot| addresses[slot - 1] != addresses[*slot]).map(|slot| slot as u16).collect()
+    slots.filter(|slot| addresses[slot - 1] != addresses[*slot]).map(Slot::from_index).collect()
 }
 
 /// The lowest `count` adjacent addresses from `first` on that no peer has.
-fn free_addresses(peers: &[Peer], mut first: u16, count: u16) -> Option<Range<u16>> {
-    let mut taken: Vec<&Range<u16>> = peers.iter().map(|peer| &peer.addresses).collect();
+fn free_addresses(peers: &[Peer], mut first: ShardId, count: u16) -> Option<ShardRange> {
+    let mut taken: Vec<ShardRange> = peers.iter().map(|peer| peer.addresses).collect();
     taken.sort_unstable_by_key(|range| range.start);
     for range in taken {
-        if range.start - first >= count {
+        if range.start.number() - first.number() >= count {
             break;
         }
         first = range.end;
     }
-    first.checked_add(count).filter(|end| *end < NO_ADDRESS).map(|end| first..end)
+    let end = ShardId::new(first.number().checked_add(count)?);
+    (end < NO_ADDRESS).then_some(ShardRange::new(first, end))
 }
 
 #[cfg(test)]
@@ -363,9 +372,9 @@ mod tests {
 
     impl Routes {
         /// A clone in which these slots have other addresses.
-        pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
+        pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (Slot, ShardId)>) -> Self {
             let mut next = self.clone();
-            slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
+            slots.for_each(|(slot, address)| next.addresses[slot.index()] = address);
             next.run_starts = run_starts(&next.addresses, 1);
             next
         }
@@ -375,14 +384,15 @@ mod tests {
     fn a_moved_slot_is_noticed_anywhere_in_a_run() {
         let routes = Routes::standalone(2);
         assert_eq!(routes.shards_losing_slots(&routes).next(), None);
-        for slot in [0, 1, 8_191, 8_192, 9_000, 16_383] {
+        for slot in [0, 1, 8_191, 8_192, 9_000, 16_383].map(Slot::new) {
             let from = routes.shard_of(slot);
-            let next = routes.with_slots([(slot, 1 - from)].into_iter());
+            let to = ShardId::new(1 - from.number());
+            let next = routes.with_slots([(slot, to)].into_iter());
             let [mut there, mut back] = [(&routes, &next), (&next, &routes)]
                 .map(|(old, new)| old.shards_losing_slots(new).collect::<Vec<_>>());
             there.dedup();
             back.dedup();
-            assert_eq!((there, back), (vec![from], vec![1 - from]), "slot {slot}");
+            assert_eq!((there, back), (vec![from], vec![to]), "slot {slot}");
         }
     }
 
@@ -404,6 +414,6 @@ mod tests {
             let before = last_used.insert(routes.peers()[0].addresses.start, restart);
             assert!(before.is_none_or(|before| restart - before > DEPARTED_MAX as u64));
         }
-        assert!(usize::from(routes.end()) <= 64 * (DEPARTED_MAX + 3));
+        assert!(routes.end().index() <= 64 * (DEPARTED_MAX + 3));
     }
 }

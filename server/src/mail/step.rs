@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_commands::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
+use velodrome_ids::{GroupId, ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
@@ -133,7 +134,7 @@ pub(crate) struct Op {
     /// The command that it is part of; `None` if a later release sent one that this one lacks.
     pub(crate) spec: Option<&'static Spec>,
     /// The shard that has the client, which receives its invalidations.
-    pub(crate) client_shard: u16,
+    pub(crate) client_shard: ShardId,
     /// Its duration is reported.
     pub(crate) is_timed: bool,
     /// Its keyspace hits and misses count. Not so for a read that only prepares a write.
@@ -145,11 +146,11 @@ impl Op {
     /// One that runs a command by a function call. No other shard hears of it, so it needs no ticket of its own.
     #[inline]
     pub(crate) fn direct(
-        (caller, client_shard): (Caller, u16),
-        slot: u16,
+        (caller, client_shard): (Caller, ShardId),
+        slot: Slot,
         spec: Option<&'static Spec>,
     ) -> Self {
-        let transaction = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
+        let transaction = TransactionId { shard: ShardId::FIRST, table_index: u32::MAX, serial: 0 };
         let ticket = Ticket::TransactionPart { transaction, part: 0 };
         let request = Request { ticket, caller, slot, args: ArgumentRange::default() };
         Self { request, spec, client_shard, is_timed: false, counts_lookups: true, task: Task::Run }
@@ -166,7 +167,7 @@ pub(crate) enum Task {
     /// Finds the blocked clients that a key can serve, apart from those with these ids.
     FindReady { key: DbKey, skipped: Vec<u64> },
     /// Fails unless the shard is the primary of exactly these groups, in these epochs.
-    CheckPrimary(Vec<(u16, u32)>),
+    CheckPrimary(Vec<(GroupId, u32)>),
 }
 
 /// The result of an operation.

@@ -8,13 +8,14 @@
 //! A request here has no position yet, so its connection sends nothing until it has the reply.
 
 use std::collections::VecDeque;
-use std::ops::Range;
+
+use velodrome_ids::{ShardId, ShardRange};
 
 use crate::limits::STORE_PATIENCE_MS;
 use crate::mail::batch::MessageBatch;
 
 /// A request, alone in a batch, and the address of its sender.
-type Queued = (u16, Box<MessageBatch>);
+type Queued = (ShardId, Box<MessageBatch>);
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,9 +23,9 @@ pub(crate) enum Awaited {
     /// To be the head.
     Head,
     /// It is the head, and this shard's store is busy. That shard's nudge ends the wait.
-    Store(u16),
+    Store(ShardId),
     /// A nudge from this shard's store, which has a conflicting lock. Others pass it meanwhile.
-    Lock(u16),
+    Lock(ShardId),
 }
 
 /// One shard's requests that wait for stores, oldest first.
@@ -35,7 +36,7 @@ pub(crate) struct StoreQueue {
     /// Since when all heads have found a store busy.
     stalled_since_ms: Option<u64>,
     /// With the shard that has the lock.
-    locked: Vec<(u16, Queued)>,
+    locked: Vec<(ShardId, Queued)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,11 +47,11 @@ enum Head {
     Trying,
     /// Its try has failed, and it goes on with locks.
     GivesUp,
-    AwaitsStore(u16),
+    AwaitsStore(ShardId),
 }
 
 impl StoreQueue {
-    pub(crate) fn push(&mut self, awaited: Awaited, from: u16, batch: Box<MessageBatch>) {
+    pub(crate) fn push(&mut self, awaited: Awaited, from: ShardId, batch: Box<MessageBatch>) {
         match awaited {
             Awaited::Head => self.queue.push_back((from, batch)),
             Awaited::Store(shard) => {
@@ -114,7 +115,7 @@ impl StoreQueue {
     }
 
     /// Lets the requests try again that wait for the stores of these shards. Too often is harmless.
-    pub(crate) fn resume(&mut self, has_changed: impl Fn(u16) -> bool) {
+    pub(crate) fn resume(&mut self, has_changed: impl Fn(ShardId) -> bool) {
         if matches!(self.head, Head::AwaitsStore(shard) if has_changed(shard)) {
             self.head = Head::Due;
         }
@@ -122,9 +123,9 @@ impl StoreQueue {
         self.queue.extend(unlocked.map(|(_, queued)| queued));
     }
 
-    pub(super) fn discard_from(&mut self, addresses: &Range<u16>) {
-        self.queue.retain(|(from, _)| !addresses.contains(from));
-        self.locked.retain(|(_, (from, _))| !addresses.contains(from));
+    pub(super) fn discard_from(&mut self, addresses: ShardRange) {
+        self.queue.retain(|(from, _)| !addresses.contains(*from));
+        self.locked.retain(|(_, (from, _))| !addresses.contains(*from));
         // The next head awaits no store yet.
         if let Head::AwaitsStore(_) = self.head {
             (self.head, self.stalled_since_ms) = (Head::Due, None);
@@ -134,24 +135,26 @@ impl StoreQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
     fn queue_from(senders: Range<u16>) -> StoreQueue {
         let mut queue = StoreQueue::default();
-        senders.for_each(|from| queue.push(Awaited::Head, from, Box::default()));
+        senders.map(ShardId::new).for_each(|from| queue.push(Awaited::Head, from, Box::default()));
         queue
     }
 
     /// Lets the head find store 9 busy, and returns its sender and whether it waits.
     fn fail(queue: &mut StoreQueue, now_ms: u64) -> (u16, bool) {
-        queue.resume(|shard| shard == 9);
+        queue.resume(|shard| shard == ShardId::new(9));
         let (from, batch) = queue.begin_try().unwrap();
         let waits = queue.stall(now_ms);
         if waits {
-            queue.push(Awaited::Store(9), from, batch);
+            queue.push(Awaited::Store(ShardId::new(9)), from, batch);
         }
         assert!(!queue.end_try() && queue.is_due() != waits);
-        (from, waits)
+        (from.number(), waits)
     }
 
     #[test]
@@ -167,12 +170,14 @@ mod tests {
     fn a_request_that_meets_a_lock_lets_others_pass() {
         let queue = &mut queue_from(0..2);
         let (from, batch) = queue.begin_try().unwrap();
-        queue.push(Awaited::Lock(7), from, batch);
+        queue.push(Awaited::Lock(ShardId::new(7)), from, batch);
         assert!(queue.end_try());
-        assert!(queue.begin_try().is_some_and(|(from, _)| from == 1) && queue.end_try());
-        queue.resume(|shard| shard == 9);
+        assert!(
+            queue.begin_try().is_some_and(|(from, _)| from == ShardId::new(1)) && queue.end_try()
+        );
+        queue.resume(|shard| shard == ShardId::new(9));
         assert!(!queue.is_due() && !queue.is_empty());
-        queue.resume(|shard| shard == 7);
-        assert!(queue.begin_try().is_some_and(|(from, _)| from == 0));
+        queue.resume(|shard| shard == ShardId::new(7));
+        assert!(queue.begin_try().is_some_and(|(from, _)| from == ShardId::FIRST));
     }
 }

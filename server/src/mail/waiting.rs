@@ -6,9 +6,8 @@
 //! all. Replies that wait for an fsync or a quorum have run, and stay with their `Receipt`.
 //! Scripts that wait for stores have a queue of their own (`store_queue.rs`).
 
-use std::ops::Range;
-
 use hashbrown::HashSet;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_net::ConnId;
 
 use crate::mail::batch::MessageBatch;
@@ -49,7 +48,7 @@ pub(crate) enum Waiter {
     /// It is the next in this connection's input.
     Session(ConnId),
     /// It is alone in a batch from the shard at this address.
-    Forwarded(u16, Box<MessageBatch>),
+    Forwarded(ShardId, Box<MessageBatch>),
 }
 
 /// The table of waiting requests, oldest first.
@@ -57,7 +56,7 @@ pub(crate) enum Waiter {
 pub(crate) struct Waiting {
     entries: Vec<(Reason, Waiter)>,
     /// The remote connections with a restricted request. Their later ones must wait behind it.
-    restricted_conns: HashSet<(u16, ConnId)>,
+    restricted_conns: HashSet<(ShardId, ConnId)>,
     restricted_bytes: usize,
     /// The keys of those requests may have another primary now.
     have_moved: bool,
@@ -76,7 +75,7 @@ impl Waiting {
     }
 
     /// Adds a request of another node's connection that must not be overtaken.
-    pub(crate) fn push_restricted(&mut self, from: u16, conn: ConnId, batch: MessageBatch) {
+    pub(crate) fn push_restricted(&mut self, from: ShardId, conn: ConnId, batch: MessageBatch) {
         self.restricted_bytes += memory_bytes_of(&batch);
         self.restricted_conns.insert((from, conn));
         self.push(Reason::Restriction, Waiter::Forwarded(from, Box::new(batch)));
@@ -92,7 +91,7 @@ impl Waiting {
         !self.restricted_conns.is_empty()
     }
 
-    pub(crate) fn is_restricted(&self, from: u16, conn: ConnId) -> bool {
+    pub(crate) fn is_restricted(&self, from: ShardId, conn: ConnId) -> bool {
         self.restricted_conns.contains(&(from, conn))
     }
 
@@ -111,7 +110,10 @@ impl Waiting {
     }
 
     /// Takes all of those, unless a restriction that `is_in_force` would only delay them again.
-    pub(super) fn take_restricted(&mut self, is_in_force: bool) -> Vec<(u16, Box<MessageBatch>)> {
+    pub(super) fn take_restricted(
+        &mut self,
+        is_in_force: bool,
+    ) -> Vec<(ShardId, Box<MessageBatch>)> {
         if is_in_force && !self.have_moved {
             return Vec::new();
         }
@@ -123,10 +125,10 @@ impl Waiting {
         all.filter_map(unpack).collect()
     }
 
-    pub(super) fn discard_from(&mut self, addresses: &Range<u16>) {
+    pub(super) fn discard_from(&mut self, addresses: ShardRange) {
         self.entries
-            .retain(|it| !matches!(&it.1, Waiter::Forwarded(from, _) if addresses.contains(from)));
-        self.restricted_conns.retain(|(from, _)| !addresses.contains(from));
+            .retain(|it| !matches!(&it.1, Waiter::Forwarded(from, _) if addresses.contains(*from)));
+        self.restricted_conns.retain(|(from, _)| !addresses.contains(*from));
         self.restricted_bytes =
             self.entries.iter().filter_map(restricted).map(memory_bytes_of).sum();
     }

@@ -18,6 +18,7 @@ use crossbeam_queue::ArrayQueue;
 use parking_lot::Mutex;
 use velodrome_engine::limits::WORKER_JOBS_MAX;
 use velodrome_engine::{CompressionJob, CompressionResult, Compressor};
+use velodrome_ids::ShardId;
 use velodrome_process::clock::thread_cpu_ns;
 use velodrome_tuning as tuning;
 
@@ -27,7 +28,7 @@ use crate::shard::Shard;
 
 /// The compression thread and its queues, shared by all shards.
 pub(crate) struct CompressionWorker {
-    jobs: ArrayQueue<(u16, CompressionJob)>,
+    jobs: ArrayQueue<(ShardId, CompressionJob)>,
     /// Indexed by shard.
     results: Vec<ArrayQueue<CompressionResult>>,
     mailboxes: Arc<Mailboxes>,
@@ -62,7 +63,7 @@ impl CompressionWorker {
     /// Takes new jobs from a shard and gives it one result. Returns whether more results are ready.
     #[inline]
     pub(crate) fn exchange(self: &Arc<Self>, shard: &mut Shard) -> bool {
-        let results = &self.results[usize::from(shard.env.id)];
+        let results = &self.results[shard.env.id.index()];
         if let Some(done) = results.pop() {
             shard.store.engine_mut().finish_compression(done, shard.env.ctx.now_ms);
         }
@@ -113,7 +114,7 @@ impl CompressionWorker {
     pub(crate) fn compress_one(&self, compressor: &mut Compressor) -> bool {
         let Some((shard, job)) = self.jobs.pop() else { return false };
         let done = job.run(compressor, thread_cpu_ns);
-        let _ = self.results[usize::from(shard)].push(done);
+        let _ = self.results[shard.index()].push(done);
         if let Some(waker) = self.mailboxes.waker(shard) {
             waker.wake();
         }

@@ -1,21 +1,23 @@
 //! Creates each shard's empty dataset. The shards' limits add up to the node's.
 
 use velodrome_engine::{Config as EngineConfig, StartError, Version};
+use velodrome_ids::ShardId;
 use velodrome_process::clock::boot_ns;
 
 use crate::node::context::NodeContext;
 use crate::shard::consumers::{Consumers, Engine};
 
-pub(super) fn engine(id: u16, context: &NodeContext) -> Result<Engine, StartError> {
+pub(super) fn engine(id: ShardId, context: &NodeContext) -> Result<Engine, StartError> {
     let NodeContext { config, node_state, hasher, memory_bytes_max, .. } = context;
     let shards = node_state.shard_count() as u64;
-    let (quota, slot_of) = (memory_bytes_max / shards, velodrome_ring::slot);
+    let (quota, slot_of) = (memory_bytes_max / shards, velodrome_ring::key_slot);
     let mut engine = EngineConfig::for_memory(quota, hasher.clone(), slot_of);
     // The quota may grow later, by CONFIG SET or by what other shards give away.
     let wanted_bytes = node_state.machine_memory_bytes.max(*memory_bytes_max);
     engine.address_space_bytes = EngineConfig::address_space_for(wanted_bytes);
     engine.limits.value_len_max = config.value_len_max;
-    engine.limits.items_max = config.max_items.map(|items| share(items, shards, u64::from(id)));
+    engine.limits.items_max =
+        config.max_items.map(|items| share(items, shards, u64::from(id.number())));
     // The remaining mappings are for values being received or sent, and for the rest of the
     // process.
     engine.limits.large_values_max = node_state.mappings_max / 4 * 3 / shards as usize;
@@ -25,7 +27,7 @@ pub(super) fn engine(id: u16, context: &NodeContext) -> Result<Engine, StartErro
     engine.dictionary_mode = config.dictionary_mode();
     engine.clock_ns = boot_ns;
     engine.start = Version::at_start(node_state.started_ms);
-    engine.seed = u64::from(id) + 1;
+    engine.seed = u64::from(id.number()) + 1;
     Engine::new(engine, Consumers::default())
 }
 

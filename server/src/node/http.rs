@@ -10,6 +10,7 @@ use crossbeam_utils::CachePadded;
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_http::Backend;
+use velodrome_ids::ShardId;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::http_clients::HttpClients;
@@ -25,7 +26,7 @@ use crate::node::context::NodeContext;
 use crate::shard::node_state::NodeState;
 
 impl Backend for NodeContext {
-    fn connect(&self, shard: u16, socket: OwnedFd) -> io::Result<()> {
+    fn connect(&self, shard: ShardId, socket: OwnedFd) -> io::Result<()> {
         let sent = self.mailboxes.notify(shard, ShardEvent::Client(socket));
         sent.map_err(|_| io::ErrorKind::ResourceBusy.into())
     }

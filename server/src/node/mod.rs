@@ -33,8 +33,9 @@ use sd_notify::NotifyState;
 use velodrome_config::settings::CLIENTS_MAX;
 use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, cluster_wide};
 use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, NodeMemory};
-use velodrome_engine::{Limits as EngineLimits, Policy, SLOT_COUNT};
+use velodrome_engine::{Limits as EngineLimits, Policy};
 use velodrome_http::Http;
+use velodrome_ids::{ShardId, Slot, SlotRange};
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::Report;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
@@ -42,7 +43,7 @@ use velodrome_process::failure::{Failure, UNUSABLE};
 use velodrome_process::signals::StopSignals;
 use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
+use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order};
 use velodrome_ring::planner::REPLACE_AFTER_MS;
 use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
@@ -92,7 +93,7 @@ const METRICS_WAIT: Duration = Duration::from_millis(3 * TICK_MS);
 
 /// What one shard's thread starts with.
 struct ShardStart {
-    id: u16,
+    id: ShardId,
     cpu: Option<usize>,
     listeners: Vec<Listener>,
     drivers: DriverReport,
@@ -148,7 +149,9 @@ impl Node {
         let mut replays = replays.into_iter().flatten();
         let (drivers, replayed) = (DriverReport::default(), WaitGroup::new());
         let mut starting = Vec::new();
-        for ((id, cpu), listeners) in (0..).zip(&plan.shard_cpus).zip(listeners.shards) {
+        for ((id, cpu), listeners) in
+            ShardId::all(plan.shard_cpus.len()).zip(&plan.shard_cpus).zip(listeners.shards)
+        {
             let start = ShardStart {
                 id,
                 cpu: plan.pinned.then_some(*cpu),
@@ -349,15 +352,18 @@ impl control::Shards for NodeContext {
         self.node_state.shard_count() as u16
     }
 
-    fn notify(&self, shard: u16, event: control::ControlEvent) {
+    fn notify(&self, shard: ShardId, event: control::ControlEvent) {
         if let control::ControlEvent::Cluster { cluster, me } = &event {
             self.node_state.set_cluster(cluster, *me);
-            if shard == 0 {
+            if shard == ShardId::FIRST {
                 self.reserve_links(cluster);
             }
         }
         if self.mailboxes.notify(shard, ShardEvent::Control(event)).is_err() {
-            tracing::error!(shard, "dropped a cluster event: a stalled shard's queue is full");
+            tracing::error!(
+                shard = shard.number(),
+                "dropped a cluster event: a stalled shard's queue is full"
+            );
         }
     }
 
@@ -381,7 +387,7 @@ impl control::Shards for NodeContext {
     fn set_vitals(&self, vitals: Arc<ClusterVitals>) {
         if self.node_state.set_vitals(vitals) {
             // A shard whose queue is full learns of it at its next tick.
-            let shards = 0..self.node_state.shard_count() as u16;
+            let shards = ShardId::all(self.node_state.shard_count());
             shards.for_each(|shard| _ = self.mailboxes.notify(shard, ShardEvent::MemoryLimits));
         }
         self.node_state.review_readiness();
@@ -599,7 +605,7 @@ fn start_shard(
         let Ok(turn) = built else { return };
         context.watchdog.lock().watch(id);
         if let Err(error) = turn.run(context.cpu_sharing.as_ref()) {
-            tracing::error!(%error, shard = id, "a shard's event loop failed");
+            tracing::error!(%error, shard = id.number(), "a shard's event loop failed");
             signals::request_stop();
             panic!("shard {id}: {error}");
         }
@@ -625,7 +631,7 @@ fn build(context: &NodeContext, start: ShardStart) -> Result<Turn<Driver>, Failu
     let mut driver = Driver::new(driver_config(config)).map_err(|error| error.to_string())?;
     if config.busy_poll_us > 0
         && let Err(error) = driver.enable_busy_poll(config.busy_poll_us)
-        && id == 0
+        && id == ShardId::FIRST
     {
         tracing::warn!("busy-poll-us has no effect: {error}");
     }
@@ -660,14 +666,14 @@ fn load(turn: &mut Turn<Driver>, input: ReplayInput, replayed: WaitGroup) -> Res
     let env = &turn.shard.env;
     let (id, routes, is_clustered) = (env.id, env.routes.clone(), env.config.is_clustered());
     let (has_aof, shards) = (turn.shard.store.aof().is_some(), env.node_state.shard_count() as u16);
-    let owns_slot: Box<dyn Fn(u16) -> bool> = match is_clustered {
-        true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
+    let owns_slot: Box<dyn Fn(Slot) -> bool> = match is_clustered {
+        true => Box::new(move |slot| core_in_order(slot.group(), shards) == id),
         false => Box::new(move |slot| routes.shard_of(slot) == id),
     };
     if is_clustered {
         // As a replica, the shard evicts nothing until a primary does.
         let now_ms = turn.shard.env.ctx.now_ms;
-        turn.shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, now_ms);
+        turn.shard.store.engine_mut().set_replica(SlotRange::ALL, true, now_ms);
         // The values were written under the cluster's limit, which this node does not know yet.
         set_value_len_max(&mut turn.shard, usize::MAX)?;
     }

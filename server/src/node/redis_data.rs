@@ -13,6 +13,7 @@ use std::time::SystemTime;
 
 use velodrome_cli::{BACKUP_FILE, DataFile};
 use velodrome_config::Config;
+use velodrome_ids::ShardId;
 use velodrome_process::failure::{Failure, STOPPED, UNUSABLE};
 use velodrome_storage::disk::{AOF, END, SNAPSHOT, first_frame_of};
 
@@ -82,7 +83,7 @@ pub(super) fn load(
 
     let (ours, theirs) = UnixStream::pair().map_err(unusable)?;
     mailboxes
-        .notify(0, ShardEvent::Importer(theirs.into()))
+        .notify(ShardId::FIRST, ShardEvent::Importer(theirs.into()))
         .map_err(|_| unusable(io::ErrorKind::ResourceBusy.into()))?;
     let summary = velodrome_cli::import_files(ours, path, is_stopped).map_err(|Failure { code, text }| match code {
         STOPPED => Failure::new(code, text),

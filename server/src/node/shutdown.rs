@@ -36,7 +36,10 @@ pub(super) fn save_or_stay(
             false => ShardEvent::NoReply { ticket },
         };
         if mailboxes.notify(shard, event).is_err() {
-            tracing::error!(shard, "cannot reply to SHUTDOWN: the shard's event queue is full");
+            tracing::error!(
+                shard = shard.number(),
+                "cannot reply to SHUTDOWN: the shard's event queue is full"
+            );
         }
     }
     (!stays).then_some(saved)

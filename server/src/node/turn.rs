@@ -14,6 +14,7 @@ use crossbeam_utils::sync::WaitGroup;
 use velodrome_control::status::WAITING;
 use velodrome_control::{ControlEvent, ControlHandle, ControlRequest, Operation};
 use velodrome_engine::trim_spare_mappings;
+use velodrome_ids::ShardId;
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
@@ -467,7 +468,7 @@ impl<W: Wire> Turn<W> {
         }
         let listener_kind = ListenerKind::of_listener(listener);
         let connections = &self.shard.env.node_state.connections;
-        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        let shards = ShardId::all(self.shard.env.node_state.shard_count());
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.env.config.maxclients {
             self.shard.worker.clients_mut().rejected += 1;
@@ -636,7 +637,10 @@ impl<W: Wire> Turn<W> {
             flushed.iter().for_each(|node_state| node_state.scripts.finish_flush());
             if let Some(ticket) = ticket {
                 if mailboxes.notify(shard, ShardEvent::Reply { ticket, outcome }).is_err() {
-                    tracing::error!(shard, "dropped an admin reply: the event queue is full");
+                    tracing::error!(
+                        shard = shard.number(),
+                        "dropped an admin reply: the event queue is full"
+                    );
                 }
             } else if let Err(reason) = outcome {
                 tracing::info!(reason, "cannot persist scripts");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rustix::thread::{Pid, gettid};
+use velodrome_ids::ShardId;
 use velodrome_ring::vitals::Sickness;
 
 use crate::mail::mailbox::Mailboxes;
@@ -19,7 +20,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Watchdog {
-    shards: BTreeMap<u16, WatchedShard>,
+    shards: BTreeMap<ShardId, WatchedShard>,
     /// The last examination, and its result.
     last: Option<(Instant, Option<Sickness>)>,
 }
@@ -34,7 +35,7 @@ struct WatchedShard {
 
 impl Watchdog {
     /// Watches the calling thread as this shard.
-    pub(super) fn watch(&mut self, shard: u16) {
+    pub(super) fn watch(&mut self, shard: ShardId) {
         let now = Instant::now();
         self.shards
             .insert(shard, WatchedShard { thread: gettid(), pulse: 0, since: now, excused: now });

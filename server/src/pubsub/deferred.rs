@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_ring::replication::WAIT_MS_MAX;
 
@@ -15,11 +16,11 @@ use crate::pubsub::Publication;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Audience {
     /// Those of this shard. With a `count`, shard `from` expects their number.
-    Subscribers { from: u16, count: Option<u32> },
+    Subscribers { from: ShardId, count: Option<u32> },
     /// The shard of another node at this address.
-    Node(u16),
+    Node(ShardId),
     /// It is no message, but marks the end of those for which this connection gets a receipt.
-    Receipt { to: u16, conn: ConnId },
+    Receipt { to: ShardId, conn: ConnId },
 }
 
 /// The messages that wait at one shard.
@@ -78,6 +79,8 @@ mod tests {
     use velodrome_protocol::command::Topic;
 
     use super::*;
+
+    const SECOND: ShardId = ShardId::new(1);
     use crate::pubsub::Confirmation;
 
     #[test]
@@ -85,10 +88,13 @@ mod tests {
         let mut deferred = DeferredMessages::default();
         let mut publication = Publication::new(Topic::Channel, b"", &vec![0; 1 << 20]);
         publication.confirmation = Some(Confirmation::default());
-        for address in 0..=(DEFERRED_MESSAGES_BYTES_MAX >> 20) as u16 {
+        for address in ShardId::all((DEFERRED_MESSAGES_BYTES_MAX >> 20) + 1) {
             assert!(deferred.defer(0, Audience::Node(address), publication.clone()).is_none());
         }
         let released: Vec<_> = std::iter::from_fn(|| deferred.pop(0)).map(|it| it.0).collect();
-        assert!(matches!(released[..], [Audience::Node(0), Audience::Node(1)]), "{released:?}");
+        assert!(
+            matches!(released[..], [Audience::Node(ShardId::FIRST), Audience::Node(SECOND)]),
+            "{released:?}"
+        );
     }
 }

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_ring::replication::Member;
 
@@ -32,7 +33,7 @@ pub(crate) enum Transit {
 /// A receipt that this shard owes to a connection of shard `to`.
 #[derive(Debug)]
 pub(crate) struct Owed {
-    pub(crate) to: u16,
+    pub(crate) to: ShardId,
     pub(crate) conn: ConnId,
     /// For each node, the number below which it must acknowledge this shard's messages.
     pub(crate) ends: SmallVec<(Member, u64), 4>,

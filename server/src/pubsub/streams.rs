@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::Member;
 
 use crate::limits::{MESSAGES_BRIDGED_MS, MESSAGES_KEPT_MS, MESSAGES_UNACKNOWLEDGED_BYTES_MAX};
@@ -41,7 +42,7 @@ pub(crate) struct Stream {
     pub(crate) member: Member,
     pub(crate) outgoing: Outgoing,
     /// By the address of the sending shard.
-    incoming: Vec<(u16, Incoming)>,
+    incoming: Vec<(ShardId, Incoming)>,
     outage: Option<Outage>,
     /// The node has a new link, and has yet to be told of this shard's clients.
     pub(crate) needs_greeting: bool,
@@ -120,7 +121,7 @@ impl Streams {
 }
 
 impl Stream {
-    pub(crate) fn incoming(&mut self, from: u16) -> &mut Incoming {
+    pub(crate) fn incoming(&mut self, from: ShardId) -> &mut Incoming {
         let at = self.incoming.iter().position(|it| it.0 == from).unwrap_or_else(|| {
             self.incoming.push((from, Incoming::default()));
             self.incoming.len() - 1
@@ -129,7 +130,7 @@ impl Stream {
     }
 
     /// The acknowledgements for senders of at least `bytes_min` since their last, with their addresses.
-    pub(crate) fn take_acknowledgements(&mut self, bytes_min: usize) -> Vec<(u16, u64)> {
+    pub(crate) fn take_acknowledgements(&mut self, bytes_min: usize) -> Vec<(ShardId, u64)> {
         let due = self.incoming.iter_mut().filter_map(|(from, it)| {
             it.unacknowledged_bytes.take_if(|bytes| *bytes >= bytes_min).map(|_| (*from, it.next))
         });
@@ -372,7 +373,7 @@ mod tests {
             let (mut streams, mut outgoing) = (Streams::default(), Outgoing::default());
             let stream = streams.of(Member { node: NodeId(1), incarnation: 1 });
             publish(&mut outgoing, text);
-            receive(stream.incoming(4), outgoing.next_run(is_ending));
+            receive(stream.incoming(ShardId::new(4)), outgoing.next_run(is_ending));
             stream.record_link_loss(7, is_silent);
             assert_eq!(stream.take_loss(late_ms - 1, PeerState::Down, true), None);
             assert_eq!(stream.take_loss(late_ms, PeerState::Down, true), expected);

@@ -7,6 +7,7 @@
 use velodrome_acl::RateLimit;
 use velodrome_commands as commands;
 use velodrome_control::status::JOIN_WAIT_MS_MAX;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, CommandError, Flags, MemcachedCommand, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::colocation::Slots;
@@ -296,7 +297,7 @@ impl Shard {
     #[cold]
     pub(crate) fn admit_forwarded(
         &mut self,
-        (from, batch): (u16, &MessageBatch),
+        (from, batch): (ShardId, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,

@@ -5,7 +5,7 @@
 //! them, and their replies wait too. Logs fail over independently, so a command may depend on one at
 //! most. It may write to that log, and read from others whatever a quorum has.
 
-use velodrome_ring::group_of;
+use velodrome_ids::Slot;
 
 use crate::mail::batch::Caller;
 use crate::shard::Shard;
@@ -22,8 +22,8 @@ pub(crate) struct Deferral {
 impl Shard {
     /// Whether writes to these slots might need an atomic commit, by the time that a forwarded request runs.
     #[inline]
-    pub(crate) fn spans_groups(&self, slots: impl Iterator<Item = u16>) -> bool {
-        let mut groups = slots.map(group_of);
+    pub(crate) fn spans_groups(&self, slots: impl Iterator<Item = Slot>) -> bool {
+        let mut groups = slots.map(Slot::group);
         self.env.routes.is_clustered()
             && groups.next().is_some_and(|first| groups.any(|group| group != first))
     }
@@ -49,7 +49,7 @@ impl Shard {
             self.env.cross_group_writes[usize::from(caller.db)] += 1;
         }
         let slot = dependency.log.map(|(_, slot, _)| slot);
-        let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(group_of);
+        let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(Slot::group);
         let confirms = if only_reads { Confirms::Reads } else { Confirms::Changes };
         let receipt = self.store.receipt(&self.env, caller, (confirms, group), has_logged);
         let at = dependency.log.map_or(self.own_store(), |(.., at)| at);

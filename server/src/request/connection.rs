@@ -3,6 +3,7 @@
 
 use velodrome_acl::users::Edit;
 use velodrome_control::Operation;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand, SentinelCommand, Spec};
 use velodrome_protocol::resp::{Encoder, Proto, SimpleReply};
 use velodrome_transactions::Call;
@@ -149,7 +150,7 @@ impl Shard {
         let changes = self.worker.take_subscription_changes(&self.env);
         if !changes.is_empty() {
             let reply = Some((reserve(self, session), bytes));
-            return self.env.send(0, Message::SubscriptionsChanged { changes, reply });
+            return self.env.send(ShardId::FIRST, Message::SubscriptionsChanged { changes, reply });
         }
         let awaited = match command {
             _ if !bytes.starts_with(b"+") => return out.encoded(&bytes),

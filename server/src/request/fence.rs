@@ -10,6 +10,7 @@
 
 use std::iter;
 
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_protocol::command::{Command, Route, ScriptRef, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
@@ -90,17 +91,17 @@ impl Shard {
                 .filter(|it| makes_calls(it.0))
                 .filter_map(|(spec, args)| spec.decode(args).ok())
         };
-        let shards = self.env.routes.peer(to).map_or(0..0, |peer| peer.addresses.clone());
+        let shards = self.env.routes.peer(to).map_or(ShardRange::default(), |peer| peer.addresses);
         let is_sent = !queued.needs_own_node
             && queued.memory_bytes() <= FENCE_BYTES_MAX
-            && session.watching().iter().all(|(shard, _)| shards.contains(shard))
+            && session.watching().iter().all(|(shard, _)| shards.contains(*shard))
             && scripts().all(|it| self.has_script_of(&it));
         if is_sent && self.may_send_fence(session, to, queued.needs_coordinator) {
             scripts().for_each(|it| self.worker.send_script_of(&mut self.env, to, &it));
             let may_repeat = !(queued.may_write() || queued.flags.contains(flags::MAY_REPLICATE))
                 && session.watching().is_empty();
             let watched =
-                session.watching_mut().drain(..).map(|(shard, slot)| (shard - shards.start, slot));
+                session.watching_mut().drain(..).map(|(shard, slot)| (shards.core_of(shard), slot));
             let packed = packed_exec::pack(queued.exec_name, slot, watched, queued.calls());
             self.send_fence(session, (to, slot), (spec, packed.all()), !may_repeat);
         }
@@ -114,9 +115,9 @@ impl Shard {
         &self,
         session: &Session,
         spec: &Spec,
-        mut slots: impl Iterator<Item = u16>,
+        mut slots: impl Iterator<Item = Slot>,
         has_further_keys: bool,
-    ) -> Option<(u16, u16)> {
+    ) -> Option<(ShardId, Slot)> {
         let (routes, first) = (&self.env.routes, slots.next());
         let (slot, home) = (first.unwrap_or(NO_SLOT), routes.shard_of(first.unwrap_or(NO_SLOT)));
         let is_with_home = |it| [home, it].contains(&NO_ADDRESS) || routes.on_same_node(home, it);
@@ -145,7 +146,7 @@ impl Shard {
             || self.worker.host().script_of(command).is_ok()
     }
 
-    fn may_send_fence(&mut self, session: &mut Session, to: u16, may_publish: bool) -> bool {
+    fn may_send_fence(&mut self, session: &mut Session, to: ShardId, may_publish: bool) -> bool {
         if !session.replies().is_empty() {
             session.wait_for_replies();
             return false;
@@ -157,7 +158,7 @@ impl Shard {
     fn send_fence(
         &mut self,
         session: &mut Session,
-        (to, slot): (u16, u16),
+        (to, slot): (ShardId, Slot),
         (spec, args): (&'static Spec, Args<'_>),
         writes: bool,
     ) {

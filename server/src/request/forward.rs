@@ -1,6 +1,7 @@
 //! Requests that run on another shard, of this node or of another.
 
 use velodrome_config::Consistency;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentRange};
@@ -38,7 +39,7 @@ impl Shard {
     }
 
     /// The shard that has all these keys, if there is one.
-    pub(crate) fn only_shard_of(&self, db: u8, keys: Keys<'_>) -> Option<u16> {
+    pub(crate) fn only_shard_of(&self, db: u8, keys: Keys<'_>) -> Option<ShardId> {
         if self.env.routes.has_one_shard() {
             return Some(self.env.id);
         }
@@ -52,8 +53,8 @@ impl Shard {
     pub(super) fn forward(
         &mut self,
         session: &mut Session,
-        mut to: u16,
-        slot: u16,
+        mut to: ShardId,
+        slot: Slot,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
@@ -120,7 +121,7 @@ impl Shard {
     pub(super) fn forward_long(
         &mut self,
         session: &mut Session,
-        (core, slot): (u16, u16),
+        (core, slot): (ShardId, Slot),
         spec: &'static Spec,
         args: Args<'_>,
     ) {
@@ -134,7 +135,7 @@ impl Shard {
         &mut self,
         session: &mut Session,
         caller: Caller,
-        (to, slot): (u16, u16),
+        (to, slot): (ShardId, Slot),
         (spec, args): (&'static Spec, Args<'_>),
         writes: bool,
     ) {
@@ -178,7 +179,7 @@ impl Shard {
     /// The MOVED error for a cluster client, if another node serves the slot. A node that is listed as
     /// a replica takes all reads after READONLY.
     #[inline]
-    pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: u16) -> Option<String> {
+    pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: Slot) -> Option<String> {
         let (routes, options) = (&self.env.routes, session.options());
         // Its client computes another slot for the key, and would be sent back.
         let is_colocated =
@@ -195,12 +196,12 @@ impl Shard {
 
     /// The replica that answers a read that may be old, if it is nearer or the primary is gone.
     #[inline]
-    fn replica_for(&self, caller: &Caller, spec: &Spec, slot: u16) -> Option<u16> {
+    fn replica_for(&self, caller: &Caller, spec: &Spec, slot: Slot) -> Option<ShardId> {
         let (env, level) = (&self.env, caller.consistency.unwrap_or(self.env.config.consistency));
         if level != Consistency::One || !spec.flags.contains(flags::READONLY) {
             return None;
         }
-        let is_near = |it: &u16| env.reads_nearest(caller) && env.routes.is_local(*it);
+        let is_near = |it: &ShardId| env.reads_nearest(caller) && env.routes.is_local(*it);
         self.store
             .replica_of(env, slot)
             .filter(|it| is_near(it) || !env.reaches(env.routes.shard_of(slot)))
@@ -208,7 +209,7 @@ impl Shard {
 
     /// Whether a shard of another node can be reached. If not, the request waits for a while, and
     /// is then refused.
-    pub(super) fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
+    pub(super) fn may_send(&mut self, session: &mut Session, to: ShardId) -> bool {
         if self.env.reaches(to) {
             session.inbound_mut().waits_until_ms = None;
             return true;
@@ -227,7 +228,7 @@ impl Shard {
     /// Sends a long request to another shard in the buffer that received it, without a copy. `None`
     /// if the request is not in such a buffer.
     #[cold]
-    fn attach(&mut self, core: u16, args: Args<'_>) -> Option<ArgumentRange> {
+    fn attach(&mut self, core: ShardId, args: Args<'_>) -> Option<ArgumentRange> {
         let collected = self.store.engine().offered()?;
         let bytes = collected.memory_bytes();
         let range = self.env.mail.outbox[core].attach(args, collected)?;

@@ -4,6 +4,7 @@
 //! One that needs several stores joins the home's store queue (`mail/store_queue.rs`), unless the scripts
 //! of many job queues compete: those run in parallel under locks.
 
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::ArgumentRange;
 use velodrome_transactions::Call;
@@ -19,8 +20,8 @@ use crate::shard::loans::Obstacle;
 /// Where a script goes, with the slot of its first key.
 #[derive(Clone, Copy)]
 pub(super) struct Destination {
-    shard: u16,
-    slot: u16,
+    shard: ShardId,
+    slot: Slot,
     joins_queue: bool,
 }
 
@@ -115,7 +116,7 @@ impl Shard {
         session: &mut Session,
         call: &Call<'_>,
         keys: Keys<'_>,
-        (home, slot): (u16, u16),
+        (home, slot): (ShardId, Slot),
     ) {
         if !self.may_send_script(session) {
             return;
@@ -130,7 +131,12 @@ impl Shard {
 
     /// Sends a script to a shard's store queue. It travels as a message, because a request in transit
     /// would keep the heads of all queues from borrowing that shard's store.
-    fn queue_script(&mut self, session: &mut Session, call: &Call<'_>, (home, slot): (u16, u16)) {
+    fn queue_script(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        (home, slot): (ShardId, Slot),
+    ) {
         if !self.may_send_script(session) {
             return;
         }

@@ -5,6 +5,7 @@
 //! locks all queued and watched slots. Nothing runs unless every watched key is unchanged.
 
 use velodrome_commands as commands;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::colocation::Slots;
@@ -185,7 +186,7 @@ impl Shard {
     /// Passes the gate with a transaction that cannot fail or wait.
     fn enter_exec(
         &mut self,
-        (queued, watched): (&MultiQueue, &[(u16, u16)]),
+        (queued, watched): (&MultiQueue, &[(ShardId, Slot)]),
         caller: &Caller,
     ) -> Result<Permit, Obstacle> {
         let (mode, db) = (Mode::of(queued.flags.contains(flags::WRITE)), caller.db);
@@ -311,7 +312,12 @@ impl Shard {
 
     /// Ends a client's watch. Returns whether no key has changed.
     #[inline]
-    fn end_watch_at_once(&mut self, permit: &Permit, watched: &[(u16, u16)], client: u64) -> bool {
+    fn end_watch_at_once(
+        &mut self,
+        permit: &Permit,
+        watched: &[(ShardId, Slot)],
+        client: u64,
+    ) -> bool {
         let mut is_clean = true;
         for (shard, _) in watched {
             let (env, store) = self.env_and_store(permit.store(*shard));

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use velodrome_collections::{Kind, View};
 use velodrome_commands::{ExecContext, ZeroCopyValue, hash_key};
 use velodrome_engine::{Item, Key, Lookups, ValueRef};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Command, Expiry, HashCommand, HashRead, Spec};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::{LockSet, Mode, Position};
@@ -38,7 +39,7 @@ type Calls<'a> = SmallVec<(&'static Spec, Command<'a>), 2>;
 /// What the commands of a part would find in its store now.
 #[derive(Default)]
 struct Survey {
-    slots: SmallVec<u16, 16>,
+    slots: SmallVec<Slot, 16>,
     /// From this time on, they might give other results.
     valid_until_ms: Option<u64>,
     /// The length of the values that `MGET` would copy.
@@ -49,7 +50,7 @@ impl Shard {
     /// Takes a part at the current position. `bytes` are its commands.
     pub(crate) fn accept_part(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &PartRequest,
         mut bytes: &[u8],
         wire: &mut impl Wire,
@@ -77,7 +78,7 @@ impl Shard {
     #[inline]
     fn try_part(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &PartRequest,
         commands: &MultiQueue,
         wire: &mut impl Wire,
@@ -118,7 +119,7 @@ impl Shard {
     /// Runs a locked part with the clock of its command.
     pub(crate) fn continue_part(
         &mut self,
-        from: u16,
+        from: ShardId,
         id: PartId,
         now_ms: u64,
         wire: &mut impl Wire,
@@ -149,7 +150,7 @@ impl Shard {
     /// Hands the effects of a logged part to their consumers, and unlocks it.
     pub(crate) fn commit_part(
         &mut self,
-        from: u16,
+        from: ShardId,
         id: PartId,
         entry: Option<u64>,
         wire: &mut impl Wire,
@@ -220,7 +221,7 @@ impl Shard {
     /// Whether a read is short, and its reply need not wait for locks, replicas or memory.
     fn may_read(
         &mut self,
-        from: u16,
+        from: ShardId,
         caller: &Caller,
         (calls, survey): (&Calls<'_>, &Survey),
         wire: &impl Wire,
@@ -239,7 +240,7 @@ impl Shard {
     /// Runs the commands of a part with the clock `now_ms`, and sends their results.
     fn run_part(
         &mut self,
-        (from, request): (u16, &PartRequest),
+        (from, request): (ShardId, &PartRequest),
         calls: &Calls<'_>,
         (now_ms, valid_until_ms): (u64, Option<u64>),
         mut participant: Option<Box<Participant>>,
@@ -314,7 +315,7 @@ impl Shard {
     /// Runs a command with its effects going to the journal of its part.
     fn run_logged(
         &mut self,
-        (client_shard, caller): (u16, &Caller),
+        (client_shard, caller): (ShardId, &Caller),
         participant: &mut Participant,
         step: &Step<'_>,
         out: &mut Encoder<'_>,
@@ -326,7 +327,13 @@ impl Shard {
     }
 
     /// Answers the client's shard. If that is this one, the answer needs no position.
-    fn answer_part(&mut self, to: u16, answer: PartMessage, results: &[u8], wire: &mut impl Wire) {
+    fn answer_part(
+        &mut self,
+        to: ShardId,
+        answer: PartMessage,
+        results: &[u8],
+        wire: &mut impl Wire,
+    ) {
         if to == self.env.id {
             return self.take_part_answer(&answer, results, wire);
         }

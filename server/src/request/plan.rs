@@ -7,6 +7,7 @@ use std::iter;
 
 use smallvec::SmallVec;
 use velodrome_commands::{self as commands, Engines};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
@@ -34,8 +35,8 @@ pub(super) enum Plan {
     Step(Permit),
     /// On the shard of its keys, which may be this one, in the order of the batches.
     Forward {
-        shard: u16,
-        slot: u16,
+        shard: ShardId,
+        slot: Slot,
     },
     /// In one part for each shard of its keys if it can be split, else as a transaction.
     Scatter,
@@ -185,7 +186,7 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         // Filled in place, because `collect` would copy all of it.
-        let mut all = SmallVec::<u16, KEYS_PER_OP_MAX>::new();
+        let mut all = SmallVec::<Slot, KEYS_PER_OP_MAX>::new();
         for (key, _) in keys.iter() {
             all.push(slots.of(key));
         }
@@ -261,7 +262,7 @@ impl Shard {
     /// Whether a client is blocked on this slot of this node, with a command that uses further
     /// ones.
     #[inline]
-    pub(crate) fn is_awaited_slot(&self, slot: u16) -> bool {
+    pub(crate) fn is_awaited_slot(&self, slot: Slot) -> bool {
         self.has_awaited_slots
             && self.env.node_state.awaited_slots.contains(slot)
             && self.env.routes.is_local(self.env.routes.shard_of(slot))
@@ -285,7 +286,7 @@ impl Shard {
 
     /// Whether an MGET on one shard would decompress so much that it must be spread over turns. One
     /// that is refused because of its length is not spread.
-    fn decompresses_much(&mut self, db: u8, command: &Command<'_>, shard: u16) -> bool {
+    fn decompresses_much(&mut self, db: u8, command: &Command<'_>, shard: ShardId) -> bool {
         let (items, raw_bytes) = self.store.engine().compressed();
         let (Command::MGet { keys }, 1..) = (command, items) else { return false };
         let (decompressed, all) = if shard == self.env.id {

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_acl::permission::Denial;
 use velodrome_commands::ZeroCopyValue;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::Metrics;
 use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;
@@ -17,7 +18,6 @@ use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
 use velodrome_protocol::command::{Command, CommandLog, Route, Spec, find_full, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
-use velodrome_ring::group_of;
 use velodrome_transactions::{Reply, Source};
 
 use crate::mail::batch::{Message, NO_SLOT, Request, makes_calls};
@@ -109,7 +109,7 @@ impl Shard {
 
     /// Like [`reply`], for one that has been assembled for a client of shard `to`.
     #[inline]
-    pub(crate) fn record_reply(&mut self, to: u16, spec: &'static Spec, assembled: &Reply) {
+    pub(crate) fn record_reply(&mut self, to: ShardId, spec: &'static Spec, assembled: &Reply) {
         if let [b'-', error @ ..] = &assembled.bytes[..] {
             self.record_error(to, Counted::Failed(Name(Some(spec))), error);
         }
@@ -121,7 +121,7 @@ impl Shard {
     #[inline(always)]
     pub(super) fn record_batched_reply(
         &mut self,
-        to: u16,
+        to: ShardId,
         spec: &'static Spec,
         start: usize,
         tail: Option<&ZeroCopyValue>,
@@ -135,13 +135,13 @@ impl Shard {
     }
 
     #[cold]
-    pub(super) fn record_error(&mut self, to: u16, counted: Counted, error: &[u8]) {
+    pub(super) fn record_error(&mut self, to: ShardId, counted: Counted, error: &[u8]) {
         self.record(to, Record::Errors { counted, code: error_prefix(error), count: 1 });
     }
 
     /// Counts a request if it would not get by with one of several primaries.
     #[inline]
-    pub(super) fn count_if_cross_slot(&mut self, mut slots: impl Iterator<Item = u16>) {
+    pub(super) fn count_if_cross_slot(&mut self, mut slots: impl Iterator<Item = Slot>) {
         if self.env.routes.are_together()
             && let Some(first) = slots.next()
         {
@@ -277,7 +277,7 @@ impl Shard {
     /// and is measured there.
     fn measure(
         &mut self,
-        to: u16,
+        to: ShardId,
         db: u8,
         timed: Option<TimingSample>,
         (spec, args): (&'static Spec, Args<'_>),
@@ -311,7 +311,7 @@ impl Shard {
     }
 
     #[inline]
-    pub(crate) fn record_timing(&mut self, to: u16, spec: &'static Spec, timing: Timing) {
+    pub(crate) fn record_timing(&mut self, to: ShardId, spec: &'static Spec, timing: Timing) {
         let Timing { queued_ns, took_ns, weight } = timing;
         match self.env.mail.records.unsent(to) {
             Some(records) => records.tally(spec).timings.push(timing),
@@ -319,8 +319,8 @@ impl Shard {
         }
     }
 
-    pub(super) fn add_group_time(&self, slot: u16, ns: u64) {
-        self.env.node_state.group_ns[usize::from(group_of(slot))].fetch_add(ns, Ordering::Relaxed);
+    pub(super) fn add_group_time(&self, slot: Slot, ns: u64) {
+        self.env.node_state.group_ns[slot.group().index()].fetch_add(ns, Ordering::Relaxed);
     }
 
     /// Ends the timing of a transaction's operation. `is_separate` unless it runs within the timing
@@ -348,7 +348,7 @@ impl Shard {
     /// Counts a command among the hot keys, and records it if it may be slow or large.
     pub(crate) fn record_if_notable(
         &mut self,
-        (to, client): (u16, &Identity),
+        (to, client): (ShardId, &Identity),
         spec: &'static Spec,
         measured: Measured,
         args: Args<'_>,
@@ -356,7 +356,7 @@ impl Shard {
         let (took_ns, reply_bytes) = (measured.took_ns, measured.reply_bytes as u64);
         if let Some(tracker) = self.env.metrics.hot_keys.as_mut().filter(|it| it.is_active()) {
             let keys: Vec<_> =
-                spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::slot(key))).collect();
+                spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::key_slot(key))).collect();
             tracker.record(&keys, [took_ns, request_bytes(args) + reply_bytes]);
         }
         if self.env.thresholds_of(to).may_log(measured, args) {
@@ -376,7 +376,7 @@ impl Shard {
     }
 
     /// Records something of a client of shard `to`, on that shard's node.
-    fn record(&mut self, to: u16, record: Record) {
+    fn record(&mut self, to: ShardId, record: Record) {
         let needs_session = matches!(record, Record::Denied { .. })
             || matches!(&record, Record::Notable { client, .. } if client.peer.is_empty());
         if let Some(records) = self.env.mail.records.unsent(to) {
@@ -391,7 +391,7 @@ impl Shard {
 
     /// Sends the records that no reply has taken along. Those for a lost node are kept on this one.
     pub(crate) fn flush_records(&mut self) {
-        for to in 0..self.env.routes.end() {
+        for to in ShardId::all(self.env.routes.end().index()) {
             match self.env.mail.records.take_if(to, |_| true) {
                 Some(it) if self.env.has_link(to) => {
                     self.env.mail.outbox[to].prepend_message(Message::Records(it))
@@ -485,7 +485,7 @@ impl Shard {
     #[inline]
     pub(crate) fn run_timed<W: Wire>(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,

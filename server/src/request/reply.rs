@@ -1,5 +1,6 @@
 //! Replies that no command writes itself: errors, and those that are deferred.
 
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{CommandError, Spec};
 use velodrome_protocol::resp::{ArgumentRange, Proto, ProtocolError};
 use velodrome_transactions::Reply;
@@ -55,7 +56,7 @@ impl Shard {
     /// Sends a reply to shard `to` once it has its acknowledgements.
     pub(super) fn defer_reply(
         &mut self,
-        to: u16,
+        to: ShardId,
         request: &Request,
         mut reply: Reply,
         Deferral { at, receipt }: Deferral,
@@ -106,7 +107,12 @@ impl Shard {
         let reply_index = session.reserve_reply(self.env.id, false);
         self.env.mail.outstanding += 1;
         let ticket = Ticket::Reply { conn: session.conn(), reply_index };
-        Request { ticket, caller: session.caller(), slot: 0, args: ArgumentRange::default() }
+        Request {
+            ticket,
+            caller: session.caller(),
+            slot: Slot::FIRST,
+            args: ArgumentRange::default(),
+        }
     }
 
     /// Reserves the place of a reply that another shard or thread writes.

@@ -23,6 +23,7 @@
 use velodrome_acl::permission::Context;
 use velodrome_atomics::ShardSet;
 use velodrome_commands::{self as commands, PairLimits};
+use velodrome_ids::ShardId;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_transactions::{Call, Mode};
@@ -190,7 +191,7 @@ impl Shard {
     #[inline]
     fn deal(
         &self,
-        shards: impl Iterator<Item = Option<u16>>,
+        shards: impl Iterator<Item = Option<ShardId>>,
         mode: Mode,
         JoinBuffers { parts, order, .. }: &mut JoinBuffers,
     ) -> bool {
@@ -200,7 +201,7 @@ impl Shard {
             let Some(shard) = shard.filter(|it| self.env.routes.is_local(*it)) else {
                 return false;
             };
-            order.push(*indexes[usize::from(shard)].get_or_insert_with(|| {
+            order.push(*indexes[shard.index()].get_or_insert_with(|| {
                 parts.push(SentPart { shard, start: None });
                 (parts.len() - 1) as u8
             }));

@@ -4,6 +4,7 @@ use std::iter;
 use std::sync::Arc;
 
 use velodrome_engine::Key;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, Keys, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 use velodrome_transactions::{Call, Mode, Position, Reply};
@@ -40,8 +41,8 @@ impl Shard {
     #[inline]
     pub(crate) fn serve_request(
         &mut self,
-        sender @ (from, _): (u16, &MessageBatch),
-        (request, home): (&Request, u16),
+        sender @ (from, _): (ShardId, &MessageBatch),
+        (request, home): (&Request, ShardId),
         (spec, command, args): (&'static Spec, &Command<'_>, Args<'_>),
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
@@ -102,7 +103,7 @@ impl Shard {
     #[inline]
     fn must_retry(
         &self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
@@ -115,7 +116,7 @@ impl Shard {
     #[inline(never)]
     fn serve_transaction(
         &mut self,
-        sender @ (from, batch): (u16, &MessageBatch),
+        sender @ (from, batch): (ShardId, &MessageBatch),
         request: &Request,
         call: &Call<'_>,
         wire: &mut impl Wire,
@@ -186,7 +187,7 @@ impl Shard {
     #[inline(never)]
     fn parks_fence(
         &mut self,
-        sender @ (from, _): (u16, &MessageBatch),
+        sender @ (from, _): (ShardId, &MessageBatch),
         request: &Request,
         call: &Call<'_>,
         wire: &impl Wire,
@@ -258,8 +259,8 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn pass_on(
         &mut self,
-        to: u16,
-        (from, sent): (u16, &MessageBatch),
+        to: ShardId,
+        (from, sent): (ShardId, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
@@ -280,7 +281,7 @@ impl Shard {
     /// The current request as a batch of its own, which is timed when it runs.
     pub(super) fn repack(
         &mut self,
-        (from, sent): (u16, &MessageBatch),
+        (from, sent): (ShardId, &MessageBatch),
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
@@ -299,7 +300,7 @@ impl Shard {
     #[inline(never)]
     fn lock_request(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
@@ -340,7 +341,7 @@ impl Shard {
     /// Runs a request as a transaction at `position` if it needs one, and returns whether it does.
     pub(crate) fn transact_request(
         &mut self,
-        (from, position): (u16, Position),
+        (from, position): (ShardId, Position),
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
@@ -373,7 +374,7 @@ impl Shard {
     /// Coordinates a request from `start` on, or continues its script.
     fn coordinate_request(
         &mut self,
-        (from, client): (u16, Option<Arc<Client>>),
+        (from, client): (ShardId, Option<Arc<Client>>),
         request: &Request,
         call: &Call<'_>,
         (start, script): (Start, Option<Box<BegunScript>>),
@@ -398,7 +399,7 @@ impl Shard {
     /// Answers another shard's request with an error.
     pub(crate) fn answer_error(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         spec: &'static Spec,
         text: &str,
@@ -409,7 +410,7 @@ impl Shard {
 
     /// Answers a request of a later release, whose command or options this one lacks.
     #[cold]
-    pub(crate) fn answer_unknown(&mut self, from: u16, request: &Request) {
+    pub(crate) fn answer_unknown(&mut self, from: ShardId, request: &Request) {
         self.answer_rejection(from, request, None, UNKNOWN);
     }
 
@@ -417,7 +418,7 @@ impl Shard {
     #[cold]
     pub(super) fn answer_rejection(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         spec: Option<&'static Spec>,
         text: &str,
@@ -432,7 +433,7 @@ impl Shard {
     /// that, it is retried or refused.
     pub(crate) fn serve_unlocked(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
@@ -459,7 +460,7 @@ impl Shard {
     fn serve_step(
         &mut self,
         (at, may_wait): (StorePermit, bool),
-        from: u16,
+        from: ShardId,
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
@@ -500,7 +501,7 @@ impl Shard {
     #[cold]
     fn scan_slot(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         (spec, scan): (&'static Spec, &Scan<'_>),
         args: Args<'_>,

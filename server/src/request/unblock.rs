@@ -4,6 +4,7 @@
 //! others, and those that have waited less long than such a one, are left to a transaction
 //! (`transaction/runtime/blocked.rs`).
 
+use velodrome_ids::Slot;
 use velodrome_protocol::resp::ArgumentRange;
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
@@ -80,7 +81,8 @@ impl Shard {
             None => self.worker.release(id, Some(reply)),
             Some(deferral) => {
                 let ticket = Ticket::TransactionPart { transaction: id, part: SERVED_PART };
-                let request = Request { ticket, caller, slot: 0, args: ArgumentRange::default() };
+                let request =
+                    Request { ticket, caller, slot: Slot::FIRST, args: ArgumentRange::default() };
                 reply.flatten();
                 self.defer_reply(self.env.id, &request, reply, deferral);
             }

@@ -136,6 +136,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use velodrome_config::{Config, parse_peers};
+    use velodrome_ids::GroupId;
     use velodrome_ring::cluster::{Change, Cluster, Layout};
     use velodrome_ring::replication::{Member, Proposal};
 
@@ -199,7 +200,9 @@ mod tests {
         assert_eq!(observer.sees(Some(down), &[]), failover);
         let restart = ["-sdown slave a:6379 a @ m b", "-sdown sentinel a @ m b"];
         let appoint = Proposal::Appoint { revision: 0, copies: vec![member(2, 2)] };
-        assert!(observer.sees(Some(Change::Groups(vec![(0, appoint)])), &[]).is_empty());
+        assert!(
+            observer.sees(Some(Change::Groups(vec![(GroupId::FIRST, appoint)])), &[]).is_empty()
+        );
         let up = Change::Down { member: member(1, 1), is_down: false };
         assert_eq!(observer.sees(Some(up), &[]), restart);
         assert!(observer.sees(Some(join(member(1, 9), "a")), &[]).is_empty());

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use velodrome_ids::GroupId;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
@@ -66,8 +67,9 @@ impl Topology {
         let replicas = cluster.peers(master.info.member.node);
         let is_up =
             |it: &Member| !cluster.nodes[&it.node].is_down && !unreachable.contains(&it.node);
-        let live =
-            (0..cluster.groups.len() as u16).map(|it| cluster.holders(it).filter(is_up).count());
+        let live = GroupId::all()
+            .take(cluster.groups.len())
+            .map(|it| cluster.holders(it).filter(is_up).count());
         Some(Self {
             replicas_min: live.min()?.saturating_sub(1),
             instances: [master].into_iter().chain(replicas).map(instance).collect(),
@@ -153,7 +155,7 @@ impl Instance {
 /// incarnation can count as up until the new one has joined.
 fn choose_master(cluster: &Cluster) -> Option<&NodeState> {
     if cluster.is_together()
-        && let Some(node) = cluster.placement.group_owners(0).first()
+        && let Some(node) = cluster.placement.owners(GroupId::FIRST).first()
     {
         return cluster.nodes.get(node);
     }

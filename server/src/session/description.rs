@@ -1,6 +1,7 @@
 //! Formats a connection as a line of CLIENT LIST.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use velodrome_ids::ShardId;
 use velodrome_metrics::activity::HeavyHitters;
 use velodrome_monitoring::names::write_report_line;
 
@@ -11,7 +12,7 @@ use crate::session::Session;
 const FIRST_OUTPUT_BYTES: usize = 16 << 10;
 
 /// Appends a session's line in CLIENT LIST and CLIENT INFO, including the line feed.
-pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms: u64) {
+pub(crate) fn write_line(text: &mut String, session: &Session, core: ShardId, now_ms: u64) {
     let (profile, activity) = (&session.profile, &session.profile.activity);
     let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
     let idle_s = now_ms.saturating_sub(session.inbound.active_ms) / 1000;

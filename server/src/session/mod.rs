@@ -25,6 +25,7 @@ use hashbrown::HashSet;
 use velodrome_acl::RateLimit;
 use velodrome_acl::user::User;
 use velodrome_config::Consistency;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::activity::Activity;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::ConnId;
@@ -76,7 +77,7 @@ pub(crate) struct MultiQueue {
     pub(crate) args: ArgumentBuffer,
     pub(crate) commands: Vec<(&'static Spec, ArgumentRange)>,
     /// The slots that they touch, in their order. A slot may occur several times.
-    slots: Vec<u16>,
+    slots: Vec<Slot>,
     /// Some command is a script, names no key, or is too long for one step.
     pub(crate) needs_coordinator: bool,
     /// Some command is about the connection or its node.
@@ -108,14 +109,14 @@ impl MultiQueue {
     }
 
     /// Records that a command queued by MULTI touches a slot.
-    pub(crate) fn touch(&mut self, slot: u16) {
+    pub(crate) fn touch(&mut self, slot: Slot) {
         if self.slots.last() != Some(&slot) {
             self.slots.push(slot);
         }
     }
 
     /// The slots that the commands queued by MULTI touch.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + Clone {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + Clone {
         self.slots.iter().copied()
     }
 
@@ -310,7 +311,7 @@ pub(crate) struct Session {
     /// CLIENT TRACKING
     tracking: Option<Box<Tracking>>,
     /// The shard and slot of every watched key.
-    watching: Vec<(u16, u16)>,
+    watching: Vec<(ShardId, Slot)>,
     profile: Box<Profile>,
 }
 
@@ -387,7 +388,7 @@ impl Session {
 
     /// The client as its transactions know it. `shard` has its connection.
     #[inline]
-    pub(crate) fn client(&mut self, shard: u16) -> &Arc<Client> {
+    pub(crate) fn client(&mut self, shard: ShardId) -> &Arc<Client> {
         let Profile { client, peer, name, is_http, .. } = &mut *self.profile;
         client.take_if(|it| it.identity.name != *name);
         let describe = || {
@@ -453,7 +454,7 @@ impl Session {
     }
 
     /// Records the shards and slots of watched keys.
-    pub(crate) fn watch(&mut self, places: Vec<(u16, u16)>) {
+    pub(crate) fn watch(&mut self, places: Vec<(ShardId, Slot)>) {
         self.profile.has_watched = true;
         self.watching.extend(places);
         self.watching.sort_unstable();
@@ -500,13 +501,13 @@ impl Session {
 
     /// Reserves the position of a reply that will come from a shard.
     #[inline]
-    pub(crate) fn reserve_reply(&mut self, from: u16, writes: bool) -> u32 {
+    pub(crate) fn reserve_reply(&mut self, from: ShardId, writes: bool) -> u32 {
         self.pipeline.write_order.add_unanswered();
         self.replies.reserve(self.options.reply_mode != ReplyMode::On, from, writes)
     }
 
     /// The same for a reply that the client gets even after CLIENT REPLY OFF.
-    pub(crate) fn reserve_push(&mut self, from: u16) -> u32 {
+    pub(crate) fn reserve_push(&mut self, from: ShardId) -> u32 {
         self.pipeline.write_order.add_unanswered();
         self.replies.reserve(false, from, false)
     }
@@ -668,11 +669,11 @@ impl Session {
         &mut self.tracking
     }
 
-    pub(crate) fn watching(&self) -> &[(u16, u16)] {
+    pub(crate) fn watching(&self) -> &[(ShardId, Slot)] {
         &self.watching
     }
 
-    pub(crate) fn watching_mut(&mut self) -> &mut Vec<(u16, u16)> {
+    pub(crate) fn watching_mut(&mut self) -> &mut Vec<(ShardId, Slot)> {
         &mut self.watching
     }
 }

@@ -2,6 +2,7 @@
 //! outstanding.
 
 use velodrome_commands::ZeroCopyValue;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;
@@ -58,7 +59,7 @@ pub(crate) fn reply_with(session: &mut Session, wire: &mut impl Wire, reply: Rep
     if session.replies.is_empty() {
         return send(session.conn, wire, reply);
     }
-    let index = session.replies.reserve(false, 0, false);
+    let index = session.replies.reserve(false, ShardId::FIRST, false);
     session.replies.fill(index, reply);
 }
 

@@ -14,9 +14,9 @@
 //! requests all run on its own shard never uses this queue.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use velodrome_commands::ZeroCopyValue;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_transactions::Reply;
 
 use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
@@ -25,7 +25,7 @@ use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
 enum Entry {
     /// The reply has not arrived; if `silent`, the client does not want it. `from` is the shard that
     /// will send it.
-    Waiting { silent: bool, from: u16, writes: bool },
+    Waiting { silent: bool, from: ShardId, writes: bool },
     /// The reply is the next `len` bytes of the shared buffer.
     Buffered { len: usize, tail: Option<ZeroCopyValue> },
     /// The reply arrived out of order.
@@ -65,7 +65,7 @@ impl ReplyQueue {
 
     /// Reserves a position in the reply order for a later reply from shard `from`, and returns its
     /// index.
-    pub(crate) fn reserve(&mut self, silent: bool, from: u16, writes: bool) -> u32 {
+    pub(crate) fn reserve(&mut self, silent: bool, from: ShardId, writes: bool) -> u32 {
         let index = self.next_index();
         self.entries.push_back(Entry::Waiting { silent, from, writes });
         index
@@ -84,9 +84,9 @@ impl ReplyQueue {
 
     /// The outstanding replies of the `lost` shards: their indexes, and whether their requests may have
     /// changed data.
-    pub(crate) fn awaited_from(&self, lost: &Range<u16>) -> Vec<(u32, bool)> {
+    pub(crate) fn awaited_from(&self, lost: ShardRange) -> Vec<(u32, bool)> {
         let awaited = |(at, entry): (u32, &Entry)| match entry {
-            Entry::Waiting { from, writes, .. } if lost.contains(from) => {
+            Entry::Waiting { from, writes, .. } if lost.contains(*from) => {
                 Some((self.front.wrapping_add(at), *writes))
             }
             _ => None,
@@ -95,7 +95,7 @@ impl ReplyQueue {
     }
 
     /// Expects a reply from another shard than before.
-    pub(crate) fn redirect(&mut self, index: u32, to: u16) {
+    pub(crate) fn redirect(&mut self, index: u32, to: ShardId) {
         if let Some(Entry::Waiting { from, .. }) = self.entry(index) {
             *from = to;
         }
@@ -273,9 +273,9 @@ mod tests {
     #[test]
     fn replies_are_sent_in_request_order() {
         let mut queue = ReplyQueue::default();
-        let first = queue.reserve(false, 0, false);
+        let first = queue.reserve(false, ShardId::FIRST, false);
         push(&mut queue, "b");
-        let third = queue.reserve(false, 0, false);
+        let third = queue.reserve(false, ShardId::FIRST, false);
         push(&mut queue, "d");
         assert!(!queue.fill(third, ready("c")));
         assert_eq!(drain(&mut queue), "");
@@ -287,9 +287,12 @@ mod tests {
     #[test]
     fn in_order_reply_flushes_buffered_replies_before_it() {
         let mut queue = ReplyQueue::default();
-        let (first, mut out) = (queue.reserve(false, 0, false), Vec::new());
+        let (first, mut out) = (queue.reserve(false, ShardId::FIRST, false), Vec::new());
         push(&mut queue, "b");
-        let (third, fourth) = (queue.reserve(false, 0, false), queue.reserve(true, 0, false));
+        let (third, fourth) = (
+            queue.reserve(false, ShardId::FIRST, false),
+            queue.reserve(true, ShardId::FIRST, false),
+        );
         assert!(!queue.write_in_order(third, b"c", &mut out) && out.is_empty());
         assert!(queue.write_in_order(first, b"a", &mut out) && out == b"a");
         assert!(queue.write_in_order(third, b"c", &mut out) && out == b"abc");
@@ -300,7 +303,7 @@ mod tests {
     #[test]
     fn silent_entry_produces_no_output() {
         let mut queue = ReplyQueue::default();
-        let first = queue.reserve(true, 0, false);
+        let first = queue.reserve(true, ShardId::FIRST, false);
         push(&mut queue, "b");
         assert!(!queue.is_front(first) && queue.fill(first, ready("a")));
         assert_eq!(drain(&mut queue), "b");
@@ -309,7 +312,10 @@ mod tests {
     #[test]
     fn entry_is_filled_once_and_indexes_wrap() {
         let mut queue = ReplyQueue { front: u32::MAX, ..ReplyQueue::default() };
-        let (first, second) = (queue.reserve(false, 0, false), queue.reserve(false, 0, false));
+        let (first, second) = (
+            queue.reserve(false, ShardId::FIRST, false),
+            queue.reserve(false, ShardId::FIRST, false),
+        );
         assert_eq!(second, 0);
         assert!(queue.is_front(first) && !queue.is_front(second));
         assert!(!queue.fill(second, ready("2")));
@@ -322,7 +328,7 @@ mod tests {
     fn shared_buffer_shrinks_when_drained() {
         let mut queue = ReplyQueue::default();
         let long = "x".repeat(3 * REPLIES_CAPACITY_KEPT_BYTES);
-        let first = queue.reserve(false, 0, false);
+        let first = queue.reserve(false, ShardId::FIRST, false);
         push(&mut queue, &long);
         queue.fill(first, ready("a"));
         assert_eq!(drain(&mut queue).len(), 1 + long.len());
@@ -334,10 +340,10 @@ mod tests {
     fn shared_buffer_stays_bounded_if_queue_never_empties() {
         let mut queue = ReplyQueue::default();
         let (mut received, mut expected) = (String::new(), String::new());
-        queue.reserve(false, 0, false);
+        queue.reserve(false, ShardId::FIRST, false);
         push(&mut queue, "0 ");
         for index in 1..4 * REPLIES_CAPACITY_KEPT_BYTES {
-            queue.reserve(false, 0, false);
+            queue.reserve(false, ShardId::FIRST, false);
             push(&mut queue, &format!("{index} "));
             queue.drop_front();
             received.push_str(&drain(&mut queue));

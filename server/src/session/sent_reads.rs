@@ -1,6 +1,7 @@
 //! The reads that a connection has sent to other nodes, kept to repeat them if a node is lost.
 
 use hashbrown::HashSet;
+use velodrome_ids::Slot;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
 
@@ -12,7 +13,7 @@ use crate::mail::batch::Caller;
 pub(crate) struct SentReads {
     reads: Vec<SentRead>,
     /// The slot of each write that has followed any of them, and how many it has followed.
-    writes: Vec<(u16, usize)>,
+    writes: Vec<(Slot, usize)>,
     args: ArgumentBuffer,
 }
 
@@ -21,7 +22,7 @@ pub(crate) struct SentReads {
 pub(crate) struct SentRead {
     pub(crate) reply_index: u32,
     pub(crate) spec: &'static Spec,
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     pub(crate) caller: Caller,
     pub(crate) args: ArgumentRange,
 }
@@ -36,7 +37,7 @@ impl SentReads {
 
     /// Notes a write, which the earlier reads of its slot must not see.
     #[inline]
-    pub(crate) fn note_write(&mut self, slot: u16, is_alone: bool) {
+    pub(crate) fn note_write(&mut self, slot: Slot, is_alone: bool) {
         if !self.reads.is_empty() {
             self.writes.push((slot, self.reads.len()));
             self.make_space(is_alone);
@@ -89,6 +90,7 @@ mod tests {
         let args = get.push([&b"GET"[..], b"k"].into_iter());
         let (spec, caller) = (Spec::of(get.all()).unwrap(), Caller::internal());
         for (reply_index, &(slot, kind)) in (0..).zip(pipeline) {
+            let slot = Slot::new(slot);
             let read = SentRead { reply_index, spec, slot, caller, args };
             match kind {
                 'w' => sent.note_write(slot, false),

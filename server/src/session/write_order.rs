@@ -16,10 +16,10 @@
 //! Nor does a command wait for those that are already in this node's shared log, provided that it runs
 //! at once and so follows them there. It then *runs ahead* of their replies.
 
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Command, MemcachedCommand, Spec, flags};
 use velodrome_protocol::memcached::{KeyRequest, Mode, Operation};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::group_of;
 
 use crate::mail::groups::GroupSet;
 use crate::planted::Bug;
@@ -43,7 +43,7 @@ pub(crate) struct WriteOrder {
 enum Slots {
     #[default]
     None,
-    One(u16),
+    One(Slot),
     Several,
 }
 
@@ -98,7 +98,7 @@ impl WriteOrder {
         &mut self,
         spec: &Spec,
         args: Args<'_>,
-        slot: impl Fn() -> Option<u16>,
+        slot: impl Fn() -> Option<Slot>,
     ) -> bool {
         self.runs_ahead = false;
         let writes = spec.flags.contains(flags::WRITE);
@@ -117,7 +117,7 @@ impl WriteOrder {
         }
         self.delays_fences |= is_on_keys || is_fence || is_signal(spec, args);
         match slot {
-            Some(slot) if writes => self.written_groups.add(group_of(slot)),
+            Some(slot) if writes => self.written_groups.add(slot.group()),
             None if writes || spec.name == "exec" => self.written_groups = GroupSet::ALL,
             _ => {}
         }
@@ -179,7 +179,9 @@ mod tests {
             let mut args = ArgumentBuffer::default();
             args.push(command.split(' ').map(str::as_bytes));
             let (spec, args) = (Spec::of(args.all()).unwrap(), args.all());
-            order.admit(spec, args, || spec.keys_in(args).next().map(|(key, _)| key.len() as u16))
+            order.admit(spec, args, || {
+                spec.keys_in(args).next().map(|(key, _)| Slot::from_index(key.len()))
+            })
         })
     }
 

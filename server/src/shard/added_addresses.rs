@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use velodrome_config::Config;
+use velodrome_ids::ShardId;
 use velodrome_net::bind_tcp;
 
 use crate::limits::{ADDRESS_RETRY_MS, LISTEN_BACKLOG};
@@ -85,7 +86,9 @@ fn accept(socket: &TcpListener, listener: ListenerKind, mailboxes: &Mailboxes) {
     for stream in socket.incoming() {
         match stream.and_then(|it| it.set_nonblocking(true).map(|()| it)) {
             // If the queue is full, the client sees its connection closed.
-            Ok(stream) => _ = mailboxes.notify(0, ShardEvent::Accepted(stream.into(), listener)),
+            Ok(stream) => {
+                _ = mailboxes.notify(ShardId::FIRST, ShardEvent::Accepted(stream.into(), listener))
+            }
             Err(error) if error.kind() == ErrorKind::InvalidInput => return,
             Err(_) => std::thread::sleep(Duration::from_millis(ADDRESS_RETRY_MS)),
         }

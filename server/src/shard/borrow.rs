@@ -1,6 +1,7 @@
 //! A shard as a lender and as a borrower; `loans.rs` describes the mechanism.
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::mail::batch::TransactionId;
 use crate::planted::Bug;
@@ -59,7 +60,7 @@ impl Shard {
     /// A shard's store for prefetching or replication; requests go through the gate. A loan may advance
     /// the position and the clock.
     #[inline]
-    pub(super) fn borrow(&mut self, shard: u16) -> Result<&mut Store, Obstacle> {
+    pub(super) fn borrow(&mut self, shard: ShardId) -> Result<&mut Store, Obstacle> {
         if shard != self.env.id {
             self.loans.borrow(&mut self.env, &mut self.store, shard)?;
         }
@@ -68,12 +69,12 @@ impl Shard {
 
     /// A shard's store, if it is this one's, or borrowed.
     #[inline]
-    pub(super) fn acquired_store(&self, shard: u16) -> Option<&Store> {
+    pub(super) fn acquired_store(&self, shard: ShardId) -> Option<&Store> {
         if shard == self.env.id { Some(&*self.store) } else { self.loans.get(shard) }
     }
 
     /// Whether a shard's store is this one's, or borrowed.
-    pub(crate) fn has_store(&self, shard: u16) -> bool {
+    pub(crate) fn has_store(&self, shard: ShardId) -> bool {
         shard == self.env.id || self.loans.get(shard).is_some()
     }
 
@@ -85,7 +86,7 @@ impl Shard {
 
     /// Takes over the serving of clients that a command has unblocked in a borrowed store.
     #[inline]
-    pub(crate) fn adopt_touched_keys(&mut self, shard: u16) {
+    pub(crate) fn adopt_touched_keys(&mut self, shard: ShardId) {
         let store = self.loans.get_mut(shard);
         if let Some(store) = store.filter(|store| store.consumers().waiters.is_touched()) {
             let keys = store.consumers_mut().waiters.take_touched();
@@ -95,7 +96,7 @@ impl Shard {
 
     /// Gives back the stores that a command, which may take long, does not need.
     #[cold]
-    pub(crate) fn shed_loans(&mut self, needed: u16, wire: &mut impl Wire) {
+    pub(crate) fn shed_loans(&mut self, needed: ShardId, wire: &mut impl Wire) {
         if self.loans.has_any() && !self.env.mail.outbox.has_local() {
             self.collect_entry();
             self.loans.give_back(&mut self.env, Some(needed), wire);

@@ -7,7 +7,7 @@ use velodrome_commands::{CommandEffects, MemcachedStats, Memos, PackedSettings, 
 use velodrome_engine::{
     Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED, JobUsage, Key, Version,
 };
-use velodrome_ring::cluster::group_of;
+use velodrome_ids::{GroupId, Slot};
 use velodrome_ring::colocation::{Colocation, Slots};
 use velodrome_search::Indexes;
 use velodrome_transactions::Mode;
@@ -30,7 +30,7 @@ use crate::transaction::watch::WatchTable;
 pub(crate) type Engine = velodrome_engine::Engine<Consumers>;
 
 /// A change for replicas: its slot, and whether a client has requested it.
-pub(crate) type RecordedChange = (u16, replication::Change, bool);
+pub(crate) type RecordedChange = (Slot, replication::Change, bool);
 
 /// The consumers of one shard's effects.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(crate) struct Consumers {
     /// Changes not yet handed to the append-only log or to a snapshot; `None` if neither takes them.
     pub(crate) aof_records: Option<Records>,
     /// If only a snapshot takes them: the first slot that it has not reached.
-    pub(crate) unrecorded_slot: Option<u16>,
+    pub(crate) unrecorded_slot: Option<Slot>,
     /// The append-only log may refer to an item instead of repeating it. Not while a snapshot is taken, which could
     /// have neither key of a rename.
     pub(crate) logs_renames: bool,
@@ -74,7 +74,7 @@ pub(crate) struct Consumers {
     /// The group whose replicated changes are being applied. Its primary, on another node, sends
     /// the notifications, and invalidates what it has served itself. Anything evicted meanwhile to
     /// free memory belongs to other groups.
-    pub(crate) applying_group: Option<u16>,
+    pub(crate) applying_group: Option<GroupId>,
     /// Until then, expired keys are only hidden, so that a handover or a failover has no changes.
     pub(crate) expires_from_ms: u64,
     /// Changes that have not been replicated.
@@ -145,7 +145,7 @@ impl Effects for Consumers {
         }
     }
 
-    fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
+    fn may_expire(&mut self, slot: Slot, now_ms: u64) -> bool {
         // A later record of the log, or a prepared change, may extend the TTL.
         !self.is_replaying
             && now_ms >= self.expires_from_ms
@@ -338,7 +338,7 @@ impl Consumers {
         if !self.indexes.is_empty() {
             self.indexes.record(effect, false);
         }
-        if self.applying_group == Some(group_of(effect.slot)) {
+        if self.applying_group == Some(effect.slot.group()) {
             return self.readers.replica_changed(effect);
         }
         if self.events.classes.is_enabled() {
@@ -379,7 +379,7 @@ impl Consumers {
                 _ => records.push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
             }
         }
-        let group = group_of(effect.slot);
+        let group = effect.slot.group();
         if !self.replicates || self.applying_group == Some(group) {
             return;
         }

@@ -11,6 +11,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use velodrome_ids::Slot;
+
 /// One conflict spoils a turn that has this many commands on single keys of other shards.
 const FOREIGN_KEYS_MIN: u32 = 16;
 /// Borrowing stops once a shard has had this many more bad turns than good ones.
@@ -102,7 +104,7 @@ impl Contention {
 /// The first slots of the last scripts that have needed several stores, and have not got them.
 #[derive(Debug, Default)]
 pub(crate) struct RecentScripts {
-    slots: [u16; RECENT_SCRIPTS],
+    slots: [Slot; RECENT_SCRIPTS],
     next: usize,
     are_spread: bool,
 }
@@ -111,7 +113,7 @@ impl RecentScripts {
     /// Returns whether such scripts have little in common. Their homes would then compete for whole stores
     /// and run nearly one at a time, whereas coordinators lock only slots: 64 job queues on 8 cores are
     /// a third faster with those.
-    pub(crate) fn add_and_are_spread(&mut self, slot: u16) -> bool {
+    pub(crate) fn add_and_are_spread(&mut self, slot: Slot) -> bool {
         self.slots[self.next] = slot;
         self.next = (self.next + 1) % RECENT_SCRIPTS;
         let is_first = |at: &usize| !self.slots[..*at].contains(&self.slots[*at]);
@@ -170,9 +172,12 @@ mod tests {
     #[test]
     fn scripts_are_spread_only_while_few_share_their_first_key() {
         let mut scripts = RecentScripts::default();
-        assert!(!(0..100).any(|number| scripts.add_and_are_spread(1 + number % 8)));
-        assert_eq!((100..200).filter(|slot| scripts.add_and_are_spread(*slot)).count(), 96);
-        assert_eq!((0..100).filter(|_| scripts.add_and_are_spread(7)).count(), 6);
+        assert!(!(0..100).any(|number| scripts.add_and_are_spread(Slot::new(1 + number % 8))));
+        assert_eq!(
+            (100..200).filter(|slot| scripts.add_and_are_spread(Slot::new(*slot))).count(),
+            96
+        );
+        assert_eq!((0..100).filter(|_| scripts.add_and_are_spread(Slot::new(7))).count(), 6);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! messages.
 
 use velodrome_commands::Output;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_scripts::sha1_of;
 use velodrome_transactions::{Position, Reply};
@@ -192,7 +193,7 @@ impl Shard {
     #[inline]
     fn take_part_message(
         &mut self,
-        (from, base): (u16, Option<Position>),
+        (from, base): (ShardId, Option<Position>),
         message: &PartMessage,
         bytes: &[u8],
         wire: &mut impl Wire,
@@ -231,7 +232,7 @@ impl Shard {
     }
 
     /// Processes a batch's next entries in the borrowed store of shard `to`.
-    fn deliver_in_loan(&mut self, to: u16, from: u16, batch: &mut MessageBatch) {
+    fn deliver_in_loan(&mut self, to: ShardId, from: ShardId, batch: &mut MessageBatch) {
         let (store, mut keys) = (self.loans.store(&mut self.store, to), 0);
         // Only its owner can report a store's lack of memory.
         while let Some(BatchEntry::Message(message)) =
@@ -251,7 +252,7 @@ impl Shard {
     /// ready are sent together.
     fn answered(
         &mut self,
-        from: u16,
+        from: ShardId,
         conn: ConnId,
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
@@ -317,7 +318,7 @@ impl Shard {
     }
 
     /// Relays the next replies to requests that this shard forwarded.
-    fn relay_replies(&mut self, from: u16, batch: &mut MessageBatch) {
+    fn relay_replies(&mut self, from: ShardId, batch: &mut MessageBatch) {
         match batch.entries.pop_front() {
             Some(BatchEntry::Replies { count, .. }) => {
                 self.env.mail.count_replies(self.env.routes.is_local(from), count);
@@ -388,7 +389,7 @@ impl Shard {
     /// Handles a message. `base` is the position of its batch, if that is from this node.
     pub(crate) fn take_message(
         &mut self,
-        from: u16,
+        from: ShardId,
         base: Option<Position>,
         message: Message,
         wire: &mut impl Wire,
@@ -531,7 +532,7 @@ impl Shard {
             }
             // Its link has taken it, unless it has come outside the bulk lane.
             Message::Slice(_) => {}
-            Message::NodeLost(addresses) => self.lost(&addresses, wire),
+            Message::NodeLost(addresses) => self.lost(addresses, wire),
             Message::QuotaRequest(quota) => {
                 self.store.grant_quota(&mut self.env, from, quota);
                 self.publish();

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::{Duration, Instant};
 
+use velodrome_ids::ShardId;
+
 use crate::limits::DRAIN_MAX;
 
 /// The time that is left for the last replies, however long the snapshot has taken.
@@ -64,8 +66,8 @@ impl Drain {
     }
 
     /// Whether a shard has nobody to wait for in this stage.
-    pub(crate) fn is_settled(&self, shard: u16, stage: Stage) -> bool {
-        self.settled[usize::from(shard)].load(Relaxed) > stage as u8
+    pub(crate) fn is_settled(&self, shard: ShardId, stage: Stage) -> bool {
+        self.settled[shard.index()].load(Relaxed) > stage as u8
     }
 
     /// What the shards must do, and since when clients are notified.
@@ -78,8 +80,8 @@ impl Drain {
         self.is_closing.load(Relaxed)
     }
 
-    pub(crate) fn report(&self, shard: u16, stage: Stage, is_settled: bool) {
-        self.settled[usize::from(shard)].store(u8::from(is_settled) * (stage as u8 + 1), Relaxed);
+    pub(crate) fn report(&self, shard: ShardId, stage: Stage, is_settled: bool) {
+        self.settled[shard.index()].store(u8::from(is_settled) * (stage as u8 + 1), Relaxed);
     }
 
     /// What is left of the drain's bound for the last replies; `None` without a drain.

@@ -7,6 +7,7 @@ use velodrome_commands::{ExecContext, ResultLimit};
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_engine::DATABASES_MAX;
+use velodrome_ids::ShardId;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TIME_ALL_BELOW_US;
 use velodrome_metrics::hot_keys::Moment;
@@ -43,7 +44,7 @@ const UNSENT_RESULTS_MAX: usize = 4;
 
 /// A shard's view of its node, its clock and budgets, and its messages to other shards and nodes.
 pub(crate) struct Env {
-    pub(crate) id: u16,
+    pub(crate) id: ShardId,
     pub(crate) config: Config,
     /// The cluster-wide settings as they were last applied to `config`.
     pub(crate) cluster_settings: Settings,
@@ -96,7 +97,7 @@ impl AsMut<Mail> for Env {
 
 impl Env {
     pub(super) fn new(
-        id: u16,
+        id: ShardId,
         config: Config,
         node_state: Arc<NodeState>,
         routes: Arc<Routes>,
@@ -144,7 +145,7 @@ impl Env {
     /// Adds a reply to the batch for `to`.
     pub(crate) fn answer(
         &mut self,
-        to: u16,
+        to: ShardId,
         ticket: Ticket,
         proto: Proto,
         write: impl FnOnce(&mut Encoder<'_>),
@@ -175,7 +176,7 @@ impl Env {
     /// Sends a reply to a shard of this node without copying it.
     pub(crate) fn send_long_reply(
         &mut self,
-        to: u16,
+        to: ShardId,
         (conn, reply_index): (ConnId, u32),
         reply: Reply,
     ) {
@@ -258,13 +259,13 @@ impl Env {
 
     /// The thresholds for the commands of a shard's clients.
     #[inline]
-    pub(crate) fn thresholds_of(&self, client_shard: u16) -> &Thresholds {
+    pub(crate) fn thresholds_of(&self, client_shard: ShardId) -> &Thresholds {
         self.mail.records.thresholds_of(client_shard).unwrap_or(&self.thresholds)
     }
 
     /// Reads the clocks for hot key tracking.
     pub(crate) fn moment(&self) -> Moment {
-        let process = (self.id == 0).then(Process::read);
+        let process = (self.id == ShardId::FIRST).then(Process::read);
         let cpu_ms =
             process.map_or([0; 2], |it| [it.user_s, it.system_s].map(|s| (s * 1000.0) as u64));
         Moment { wall_ms: self.ctx.wall_ms(), cpu_ms }
@@ -288,11 +289,11 @@ impl Env {
     }
 
     /// A shard's part of the limits on tracked keys.
-    pub(crate) fn reader_limits(&self, shard: u16) -> ReaderLimits {
+    pub(crate) fn reader_limits(&self, shard: ShardId) -> ReaderLimits {
         let shards = self.node_state.shard_count();
         let keys = match self.config.tracking_keys_max {
             0 => usize::MAX,
-            max => max / shards + usize::from(usize::from(shard) < max % shards),
+            max => max / shards + usize::from(shard.index() < max % shards),
         };
         ReaderLimits { keys, bytes: self.client_budget.tracked_bytes_max() }
     }
@@ -303,38 +304,39 @@ impl Env {
     }
 
     /// Sends a message to a shard, which may be this one.
-    pub(crate) fn send(&mut self, to: u16, message: Message) {
+    pub(crate) fn send(&mut self, to: ShardId, message: Message) {
         self.mail.outbox[to].push_message(message);
     }
 
     /// The other shards of this node.
-    pub(crate) fn other_shards(&self) -> impl Iterator<Item = u16> + use<> {
-        (0..self.id).chain(self.id + 1..self.node_state.shard_count() as u16)
+    pub(crate) fn other_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let own = self.id;
+        ShardId::all(self.node_state.shard_count()).filter(move |shard| *shard != own)
     }
 
     /// Whether there is a link to the node at this address, even one whose send buffer is full.
-    pub(crate) fn has_link(&self, address: u16) -> bool {
+    pub(crate) fn has_link(&self, address: ShardId) -> bool {
         self.any_link(address, |_| true)
     }
 
     /// The shard at the other end of the link to an address, and that address's core. It takes the requests
     /// for its whole node, so that a pipeline stays in one batch. `None` without a link.
     #[inline]
-    pub(crate) fn link_end(&self, address: u16) -> Option<(u16, u8)> {
+    pub(crate) fn link_end(&self, address: ShardId) -> Option<(ShardId, u8)> {
         let Peer { member, addresses, .. } = self.routes.peer(address)?;
         // Batches leave over the newest link.
         let link = self.links.all.iter().rfind(|link| link.peer == *member)?;
-        let end = addresses.start + link.number % addresses.len() as u16;
-        Some((end, (address - addresses.start) as u8))
+        let end = addresses.round_robin(link.number);
+        Some((end, addresses.core_of(address).number() as u8))
     }
 
     /// Whether requests for this address can be sent at the moment.
-    pub(crate) fn reaches(&self, address: u16) -> bool {
+    pub(crate) fn reaches(&self, address: ShardId) -> bool {
         self.any_link(address, |link| !link.is_full)
     }
 
     #[inline]
-    fn any_link(&self, address: u16, matches: impl Fn(&Link) -> bool) -> bool {
+    fn any_link(&self, address: ShardId, matches: impl Fn(&Link) -> bool) -> bool {
         self.routes.peer(address).is_some_and(|peer| self.links.to(peer.member).any(matches))
     }
 
@@ -349,7 +351,7 @@ impl Env {
     }
 
     /// Takes the outgoing batch for a shard.
-    pub(crate) fn take_batch(&mut self, to: u16) -> Box<MessageBatch> {
+    pub(crate) fn take_batch(&mut self, to: ShardId) -> Box<MessageBatch> {
         let mut batch = self.mail.take_empty_batch();
         std::mem::swap(&mut self.mail.outbox[to], &mut batch);
         if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
@@ -361,13 +363,13 @@ impl Env {
     }
 
     /// The shards of this node and of all nodes to which there is a link.
-    pub(crate) fn linked_shards(&self) -> Vec<u16> {
+    pub(crate) fn linked_shards(&self) -> Vec<ShardId> {
         let linked = self.routes.peers().iter().filter(|it| self.has_link(it.addresses.start));
-        let remote = linked.flat_map(|peer| peer.addresses.clone());
+        let remote = linked.flat_map(|peer| peer.addresses.iter());
         self.routes.local_shards().iter().copied().chain(remote).collect()
     }
 
-    pub(crate) fn send_invalidation(&mut self, shard: u16, invalidation: Invalidation) {
+    pub(crate) fn send_invalidation(&mut self, shard: ShardId, invalidation: Invalidation) {
         let batch = &mut self.mail.outbox[shard];
         match batch.last_message_mut() {
             Some(Message::Invalidate(pending)) if pending.len() >= INVALIDATIONS_WAITING_MAX => {

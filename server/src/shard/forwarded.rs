@@ -4,6 +4,7 @@
 //! run in borrowed stores, or else are passed on to those cores in their order.
 
 use velodrome_engine::{Key, prefetch};
+use velodrome_ids::ShardId;
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_transactions::Position;
 
@@ -20,7 +21,7 @@ impl Shard {
     /// for a later turn.
     pub(super) fn run_requests(
         &mut self,
-        (from, base): (u16, Option<Position>),
+        (from, base): (ShardId, Option<Position>),
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
     ) -> bool {
@@ -53,7 +54,7 @@ impl Shard {
     /// budget.
     fn run_taken(
         &mut self,
-        (from, base): (u16, Option<Position>),
+        (from, base): (ShardId, Option<Position>),
         batch: &mut MessageBatch,
         runs: &[TakenRun],
         wire: &mut impl Wire,
@@ -123,7 +124,7 @@ impl Shard {
     #[inline(always)]
     fn run_forwarded(
         &mut self,
-        (from, base): (u16, Option<Position>),
+        (from, base): (ShardId, Option<Position>),
         (batch, at): (&MessageBatch, usize),
         request: &Request,
         key: Option<&Key<'_>>,
@@ -133,7 +134,7 @@ impl Shard {
         let Some(spec) = forwarded.spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::run_admitted`.
         let command = &spec.decode(packed_exec::command_of(spec, args));
-        let home = forwarded.core.map_or(self.env.id, u16::from);
+        let home = forwarded.core.map_or(self.env.id, |core| ShardId::new(core.into()));
         if home == self.env.id
             && self.restricted
             && !self.admit_forwarded(sender, request, spec, args)

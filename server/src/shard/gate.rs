@@ -5,13 +5,12 @@
 //! for all requests belongs in [`Shard::enter`], whatever their command or origin.
 
 use velodrome_atomics::ShardSet;
-use velodrome_ring::group_of;
+use velodrome_ids::{GroupId, LogId, ShardId, Slot};
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::replication::ReadStatus;
 use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS};
 use crate::mail::batch::Caller;
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::store_queue::Awaited;
 use crate::mail::waiting::{Reason, Waited, Waiter};
 use crate::planted::Bug;
@@ -35,11 +34,11 @@ pub(crate) struct Needs<A, S> {
 /// One thing that a request uses.
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
-    Slot(u16, Mode),
+    Slot(Slot, Mode),
     /// All slots of this shard. In a cluster, only a sole primary may read them without locks.
-    Whole(u16, Mode),
+    Whole(ShardId, Mode),
     /// This shard's store, for a transaction that takes locks there, or for no key at all.
-    Store(u16),
+    Store(ShardId),
 }
 
 /// The stores in which a request can run.
@@ -65,20 +64,20 @@ pub(crate) enum Size {
 /// The right to run a request in some stores.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Permit {
-    first: Option<u16>,
+    first: Option<ShardId>,
     others: ShardSet,
     pub(crate) dependency: Dependency,
 }
 
 /// One store of a [`Permit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StorePermit(u16);
+pub(crate) struct StorePermit(ShardId);
 
 /// What replicas must confirm of a request. Nothing on a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Dependency {
     /// The replication log, a slot in it that the request has used, and that slot's store.
-    pub(crate) log: Option<(u16, u16, StorePermit)>,
+    pub(crate) log: Option<(LogId, Slot, StorePermit)>,
     /// It may have seen what no quorum has.
     pub(crate) is_doubtful: bool,
     /// The bits that are set in some of its slots, and those that are clear in some.
@@ -156,7 +155,7 @@ impl Shard {
 
     /// A store for a participant of a transaction, or for bookkeeping about a client.
     #[inline]
-    pub(crate) fn enter_store(&mut self, shard: u16) -> Option<StorePermit> {
+    pub(crate) fn enter_store(&mut self, shard: ShardId) -> Option<StorePermit> {
         self.enter(&Caller::internal(), Needs::of([Access::Store(shard)])).ok()?.only()
     }
 
@@ -217,7 +216,7 @@ impl Shard {
     }
 
     #[inline]
-    fn borrow_within(&mut self, reach: Reach, shard: u16) -> Result<(), Obstacle> {
+    fn borrow_within(&mut self, reach: Reach, shard: ShardId) -> Result<(), Obstacle> {
         if self.restricted {
             return Err(Obstacle::Other);
         } else if reach == Reach::Own {
@@ -298,14 +297,14 @@ impl Permit {
 
     /// The store of a shard that the request has asked for.
     #[inline(always)]
-    pub(crate) fn store(&self, shard: u16) -> StorePermit {
+    pub(crate) fn store(&self, shard: ShardId) -> StorePermit {
         debug_assert!(self.stores().any(|it| it.0 == shard), "shard {shard} was not needed");
         StorePermit(shard)
     }
 
     /// The part for these of its shards.
     #[inline(always)]
-    pub(crate) fn narrowed(&self, shards: impl IntoIterator<Item = u16>) -> Self {
+    pub(crate) fn narrowed(&self, shards: impl IntoIterator<Item = ShardId>) -> Self {
         let mut part = Self::default();
         shards.into_iter().for_each(|shard| part.add(self.store(shard)));
         part
@@ -315,14 +314,14 @@ impl Permit {
 impl StorePermit {
     /// The shard that owns the store.
     #[inline(always)]
-    pub(crate) fn shard(self) -> u16 {
+    pub(crate) fn shard(self) -> ShardId {
         self.0
     }
 }
 
 impl Dependency {
     pub(crate) fn spans_groups(self) -> bool {
-        group_of(self.slot_bits.0 & self.slot_bits.1) != 0
+        Slot::new(self.slot_bits.0 & self.slot_bits.1).group() != GroupId::FIRST
     }
 
     /// Adds all slots of a store, if they are read in the shared log.
@@ -334,7 +333,8 @@ impl Dependency {
         caller: &Caller,
         mode: Mode,
     ) -> Result<Self, Obstacle> {
-        let ReadStatus { leased_until_ms, confirmed } = store.replication().read_status(env, 0);
+        let ReadStatus { leased_until_ms, confirmed } =
+            store.replication().read_status(env, GroupId::FIRST);
         let may_read = mode == Mode::Shared
             && env.routes.are_together()
             && store.replication().leads_log()
@@ -347,7 +347,7 @@ impl Dependency {
         }
         if caller.consistency.is_some() || confirmed < Some(env.log.latest_entry()) {
             // The shared log treats all slots alike.
-            self.log.get_or_insert((SHARED_LOG, 0, StorePermit(store.id())));
+            self.log.get_or_insert((LogId::SHARED, Slot::FIRST, StorePermit(store.id())));
             self.is_doubtful = true;
         }
         Ok(self)
@@ -361,9 +361,9 @@ impl Dependency {
         env: &mut Env,
         store: &mut Store,
         caller: &Caller,
-        (slot, mode): (u16, Mode),
+        (slot, mode): (Slot, Mode),
     ) -> Result<Self, Obstacle> {
-        self.slot_bits = (self.slot_bits.0 | slot, self.slot_bits.1 | !slot);
+        self.slot_bits = (self.slot_bits.0 | slot.number(), self.slot_bits.1 | !slot.number());
         let is_sure = caller.consistency.is_none()
             && (store.is_settled(env, slot)
                 || Bug::UnconfirmedRead.is_planted() && store.may_use(env, caller, slot, mode));
@@ -373,7 +373,7 @@ impl Dependency {
             return Ok(self);
         }
         self.is_doubtful |= !is_sure;
-        let log = store.replication().log_of(group_of(slot));
+        let log = store.replication().log_of(slot.group());
         let is_one_log = self.log.get_or_insert((log, slot, StorePermit(store.id()))).0 == log
             || Bug::TwoDependencies.is_planted();
         if is_one_log && store.may_use(env, caller, slot, mode) {

@@ -24,7 +24,7 @@ impl Shard {
         self.estimate_ttls();
         self.publish();
         let node_state = &self.env.node_state;
-        let published = node_state.gauges[usize::from(self.env.id)].snapshot();
+        let published = node_state.gauges[self.env.id.index()].snapshot();
         let counts = (node_state.node, KeyCounts::of(&published));
         let mut text = serde_json::to_string(&counts).expect("numbers are JSON") + "\n";
         self.worker.pubsub().subscriptions.write_fingerprints(&mut text);
@@ -105,7 +105,7 @@ impl Shard {
             errors: metrics.calls.known_errors,
             ..Snapshot::from_engine(self.store.engine())
         };
-        let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
+        let gauges = &self.env.node_state.gauges[self.env.id.index()];
         gauges.publish(&snapshot, self.env.ctx.now_ms);
         gauges.publish_commands(&metrics.calls, &metrics.command_times);
         gauges.publish_turn_times(metrics.turn_times.histogram());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::HashSet;
+use velodrome_ids::ShardId;
 use velodrome_process::clock::boot_ns;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::{Command, ScriptRef, Topic};
@@ -29,7 +30,7 @@ pub(crate) struct ShardHost {
     /// The generation of the node's script cache that the interpreter's scripts are from.
     generation: Cell<u64>,
     /// Those of them that shards of other nodes have been sent, with their addresses.
-    sent: RefCell<HashSet<(Rc<str>, u16)>>,
+    sent: RefCell<HashSet<(Rc<str>, ShardId)>>,
     /// The scripts that this shard has added to the node's cache in this turn.
     new_sources: RefCell<Vec<Vec<u8>>>,
     node_state: Arc<NodeState>,
@@ -82,7 +83,11 @@ impl ShardHost {
     }
 
     /// The source of an `EVAL` or `EVALSHA`, unless it was taken for this address before.
-    pub(super) fn take_unsent_source(&self, command: &Command<'_>, to: u16) -> Option<Arc<[u8]>> {
+    pub(super) fn take_unsent_source(
+        &self,
+        command: &Command<'_>,
+        to: ShardId,
+    ) -> Option<Arc<[u8]>> {
         let name = self.script_of(command).ok()?.name;
         let is_unsent = self.sent.borrow_mut().insert((name.clone(), to));
         let NodeState { scripts, script_store, .. } = &*self.node_state;
@@ -165,16 +170,16 @@ impl Host for ShardHost {
         self.node_state.indexes.get()
     }
 
-    fn is_full(&self, shard: u16) -> bool {
+    fn is_full(&self, shard: ShardId) -> bool {
         // Memory that has become spare since the shard last looked may be enough.
         (self.node_state.memory_pool.spare_bytes() as usize) < self.node_state.full_below.of(shard)
     }
 
-    fn has_clients(&self, shard: u16) -> bool {
+    fn has_clients(&self, shard: ShardId) -> bool {
         self.node_state.connections.of(shard) > 0
     }
 
-    fn has_subscribers(&self, shard: u16) -> bool {
+    fn has_subscribers(&self, shard: ShardId) -> bool {
         self.node_state.subscribers.of(shard) > 0
     }
 

@@ -1,9 +1,8 @@
 //! This shard's links to other nodes: receiving and sending message batches, and detecting lost
 //! nodes.
 
-use std::ops::Range;
-
 use velodrome_control::ControlRequest;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_net::{Chunk, ConnId};
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
@@ -67,7 +66,7 @@ impl Shard {
     }
 
     /// Takes a [`Message::MessagesTaken`].
-    pub(super) fn take_message_acknowledgement(&mut self, from: u16, next: u64) {
+    pub(super) fn take_message_acknowledgement(&mut self, from: ShardId, next: u64) {
         let Some(peer) = self.env.routes.peer(from) else { return };
         self.env.streams.of(peer.member).outgoing.acknowledge(next);
         self.env.send_due_receipts();
@@ -75,7 +74,7 @@ impl Shard {
     }
 
     /// Takes a [`Message::RepeatMessages`].
-    pub(super) fn repeat_messages(&mut self, from: u16) {
+    pub(super) fn repeat_messages(&mut self, from: ShardId) {
         let Some(peer) = self.env.routes.peer(from) else { return };
         self.env.streams.of(peer.member).outgoing.rewind();
         if from == peer.addresses.start {
@@ -132,12 +131,15 @@ impl Shard {
                 return None;
             }
             let Some(batch) = rest.get(..len) else { break };
-            let cores = (u16::from_le_bytes([to, to_high]), u16::from_le_bytes([from, from_high]));
+            let cores = (
+                ShardId::new(u16::from_le_bytes([to, to_high])),
+                ShardId::new(u16::from_le_bytes([from, from_high])),
+            );
             if cores.0 == CHUNK && !is_chunked {
                 self.take_chunk(link, batch)?;
             } else if len > 0 {
                 self.take_frame(link, cores, batch, is_chunked)?;
-            } else if let Some(class) = ReplyClass::of_code(cores.0) {
+            } else if let Some(class) = ReplyClass::of_code(cores.0.number()) {
                 self.env.links.get_mut(link.0)?.peer_accepts = class;
                 self.results.is_checked = true;
             }
@@ -162,7 +164,7 @@ impl Shard {
     fn take_frame(
         &mut self,
         (conn, peer): (ConnId, Member),
-        (to, from): (u16, u16),
+        (to, from): (ShardId, ShardId),
         bytes: &[u8],
         is_chunked: bool,
     ) -> Option<()> {
@@ -170,7 +172,7 @@ impl Shard {
         let Some(route_peer) = self.env.routes.peer_of(peer) else {
             return Some(());
         };
-        let from = route_peer.addresses.clone().nth(usize::from(from))?;
+        let from = route_peer.addresses.checked_address_of(from)?;
         let mut batch = MessageBatch::read(bytes, from, to, &self.env.routes.colocation)
             .filter(|_| self.env.routes.is_local(to))?;
         if !batch.take_cores(self.env.node_state.shard_count()) {
@@ -207,7 +209,7 @@ impl Shard {
     /// replies.
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
         let (due, id) = (self.env.coalescing.take_due(), self.env.id);
-        let is_out_of_reach = |shard: &u16| {
+        let is_out_of_reach = |shard: &ShardId| {
             *shard != id && (self.env.has_undelivered() || self.borrow(*shard).is_err())
         };
         let owners = due.filter(is_out_of_reach).collect();
@@ -242,7 +244,7 @@ impl Shard {
                 continue;
             };
             let (before, mut may_wait) = (out.len(), expects_requests);
-            for (core, address) in peer.addresses.clone().enumerate() {
+            for (core, address) in peer.addresses.iter().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 may_wait = may_wait && batch.has_only_requests();
                 // Without the shared log, a deferred reply may leave from another shard.
@@ -263,14 +265,14 @@ impl Shard {
                     link.callers.send(batch, self.env.thresholds);
                 }
                 if !batch.is_empty() {
-                    let cores = (core as u16, self.env.id);
+                    let cores = (ShardId::from_index(core), self.env.id);
                     link.post(batch, cores, &mut self.env.links.sliced_count, out);
                     batch.clear();
                 }
             }
             may_wait &= out.len() > before && link.lane.is_empty();
             if out.len() == before && now_ms >= link.sent_ms + LINK_HEARTBEAT_MS {
-                write_frame(out, 0, self.env.id, |_| {});
+                write_frame(out, ShardId::FIRST, self.env.id, |_| {});
             }
             let written = out.len() - before;
             if written > 0 {
@@ -282,7 +284,7 @@ impl Shard {
                 let release = |value| self.store.engine_mut().release(value);
                 let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
                 largest_write_bytes = largest_write_bytes.max(completed_bytes);
-                for log in link.lane.groups() {
+                for log in link.lane.logs() {
                     let (all, node_log) =
                         (self.store.replication_mut(), (&mut self.env.log, now_ms));
                     all.with_replica(node_log, log, |it| it.is_sending(now_ms, link.peer));
@@ -345,19 +347,19 @@ impl Shard {
         self.env.streams.of(peer).record_link_loss(self.env.ctx.now_ms, is_silent);
         self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
         let Some(route_peer) = self.env.routes.peer_of(peer) else { return };
-        let addresses = route_peer.addresses.clone();
+        let addresses = route_peer.addresses;
         self.deliver_to_stores();
         for shard in self.env.other_shards() {
-            self.env.send(shard, Message::NodeLost(addresses.clone()));
+            self.env.send(shard, Message::NodeLost(addresses));
         }
-        self.lost(&addresses, wire);
+        self.lost(addresses, wire);
     }
 
     /// Fails everything that is waiting for these shards.
-    pub(crate) fn lost(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
+    pub(crate) fn lost(&mut self, addresses: ShardRange, wire: &mut impl Wire) {
         // The other node may not have noticed yet, so it still gets its replies. Requests are
         // dropped: they must not arrive after their clients have received an error.
-        for address in addresses.clone() {
+        for address in addresses.iter() {
             if let Some(batch) = self.env.mail.outbox.get_mut(address) {
                 batch.retain_replies();
             }
@@ -383,12 +385,12 @@ impl Shard {
 
     /// Invalidates everything after a link has closed, since messages may have been lost in both
     /// directions.
-    fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
+    fn lose_tracking(&mut self, addresses: ShardRange, wire: &mut impl Wire) {
         self.worker.invalidate_all(&mut self.env, wire);
         self.worker.flush_own_targets(&self.env, wire);
         let consumers = self.store.consumers_mut();
         let mut lost = consumers.readers.tracking_shards();
-        lost.retain(|shard| addresses.contains(shard));
+        lost.retain(|shard| addresses.contains(*shard));
         if !lost.is_empty() {
             // The node sends its prefixes again over its next link.
             lost.iter().for_each(|shard| consumers.readers.set_prefixes(*shard, Vec::new()));

@@ -17,6 +17,7 @@ use std::thread::Thread;
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::{LoanCell, ShardSet, Unavailable};
 use velodrome_commands::Engines;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_net::Waker;
 
 use crate::mail::routes::Routes;
@@ -45,8 +46,8 @@ impl Lending {
     }
 
     #[inline]
-    fn cell(&self, shard: u16) -> &LoanCell<Store> {
-        &self.cells[usize::from(shard)]
+    fn cell(&self, shard: ShardId) -> &LoanCell<Store> {
+        &self.cells[shard.index()]
     }
 }
 
@@ -79,9 +80,9 @@ impl DerefMut for OwnStore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     /// This shard's store is in use, or has messages to process first.
-    Busy(u16),
+    Busy(ShardId),
     /// A transaction has a conflicting lock in this shard's store.
-    Locked(u16),
+    Locked(ShardId),
     /// It needs another shard's store, but borrowing is paused, or would move its position.
     OutOfReach,
     /// Waiting would not help.
@@ -93,7 +94,7 @@ pub(crate) struct Loans {
     lending: Arc<Lending>,
     /// Indexed by their owners.
     stores: Vec<Option<Box<Store>>>,
-    borrowed: Vec<u16>,
+    borrowed: Vec<ShardId>,
     may_borrow: bool,
     /// Only the node's pause forbids it.
     is_paused: bool,
@@ -120,16 +121,16 @@ impl Loans {
     }
 
     /// Keeps the shard's own store until its next turn. Returns the shards to nudge.
-    pub(super) fn withhold(&self, id: u16) -> ShardSet {
+    pub(super) fn withhold(&self, id: ShardId) -> ShardSet {
         self.lending.cell(id).withhold()
     }
 
     /// Takes the shard's own store back. If it is on loan, this returns false, and the borrower
     /// will unpark this thread.
     #[inline]
-    pub(super) fn reclaim(&mut self, id: u16, own: &mut OwnStore) -> bool {
+    pub(super) fn reclaim(&mut self, id: ShardId, own: &mut OwnStore) -> bool {
         if own.0.is_none() {
-            self.lending.owners[usize::from(id)].get_or_init(std::thread::current);
+            self.lending.owners[id.index()].get_or_init(std::thread::current);
             own.0 = self.lending.cell(id).recall();
             if own.0.is_none() {
                 self.contention.note_conflict();
@@ -139,7 +140,7 @@ impl Loans {
     }
 
     /// Whether a shard's store is lent and not on loan.
-    pub(crate) fn is_back(&self, id: u16) -> bool {
+    pub(crate) fn is_back(&self, id: ShardId) -> bool {
         self.lending.cell(id).is_filled()
     }
 
@@ -190,9 +191,9 @@ impl Loans {
         &mut self,
         env: &mut Env,
         own: &mut OwnStore,
-        shard: u16,
+        shard: ShardId,
     ) -> Result<(), Obstacle> {
-        match self.stores.get(usize::from(shard)) {
+        match self.stores.get(shard.index()) {
             None => Err(Obstacle::Other),
             Some(_) if !self.may_borrow && self.is_paused => Err(Obstacle::OutOfReach),
             Some(_) if !self.may_borrow => Err(Obstacle::Other),
@@ -203,7 +204,7 @@ impl Loans {
     }
 
     #[inline(never)]
-    fn begin(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
+    fn begin(&mut self, env: &mut Env, own: &mut Store, shard: ShardId) -> Result<(), Obstacle> {
         let cell = self.lending.cell(shard);
         if has_pending_batches(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
             return Err(self.count_busy(shard));
@@ -232,13 +233,13 @@ impl Loans {
         store.participants().see_time(env.ctx.now_ms);
         // What its owner's maintenance has left comes before the borrower's notifications.
         store.publish_events(env);
-        self.stores[usize::from(shard)] = Some(store);
+        self.stores[shard.index()] = Some(store);
         self.borrowed.push(shard);
         self.contention.tries.granted += 1;
         Ok(())
     }
 
-    fn count_busy(&mut self, shard: u16) -> Obstacle {
+    fn count_busy(&mut self, shard: ShardId) -> Obstacle {
         self.contention.tries.busy += 1;
         Obstacle::Busy(shard)
     }
@@ -260,7 +261,7 @@ impl Loans {
     }
 
     /// Has this shard nudged when a busy store may have become available.
-    pub(super) fn await_store(&self, env: &Env, shard: u16) {
+    pub(super) fn await_store(&self, env: &Env, shard: ShardId) {
         let is_in_use = self.lending.cell(shard).wait(env.id);
         // The owner lends its store again after it has processed the pending batches.
         let has_pending_batches =
@@ -283,36 +284,36 @@ impl Loans {
 
     /// A store that this shard has acquired: its `own`, or a borrowed one.
     #[inline(always)]
-    pub(super) fn store<'a>(&'a mut self, own: &'a mut Store, shard: u16) -> &'a mut Store {
+    pub(super) fn store<'a>(&'a mut self, own: &'a mut Store, shard: ShardId) -> &'a mut Store {
         if shard == own.id() { own } else { self.get_mut(shard).expect("the store is borrowed") }
     }
 
     /// A borrowed store.
     #[inline]
-    pub(super) fn get(&self, shard: u16) -> Option<&Store> {
-        self.stores.get(usize::from(shard))?.as_deref()
+    pub(super) fn get(&self, shard: ShardId) -> Option<&Store> {
+        self.stores.get(shard.index())?.as_deref()
     }
 
     /// A borrowed store.
     #[inline]
-    pub(super) fn get_mut(&mut self, shard: u16) -> Option<&mut Store> {
-        self.stores.get_mut(usize::from(shard))?.as_deref_mut()
+    pub(super) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Store> {
+        self.stores.get_mut(shard.index())?.as_deref_mut()
     }
 
     /// Calls `visit` for each borrowed store.
     pub(super) fn for_each(&mut self, mut visit: impl FnMut(&mut Store)) {
         for shard in &self.borrowed {
-            self.stores[usize::from(*shard)].iter_mut().for_each(|store| visit(store));
+            self.stores[shard.index()].iter_mut().for_each(|store| visit(store));
         }
     }
 
     /// Gives back all stores but `kept`, and wakes the shards that need them. What this shard has
     /// to send must have its position, or the next user's messages could overtake it.
-    pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<u16>, wire: &mut impl Wire) {
+    pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<ShardId>, wire: &mut impl Wire) {
         let (mut borrowed, mut woken) = (std::mem::take(&mut self.borrowed), Woken::default());
         for &shard in &borrowed {
             if Some(shard) != kept {
-                let mut store = self.stores[usize::from(shard)].take().expect("it is borrowed");
+                let mut store = self.stores[shard.index()].take().expect("it is borrowed");
                 let nudged = store.end_loan(env);
                 self.put_back(env, store, nudged, &mut woken);
             }
@@ -340,7 +341,7 @@ impl Loans {
     }
 
     fn wake(&self, env: &Env, woken: Woken, wake: impl FnMut(&Waker)) {
-        let parked = woken.recalling.filter_map(|id| self.lending.owners[usize::from(id)].get());
+        let parked = woken.recalling.filter_map(|id| self.lending.owners[id.index()].get());
         parked.for_each(Thread::unpark);
         woken.nudged.filter_map(|shard| env.mailboxes.waker(shard)).for_each(wake);
     }
@@ -357,7 +358,7 @@ impl Loans {
     }
 }
 
-fn has_pending_batches(env: &Env, shard: u16) -> bool {
+fn has_pending_batches(env: &Env, shard: ShardId) -> bool {
     env.mailboxes.has_store_batches(shard) && !Bug::SkippedBatches.is_planted()
 }
 
@@ -390,7 +391,7 @@ impl Engines for AcquiredStores<'_> {
     }
 
     #[inline]
-    fn of(&self, slot: u16) -> &Engine {
+    fn of(&self, slot: Slot) -> &Engine {
         match self.routes.shard_of(slot) {
             shard if shard == self.own.id() => self.own.engine(),
             shard => self.loans.get(shard).expect("the store is borrowed").engine(),
@@ -398,7 +399,7 @@ impl Engines for AcquiredStores<'_> {
     }
 
     #[inline]
-    fn of_mut(&mut self, slot: u16) -> &mut Engine {
+    fn of_mut(&mut self, slot: Slot) -> &mut Engine {
         self.loans.store(self.own, self.routes.shard_of(slot)).engine_mut()
     }
 }

@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_utils::CachePadded;
 use velodrome_engine::limits::{DATABASES_MAX, MEMORY_BYTES_MIN};
 use velodrome_engine::{EvictionEstimate, JobUsage};
+use velodrome_ids::ShardId;
 
 use crate::limits::MEMORY_REQUEST_MS_MAX;
 
@@ -94,12 +95,12 @@ impl Pool {
 
     /// The shard that is requesting memory.
     #[inline]
-    pub(super) fn requester(&self) -> Option<u16> {
+    pub(super) fn requester(&self) -> Option<ShardId> {
         Self::requester_of(self.request.load(Acquire))
     }
 
-    pub(super) fn requester_of(word: u64) -> Option<u16> {
-        ((word >> BYTES_BITS) as u16).checked_sub(1)
+    pub(super) fn requester_of(word: u64) -> Option<ShardId> {
+        ((word >> BYTES_BITS) as u16).checked_sub(1).map(ShardId::new)
     }
 
     /// Starts a shard's request for memory, unless another shard has one. That request is displaced
@@ -107,7 +108,7 @@ impl Pool {
     /// one cannot.
     pub(super) fn begin_request(
         &self,
-        shard: u16,
+        shard: ShardId,
         bytes: u64,
         estimate: EvictionEstimate,
         now_ms: u64,
@@ -115,7 +116,7 @@ impl Pool {
         let word = self.request.load(Relaxed);
         let is_taken = Self::requester_of(word).is_some_and(|requester| requester != shard);
         let since_ms = self.since_ms.load(Relaxed);
-        let requester_bits = (u64::from(shard) + 1) << BYTES_BITS;
+        let requester_bits = (u64::from(shard.number()) + 1) << BYTES_BITS;
         let has_priority = estimate.score == u16::MAX && self.estimate().score < u16::MAX;
         let must_yield = is_taken && !has_priority && now_ms < since_ms + MEMORY_REQUEST_MS_MAX;
         if must_yield
@@ -131,7 +132,7 @@ impl Pool {
         true
     }
 
-    pub(super) fn end_request(&self, shard: u16) {
+    pub(super) fn end_request(&self, shard: ShardId) {
         let ended = |word| (Self::requester_of(word) == Some(shard)).then_some(0);
         let _ = self.request.try_update(Relaxed, Relaxed, ended);
     }
@@ -144,8 +145,8 @@ impl Pool {
 
     /// Commits a donor shard to up to `bytes_max` of the outstanding memory request, and returns
     /// the amount.
-    pub(super) fn promise(&self, requester: u16, bytes_max: u64) -> u64 {
-        take_tagged(&self.request, requester + 1, bytes_max)
+    pub(super) fn promise(&self, requester: ShardId, bytes_max: u64) -> u64 {
+        take_tagged(&self.request, requester.number() + 1, bytes_max)
     }
 }
 
@@ -243,9 +244,9 @@ pub(crate) struct PoolHandle {
 
 impl PoolHandle {
     /// The handle of one of `shards` shards, which share `node_bytes`.
-    pub(super) fn new(pool: Arc<Pool>, shard: u16, shards: u64, node_bytes: u64) -> Self {
+    pub(super) fn new(pool: Arc<Pool>, shard: ShardId, shards: u64, node_bytes: u64) -> Self {
         pool.job_data.get_or_init(|| (0..shards).map(|_| CachePadded::default()).collect());
-        let (shard, fair_share_bytes) = (shard.into(), node_bytes / shards);
+        let (shard, fair_share_bytes) = (shard.index(), node_bytes / shards);
         Self { pool, fair_share_bytes, node_bytes, shards, shard, ..Self::default() }
     }
 
@@ -357,7 +358,8 @@ mod tests {
     #[test]
     pub(super) fn only_current_generation_takes_unassigned_memory() {
         let pool = Arc::<Pool>::default();
-        let [mut one, mut other] = [0, 1].map(|it| PoolHandle::new(pool.clone(), it, 2, 128 * MIB));
+        let [mut one, mut other] =
+            [0, 1].map(ShardId::new).map(|it| PoolHandle::new(pool.clone(), it, 2, 128 * MIB));
         assert!(one.give(10 * MIB) && pool.granted.add(0, 4 * MIB));
         assert_eq!((other.take(1, u64::MAX), other.take(5 * MIB, MIB)), (MIB, MIB));
         let scale = Scale::new(2, MEMORY_BYTES_MIN, 128 * MIB, 66 * MIB);
@@ -371,18 +373,22 @@ mod tests {
     #[test]
     pub(super) fn one_request_at_a_time_and_promises_do_not_exceed_it() {
         let (pool, estimate) = (Pool::default(), EvictionEstimate { score: 7, idle_ms: 9 });
-        assert!(pool.begin_request(0, 10, estimate, 1000));
-        assert!(!pool.begin_request(1, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX - 1));
-        assert_eq!((pool.requester(), pool.estimate()), (Some(0), estimate));
-        assert_eq!([pool.promise(1, 6), pool.promise(0, 6), pool.promise(0, 6)], [0, 6, 4]);
-        assert_eq!((pool.promise(0, 6), pool.requester()), (0, Some(0)));
+        let [first, second] = [0, 1].map(ShardId::new);
+        assert!(pool.begin_request(first, 10, estimate, 1000));
+        assert!(!pool.begin_request(second, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX - 1));
+        assert_eq!((pool.requester(), pool.estimate()), (Some(first), estimate));
+        assert_eq!(
+            [pool.promise(second, 6), pool.promise(first, 6), pool.promise(first, 6)],
+            [0, 6, 4]
+        );
+        assert_eq!((pool.promise(first, 6), pool.requester()), (0, Some(first)));
         assert!(
-            pool.begin_request(1, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX),
+            pool.begin_request(second, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX),
             "the first has stalled"
         );
-        pool.end_request(0);
-        assert_eq!(pool.requester(), Some(1));
-        pool.end_request(1);
+        pool.end_request(first);
+        assert_eq!(pool.requester(), Some(second));
+        pool.end_request(second);
         assert_eq!(pool.requester(), None);
     }
 }

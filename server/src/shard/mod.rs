@@ -53,6 +53,7 @@ use std::sync::Arc;
 
 use velodrome_config::Config;
 use velodrome_engine::TtlEstimates;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
@@ -96,7 +97,7 @@ pub(crate) struct Shard {
 impl Shard {
     /// Creates shard `id` of a node.
     pub(crate) fn new(
-        id: u16,
+        id: ShardId,
         engine: Engine,
         config: Config,
         node_state: Arc<NodeState>,
@@ -169,11 +170,11 @@ impl Shard {
 
     /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
-        self.env.mail.outbox.cover(routes.end() - 1);
+        self.env.mail.outbox.cover(ShardId::from_index(routes.end().index() - 1));
         // Unsent replies to a forgotten incarnation must not reach the next one with its addresses.
         let before = self.env.routes.peers().iter();
         for peer in before.filter(|it| routes.peer(it.addresses.start).is_none()) {
-            peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
+            peer.addresses.iter().for_each(|address| self.env.mail.outbox[address].clear());
         }
         self.forget_departed(&routes);
         if self.env.routes.shards_losing_slots(&routes).any(|shard| shard == self.env.id) {
@@ -198,9 +199,9 @@ impl Shard {
             if self.env.has_link(peer.addresses.start)
                 && std::mem::take(&mut self.env.streams.of(peer.member).needs_greeting)
             {
-                self.worker.repeat_prefixes(&mut self.env, peer.addresses.clone());
+                self.worker.repeat_prefixes(&mut self.env, peer.addresses.iter());
                 self.worker.repeat_counts(&mut self.env, peer.addresses.start);
-                self.worker.flush_remote_targets(&mut self.env, &peer.addresses);
+                self.worker.flush_remote_targets(&mut self.env, peer.addresses);
             }
         }
     }
@@ -211,8 +212,8 @@ impl Shard {
         for peer in routes.peers().iter().filter(|it| !cluster.is_member(it.member)) {
             // A node that has left still gets its replies.
             if !self.env.has_link(peer.addresses.start) {
-                self.store.consumers_mut().watch.forget_shards(&peer.addresses);
-                peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
+                self.store.consumers_mut().watch.forget_shards(peer.addresses);
+                peer.addresses.iter().for_each(|address| self.env.mail.outbox[address].clear());
             }
         }
     }
@@ -248,7 +249,11 @@ impl Shard {
     /// Sends the batches for this node's shards, unless an inbox is full. Returns a shard that is sent
     /// large replies.
     #[inline]
-    pub(crate) fn post(&mut self, endpoint: &mut Endpoint, wake: impl FnMut(u16)) -> Option<u16> {
+    pub(crate) fn post(
+        &mut self,
+        endpoint: &mut Endpoint,
+        wake: impl FnMut(ShardId),
+    ) -> Option<ShardId> {
         self.store.publish_fullness(&self.env);
         if endpoint.is_flushed() && !self.env.mail.outbox.has_local() {
             return None;

@@ -14,6 +14,7 @@ use velodrome_config::Config;
 use velodrome_control::registry::{IndexRegistry, ScriptStore};
 use velodrome_control::status;
 use velodrome_engine::DATABASES_MAX;
+use velodrome_ids::ShardId;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::http_clients::HttpClients;
@@ -74,7 +75,7 @@ pub(crate) struct NodeState {
     peer_metrics: Mutex<BTreeMap<NodeId, PeerMetrics>>,
     vitals: Mutex<Arc<ClusterVitals>>,
     /// By shard: the lags of the replicas that follow it.
-    lags: Mutex<BTreeMap<u16, BTreeMap<Member, Lag>>>,
+    lags: Mutex<BTreeMap<ShardId, BTreeMap<Member, Lag>>>,
     /// Some nodes are unreachable, and too few remain to commit a failover.
     is_quorum_lost: AtomicBool,
     /// Why the cluster rejected this node, which then shuts down.
@@ -149,7 +150,7 @@ pub(crate) struct NodeState {
     /// MONITOR clients, per shard.
     pub(crate) monitors: PerShard,
     /// The shards of other nodes that have some, each with the end of its lease.
-    remote_monitors: Mutex<BTreeMap<u16, u64>>,
+    remote_monitors: Mutex<BTreeMap<ShardId, u64>>,
     /// The sum of both.
     monitors_total: AtomicU32,
     /// MONITOR output in transit to each shard.
@@ -369,7 +370,7 @@ impl NodeState {
         sums
     }
 
-    pub(crate) fn set_lags(&self, shard: u16, lags: BTreeMap<Member, Lag>) {
+    pub(crate) fn set_lags(&self, shard: ShardId, lags: BTreeMap<Member, Lag>) {
         self.lags.lock().insert(shard, lags);
     }
 
@@ -472,26 +473,26 @@ impl NodeState {
     }
 
     /// Counts a client of this shard that has started MONITOR.
-    pub(crate) fn add_monitor(&self, shard: u16) {
+    pub(crate) fn add_monitor(&self, shard: ShardId) {
         self.monitors.add(shard, 1);
         self.monitors_total.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a client of this shard that has left MONITOR.
-    pub(crate) fn remove_monitor(&self, shard: u16) {
+    pub(crate) fn remove_monitor(&self, shard: ShardId) {
         self.monitors.sub(shard, 1);
         self.monitors_total.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Sends this node's commands to a shard of another node until this time.
-    pub(crate) fn add_remote_monitor(&self, address: u16, until_ms: u64) {
+    pub(crate) fn add_remote_monitor(&self, address: ShardId, until_ms: u64) {
         if self.remote_monitors.lock().insert(address, until_ms).is_none() {
             self.monitors_total.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// The shards of other nodes that still want them.
-    pub(crate) fn remote_monitors(&self, now_ms: u64) -> Vec<u16> {
+    pub(crate) fn remote_monitors(&self, now_ms: u64) -> Vec<ShardId> {
         let mut all = self.remote_monitors.lock();
         let ended = all.extract_if(.., |_, until_ms| *until_ms <= now_ms).count();
         self.monitors_total.fetch_sub(ended as u32, Ordering::Relaxed);
@@ -530,14 +531,14 @@ impl NodeState {
     }
 
     /// Allocates the next client id. Ids increase, and encode the client's shard.
-    pub(crate) fn next_client_id(&self, shard: u16) -> u64 {
+    pub(crate) fn next_client_id(&self, shard: ShardId) -> u64 {
         let number = self.client_ids.fetch_add(1, Ordering::Relaxed);
-        number * self.shard_count() as u64 + u64::from(shard)
+        number * self.shard_count() as u64 + u64::from(shard.number())
     }
 
     /// The shard of the client with this id.
-    pub(crate) fn shard_of_client(&self, id: u64) -> u16 {
-        (id % self.shard_count() as u64) as u16
+    pub(crate) fn shard_of_client(&self, id: u64) -> ShardId {
+        ShardId::new((id % self.shard_count() as u64) as u16)
     }
 
     /// Whether this id may have been assigned to a client.
@@ -571,7 +572,7 @@ pub(crate) struct Loading {
 /// A client's SHUTDOWN, with the place of its reply.
 pub(crate) struct ShutdownRequest {
     pub(crate) how: Shutdown,
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) ticket: Ticket,
 }
 
@@ -616,24 +617,24 @@ impl PerShard {
         Self((0..shards).map(|_| CachePadded::default()).collect())
     }
 
-    pub(crate) fn add(&self, shard: u16, number: usize) {
-        self.0[usize::from(shard)].fetch_add(number, Ordering::Relaxed);
+    pub(crate) fn add(&self, shard: ShardId, number: usize) {
+        self.0[shard.index()].fetch_add(number, Ordering::Relaxed);
     }
 
-    pub(crate) fn sub(&self, shard: u16, number: usize) {
-        self.0[usize::from(shard)].fetch_sub(number, Ordering::Relaxed);
+    pub(crate) fn sub(&self, shard: ShardId, number: usize) {
+        self.0[shard.index()].fetch_sub(number, Ordering::Relaxed);
     }
 
-    pub(crate) fn set(&self, shard: u16, number: usize) {
-        self.0[usize::from(shard)].store(number, Ordering::Relaxed);
+    pub(crate) fn set(&self, shard: ShardId, number: usize) {
+        self.0[shard.index()].store(number, Ordering::Relaxed);
     }
 
-    pub(crate) fn of(&self, shard: u16) -> usize {
-        self.0[usize::from(shard)].load(Ordering::Relaxed)
+    pub(crate) fn of(&self, shard: ShardId) -> usize {
+        self.0[shard.index()].load(Ordering::Relaxed)
     }
 
     /// The shards whose counters are above 0.
-    pub(crate) fn nonzero(&self) -> impl Iterator<Item = u16> {
-        (0..self.0.len() as u16).filter(|shard| self.of(*shard) > 0)
+    pub(crate) fn nonzero(&self) -> impl Iterator<Item = ShardId> {
+        ShardId::all(self.0.len()).filter(|shard| self.of(*shard) > 0)
     }
 }

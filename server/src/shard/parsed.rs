@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use velodrome_engine::Key;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Args, ProtocolError};
@@ -26,9 +27,9 @@ pub(super) struct ParsedRequest {
 #[derive(Debug)]
 pub(crate) struct LocatedKey<'a> {
     pub(crate) bytes: &'a [u8],
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     /// The shard that owns the key.
-    pub(crate) core: u16,
+    pub(crate) core: ShardId,
     /// The database that was selected when the batch was parsed.
     pub(crate) db: u8,
     /// The hashed key, if this shard owns it or has borrowed its store.

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_ring::replication::Member;
@@ -69,7 +70,7 @@ impl Env {
     }
 
     /// Records that this shard has sent other nodes a message of a connection of shard `to`.
-    pub(crate) fn record_publisher(&mut self, to: u16, conn: ConnId) {
+    pub(crate) fn record_publisher(&mut self, to: ShardId, conn: ConnId) {
         if to == self.id {
             self.receipts.record(self.ctx.now_ms, conn, Transit::FromOwnShard);
         } else if self.routes.is_local(to) || self.has_link(to) {
@@ -93,7 +94,7 @@ impl Env {
     }
 
     /// A receipt also covers the messages that still wait for a quorum.
-    fn promise_receipt(&mut self, to: u16, conn: ConnId) {
+    fn promise_receipt(&mut self, to: ShardId, conn: ConnId) {
         let (audience, mark) =
             (Audience::Receipt { to, conn }, Publication::new(Topic::Channel, b"", b""));
         if self.deferred_messages.defer(self.ctx.now_ms, audience, mark).is_some() {
@@ -102,7 +103,7 @@ impl Env {
     }
 
     /// Sends a receipt once the other nodes have what is in this shard's streams now.
-    pub(crate) fn owe_receipt(&mut self, to: u16, conn: ConnId) {
+    pub(crate) fn owe_receipt(&mut self, to: ShardId, conn: ConnId) {
         let streams = self.streams.all.iter_mut();
         let ends = streams.filter_map(|it| Some((it.member, it.outgoing.hasten()?))).collect();
         self.receipts.owed.push_back(Owed { to, conn, ends });
@@ -133,14 +134,14 @@ impl Env {
         }
     }
 
-    fn send_publication(&mut self, shard: u16, publication: Publication, count: Option<u32>) {
+    fn send_publication(&mut self, shard: ShardId, publication: Publication, count: Option<u32>) {
         let weight = publication.weight(self.node_state.shard_count());
         self.node_state.cross_shard_bytes.add(self.id, weight);
         self.send(shard, Message::Publish { publication, count });
     }
 
     /// Queues a message for the node at this address.
-    pub(crate) fn publish_to_node(&mut self, address: u16, publication: Publication) {
+    pub(crate) fn publish_to_node(&mut self, address: ShardId, publication: Publication) {
         let Some(member) = self.routes.peer(address).map(|peer| peer.member) else { return };
         let bytes_max = match self.links.to(member).next() {
             Some(_) => MESSAGES_QUEUED_BYTES_MAX,
@@ -155,7 +156,7 @@ impl Env {
     fn interested_nodes(
         &mut self,
         count: impl Fn(&SubscriberCounts) -> u32,
-    ) -> (SmallVec<u16, 8>, u32) {
+    ) -> (SmallVec<ShardId, 8>, u32) {
         let (now_ms, mut addresses, mut sum) = (self.ctx.now_ms, SmallVec::new(), 0_u32);
         if self.routes.members().is_empty() {
             return (addresses, sum);
@@ -234,8 +235,7 @@ impl Env {
                 continue;
             };
             // Always the same shard, which keeps their order.
-            let batch =
-                &mut self.mail.outbox[peer.addresses.start + self.id % peer.addresses.len() as u16];
+            let batch = &mut self.mail.outbox[peer.addresses.round_robin(self.id.number())];
             batch.push_message(Message::Messages(stream.outgoing.next_run(self.streams.is_ending)));
         }
     }
@@ -265,13 +265,13 @@ impl Env {
             };
             if self.links.to(member).next().is_none() {
                 stream.outgoing.expire(now_ms);
-                let until_ms = stream.take_loss(now_ms, state, self.id == 0);
+                let until_ms = stream.take_loss(now_ms, state, self.id == ShardId::FIRST);
                 until_ms.into_iter().for_each(|it| self.lose_messages(it, Loss::NodeGone));
                 self.streams.all.retain(|it| it.member != member || state != PeerState::Departed);
                 continue;
             }
             if std::mem::take(&mut stream.needs_repetition) {
-                let addresses = peer.into_iter().flat_map(|it| it.addresses.clone());
+                let addresses = peer.into_iter().flat_map(|it| it.addresses.iter());
                 addresses.for_each(|address| self.send(address, Message::RepeatMessages));
             }
             self.acknowledge_messages(member, 0);

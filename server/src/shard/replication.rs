@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_engine::{prefetch, prefetch_whole};
-use velodrome_ring::cluster::{Cluster, GROUP_COUNT, group_of};
+use velodrome_ids::{GroupId, LogId, ShardId, Slot};
+use velodrome_ring::cluster::{Cluster, GROUP_COUNT};
 use velodrome_ring::replication::{
     Action, Leases, Level, Member, Outcome, Prefetch, Refusal, Replica, Standing, Weight,
 };
@@ -33,7 +34,7 @@ use crate::log::handle::{LogHandle, SENDER};
 use crate::log::waiters::Condition;
 use crate::mail::batch::{Caller, Message};
 use crate::mail::deferred::{DeferredReplies, DeferredReply};
-use crate::mail::groups::{GroupSet, SHARED_LOG};
+use crate::mail::groups::GroupSet;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::planted::Bug;
 use crate::shard::consumers::RecordedChange;
@@ -52,7 +53,7 @@ pub(crate) struct Replication {
     /// Leases that this shard has granted and received.
     pub(crate) leases: Leases,
     /// The shards that replicate groups of which this shard is the primary.
-    pub(crate) lease_grantors: Vec<u16>,
+    pub(crate) lease_grantors: Vec<ShardId>,
     /// Leases have changed since the read status was computed.
     pub(crate) has_new_leases: bool,
     /// A group can serve again, so waiting requests should be retried.
@@ -139,15 +140,15 @@ impl Replication {
 
     /// The log that has a group's changes.
     #[inline]
-    pub(crate) fn log_of(&self, group: u16) -> u16 {
-        if self.has_one_order() { SHARED_LOG } else { group }
+    pub(crate) fn log_of(&self, group: GroupId) -> LogId {
+        if self.has_one_order() { LogId::SHARED } else { group.own_log() }
     }
 
     /// The epoch of a group, if this store is its primary.
     #[inline]
-    pub(crate) fn primary_epoch(&self, group: u16) -> Option<u32> {
+    pub(crate) fn primary_epoch(&self, group: GroupId) -> Option<u32> {
         match &self.logs {
-            Logs::Shared(role) => role.primary_epoch.filter(|_| self.hosted.contains(group.into())),
+            Logs::Shared(role) => role.primary_epoch.filter(|_| self.hosted.contains(group)),
             Logs::Standalone | Logs::PerGroup { .. } => {
                 Some(self.replica(group).filter(|it| it.is_primary())?.position().epoch())
             }
@@ -155,7 +156,7 @@ impl Replication {
     }
 
     /// The groups that this store is the primary of, ascending, with their epochs.
-    pub(crate) fn primary_epochs(&self) -> impl Iterator<Item = (u16, u32)> {
+    pub(crate) fn primary_epochs(&self) -> impl Iterator<Item = (GroupId, u32)> {
         self.hosted.iter().filter_map(|group| Some((group, self.primary_epoch(group)?)))
     }
 
@@ -171,15 +172,15 @@ impl Replication {
     pub(crate) fn prefetch<'a>(
         &self,
         env: &Env,
-        slots: impl Iterator<Item = (u16, bool)>,
-        of_store: impl Fn(u16) -> Option<&'a Self>,
+        slots: impl Iterator<Item = (Slot, bool)>,
+        of_store: impl Fn(ShardId) -> Option<&'a Self>,
     ) {
         match self.logs {
             Logs::Standalone | Logs::Shared(SharedRole { primary_epoch: None, .. }) => {}
             Logs::Shared(_) => slots.for_each(|(slot, _)| prefetch(env.log.last_entry(slot))),
             Logs::PerGroup { .. } => {
                 prefetch_replicas(slots.filter(|it| it.1).filter_map(|(slot, _)| {
-                    Some((of_store(env.routes.shard_of(slot))?, group_of(slot)))
+                    Some((of_store(env.routes.shard_of(slot))?, slot.group().own_log()))
                 }))
             }
         }
@@ -187,14 +188,12 @@ impl Replication {
 
     /// What the reads of a group depend on.
     #[inline]
-    pub(crate) fn read_status(&self, env: &Env, group: u16) -> ReadStatus {
+    pub(crate) fn read_status(&self, env: &Env, group: GroupId) -> ReadStatus {
         let is_relaxed = env.config.consistency == Consistency::One;
         match &self.logs {
             Logs::Shared(_) if !is_relaxed => env.log.read_status(),
-            Logs::PerGroup { read_status, .. }
-                if !(is_relaxed && self.hosted.contains(group.into())) =>
-            {
-                read_status[usize::from(group)]
+            Logs::PerGroup { read_status, .. } if !(is_relaxed && self.hosted.contains(group)) => {
+                read_status[group.index()]
             }
             Logs::Standalone | Logs::Shared(_) | Logs::PerGroup { .. } => ReadStatus::FINAL,
         }
@@ -202,8 +201,13 @@ impl Replication {
 
     /// Checks that a write to a group may begin.
     #[inline]
-    pub(crate) fn prepare(&self, env: &mut Env, group: u16, level: Level) -> Result<(), Refusal> {
-        if self.leads_log() && self.hosted.contains(group.into()) {
+    pub(crate) fn prepare(
+        &self,
+        env: &mut Env,
+        group: GroupId,
+        level: Level,
+    ) -> Result<(), Refusal> {
+        if self.leads_log() && self.hosted.contains(group) {
             return env.log.prepare(env.ctx.now_ms, level);
         }
         self.replica(group).ok_or(Refusal::NotPrimary)?.prepare(env.ctx.now_ms, level).map(drop)
@@ -212,7 +216,7 @@ impl Replication {
     /// Takes the changes of one request, and appends those to groups of which it is the primary.
     pub(crate) fn append(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
         self.effects += changes.len() as u64;
-        changes.retain(|(slot, ..)| self.primary_epoch(group_of(*slot)).is_some());
+        changes.retain(|(slot, ..)| self.primary_epoch(slot.group()).is_some());
         if self.has_one_order() {
             if env.id == SENDER {
                 env.coalescing.count(changes.len() * COALESCE_SHARED_LOG_WEIGHT);
@@ -220,8 +224,8 @@ impl Replication {
             return changes.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
         }
         env.coalescing.count(changes.len());
-        changes.sort_by_key(|(slot, ..)| group_of(*slot));
-        for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
+        changes.sort_by_key(|(slot, ..)| slot.group());
+        for changes in changes.chunk_by(|one, other| one.0.group() == other.0.group()) {
             self.append_to_group(env, changes);
         }
         changes.clear();
@@ -230,7 +234,7 @@ impl Replication {
     /// As one entry, if a message can take it.
     #[inline(never)]
     fn append_to_group(&mut self, env: &mut Env, changes: &[RecordedChange]) {
-        let (group, all) = (group_of(changes[0].0), changes.iter().map(|(_, change, _)| change));
+        let (group, all) = (changes[0].0.group(), changes.iter().map(|(_, change, _)| change));
         let (now_ms, mut actions) = (env.ctx.now_ms, std::mem::take(&mut self.actions));
         let (replica, status) = self.logs.of_group(group).expect("it is the primary");
         status.confirmed = Some(replica.position().seq()).min(status.confirmed);
@@ -245,7 +249,7 @@ impl Replication {
         changes.iter().for_each(|(slot, ..)| env.log.last_entry(*slot).store(last, Relaxed));
         for action in actions.drain(..) {
             let Action::Send(to, message) = action else { unreachable!("an append only sends") };
-            self.send(env, to, (group, message));
+            self.send(env, to, (group.own_log(), message));
         }
         self.actions = actions;
         self.changed.add(group);
@@ -275,7 +279,7 @@ impl Replication {
         env: &mut Env,
         (receipt, caller): (&Receipt, &Caller),
         mut reply: DeferredReply,
-        (store, stored): (u16, &mut DeferredReplies),
+        (store, stored): (ShardId, &mut DeferredReplies),
     ) {
         debug_assert!(!receipt.is_empty());
         let (&Receipt { ref groups, level, only_reads, durability }, now_ms) =
@@ -313,47 +317,47 @@ impl Replication {
 impl Replication {
     /// The replica of a group that has a log of its own.
     #[inline]
-    pub(crate) fn replica(&self, group: u16) -> Option<&Replica<Change>> {
-        self.logs.replicas().get(usize::from(group))?.as_ref()
+    pub(crate) fn replica(&self, group: GroupId) -> Option<&Replica<Change>> {
+        self.logs.replicas().get(group.index())?.as_ref()
     }
 
     #[inline]
-    pub(super) fn replica_mut(&mut self, group: u16) -> Option<&mut Replica<Change>> {
+    pub(super) fn replica_mut(&mut self, group: GroupId) -> Option<&mut Replica<Change>> {
         self.logs.of_group(group).map(|(replica, _)| replica)
     }
 
     /// The same for a wait, after which the group's turn must end.
     #[inline]
-    pub(super) fn replica_for_wait(&mut self, group: u16) -> Option<&mut Replica<Change>> {
+    pub(super) fn replica_for_wait(&mut self, group: GroupId) -> Option<&mut Replica<Change>> {
         let (replica, _) = self.logs.of_group(group)?;
         self.changed.add(group);
         Some(replica)
     }
 
     /// The groups that have a log of their own, with their replicas.
-    pub(crate) fn own_logs(&self) -> impl Iterator<Item = (u16, &Replica<Change>)> {
+    pub(crate) fn own_logs(&self) -> impl Iterator<Item = (GroupId, &Replica<Change>)> {
         self.hosted.iter().map_while(|group| Some((group, self.replica(group)?)))
     }
 
     /// The logs whose messages the links of this store's `owner` carry.
-    fn carried_logs(&self, owner: u16) -> impl Iterator<Item = u16> + use<> {
+    fn carried_logs(&self, owner: ShardId) -> impl Iterator<Item = LogId> + use<> {
         let (groups, shared) = match self.logs {
-            Logs::Shared(_) => (GroupSet::default(), (owner == SENDER).then_some(SHARED_LOG)),
+            Logs::Shared(_) => (GroupSet::default(), (owner == SENDER).then_some(LogId::SHARED)),
             Logs::Standalone | Logs::PerGroup { .. } => (self.hosted, None),
         };
-        groups.iter().chain(shared)
+        groups.iter().map(GroupId::own_log).chain(shared)
     }
 
     /// Uses this node's replica of a log, if it has one.
     pub(crate) fn with_replica<R>(
         &mut self,
         (node_log, now_ms): (&mut LogHandle, u64),
-        log: u16,
+        log: LogId,
         visit: impl FnOnce(&mut Replica<Change>) -> R,
     ) -> Option<R> {
-        match log {
-            SHARED_LOG => node_log.with(now_ms, |it| it.replica().map(visit)),
-            group => self.replica_mut(group).map(visit),
+        match log.group() {
+            None => node_log.with(now_ms, |it| it.replica().map(visit)),
+            Some(group) => self.replica_mut(group).map(visit),
         }
     }
 
@@ -361,7 +365,7 @@ impl Replication {
     pub(crate) fn for_each(
         &mut self,
         env: &mut Env,
-        mut visit: impl FnMut(u16, &mut Replica<Change>),
+        mut visit: impl FnMut(LogId, &mut Replica<Change>),
     ) {
         for log in self.carried_logs(env.id) {
             self.with_replica((&mut env.log, env.ctx.now_ms), log, |replica| visit(log, replica));
@@ -433,16 +437,19 @@ impl Replication {
     }
 
     /// The replication position of a group that has a log of its own.
-    pub(crate) fn replication_position(&self, group: u16) -> Standing {
+    pub(crate) fn replication_position(&self, group: GroupId) -> Standing {
         self.replica(group).map_or(Standing::default(), |replica| replica.standing())
     }
 
     /// Those of these groups, unless the shared log has them.
-    pub(super) fn own_positions(&self, groups: GroupSet) -> impl Iterator<Item = (u16, Standing)> {
+    pub(super) fn own_positions(
+        &self,
+        groups: GroupSet,
+    ) -> impl Iterator<Item = (LogId, Standing)> {
         groups
             .iter()
             .filter(|_| !self.has_one_order())
-            .map(|it| (it, self.replication_position(it)))
+            .map(|it| (it.own_log(), self.replication_position(it)))
     }
 }
 
@@ -452,11 +459,11 @@ impl Replication {
     pub(super) fn find_lease_grantors(&mut self, env: &Env, cluster: &Cluster) {
         self.lease_grantors.clear();
         for log in self.carried_logs(env.id) {
-            let (group, learner) = match (log, cluster.first_configuration()) {
+            let (group, learner) = match (log.group(), cluster.first_configuration()) {
                 // A learner's lease counts from the moment that its admission is proposed.
-                (SHARED_LOG, shared) if shared.primary == self.me => (shared, shared.new_member()),
-                _ if self.replica(log).is_some_and(Replica::is_primary) => {
-                    (&cluster.groups[usize::from(log)].configuration, None)
+                (None, shared) if shared.primary == self.me => (shared, shared.new_member()),
+                (Some(group), _) if self.replica(group).is_some_and(Replica::is_primary) => {
+                    (&cluster.groups[group.index()].configuration, None)
                 }
                 _ => continue,
             };
@@ -472,19 +479,20 @@ impl Replication {
     /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self, env: &Env) {
         if std::mem::take(&mut self.has_new_leases) {
-            self.carried_logs(env.id).for_each(|it| self.update_read_status(env, it, true));
+            let groups = self.carried_logs(env.id).filter_map(LogId::group);
+            groups.for_each(|it| self.update_read_status(env, it, true));
         }
     }
 
     /// Follows a group's commit index, and its lease if that has expired or may have changed.
     #[inline]
-    pub(super) fn update_read_status(&mut self, env: &Env, group: u16, is_lease_changed: bool) {
+    pub(super) fn update_read_status(&mut self, env: &Env, group: GroupId, is_lease_changed: bool) {
         let Self { logs, leases, has_resumed, .. } = self;
         let Some((replica, status)) = logs.of_group(group) else { return };
         let is_expired = status.leased_until_ms <= env.ctx.now_ms;
         if is_expired || is_lease_changed {
             status.leased_until_ms = replica.leased_until_ms(|member| {
-                let grantor = env.routes.replica_address(group, member);
+                let grantor = env.routes.replica_address(group.own_log(), member);
                 grantor.map_or(0, |grantor| leases.lasts_until_ms(grantor))
             });
         }
@@ -514,7 +522,7 @@ impl Replication {
     }
 
     /// Adds or removes the replica of a group.
-    pub(super) fn set_replica(&mut self, group: u16, replica: Option<Replica<Change>>) {
+    pub(super) fn set_replica(&mut self, group: GroupId, replica: Option<Replica<Change>>) {
         let Logs::PerGroup { replicas, .. } = &mut self.logs else {
             unreachable!("only a group with a log of its own has a replica")
         };
@@ -522,7 +530,7 @@ impl Replication {
             Some(_) => self.hosted.add(group),
             None => self.hosted.remove(group),
         }
-        replicas[usize::from(group)] = replica;
+        replicas[group.index()] = replica;
     }
 
     /// Moves its groups into the shared log.
@@ -562,26 +570,23 @@ impl Logs {
     }
 
     #[inline]
-    fn of_group(&mut self, group: u16) -> Option<(&mut Replica<Change>, &mut ReadStatus)> {
+    fn of_group(&mut self, group: GroupId) -> Option<(&mut Replica<Change>, &mut ReadStatus)> {
         let Self::PerGroup { replicas, read_status } = self else { return None };
-        Some((
-            replicas.get_mut(usize::from(group))?.as_mut()?,
-            &mut read_status[usize::from(group)],
-        ))
+        Some((replicas.get_mut(group.index())?.as_mut()?, &mut read_status[group.index()]))
     }
 
     /// Whether a group's message has overtaken others, or the split of the shared log.
     #[inline]
-    fn is_early(&self, (group, message): &GroupMessage) -> bool {
-        let replica = self.replicas().get(usize::from(*group)).and_then(Option::as_ref);
+    fn is_early(&self, (log, message): &GroupMessage) -> bool {
+        let replica = self.replicas().get(log.index()).and_then(Option::as_ref);
         matches!(self, Self::Shared(_)) || replica.is_some_and(|it| it.is_early(message))
     }
 }
 
-/// Prefetches the replicas of these groups. The state of all groups does not fit into the CPU cache.
-pub(super) fn prefetch_replicas<'a>(groups: impl Iterator<Item = (&'a Replication, u16)>) {
+/// Prefetches the replicas of these logs. The state of all groups does not fit into the CPU cache.
+pub(super) fn prefetch_replicas<'a>(logs: impl Iterator<Item = (&'a Replication, LogId)>) {
     let entries: SmallVec<_, COMMANDS_PER_BATCH_MAX> =
-        groups.filter_map(|(all, group)| all.logs.replicas().get(usize::from(group))).collect();
+        logs.filter_map(|(all, log)| all.logs.replicas().get(log.index())).collect();
     entries.iter().for_each(|entry| prefetch_whole(*entry));
     let replicas: SmallVec<_, COMMANDS_PER_BATCH_MAX> =
         entries.iter().filter_map(|entry| entry.as_ref()).collect();

@@ -14,11 +14,11 @@
 //! are short. Clients that keep the memory by reading slowly are closed (`client_memory.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
 use smallvec::SmallVec;
 use velodrome_commands as commands;
 use velodrome_commands::limits::SMALL_REPLY_BYTES;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, SearchCommand, Spec};
 use velodrome_protocol::resp::Args;
@@ -83,7 +83,7 @@ struct Capacity {
     /// The largest class for which the node has memory.
     node: ReplyClass,
     /// The addresses of other nodes, each with the largest class that its link takes.
-    links: SmallVec<(Range<u16>, ReplyClass), 8>,
+    links: SmallVec<(ShardRange, ReplyClass), 8>,
     may_reserve_medium: bool,
     may_reserve_large: bool,
 }
@@ -146,7 +146,7 @@ impl Results {
 
 impl Capacity {
     fn admits(&self, need: ReplyNeed) -> bool {
-        let link = self.links.iter().find(|(addresses, _)| addresses.contains(&need.to));
+        let link = self.links.iter().find(|(addresses, _)| addresses.contains(need.to));
         let may_reserve = match need.class {
             ReplyClass::Small => true,
             ReplyClass::Medium => self.may_reserve_medium,
@@ -161,7 +161,13 @@ impl Capacity {
 impl Shard {
     /// About how much memory the reply to a command takes on its way to shard `to`. Keys in stores that
     /// this shard does not have at the moment make it unknown.
-    pub(crate) fn reply_len(&self, to: u16, db: u8, spec: &Spec, command: &Command<'_>) -> usize {
+    pub(crate) fn reply_len(
+        &self,
+        to: ShardId,
+        db: u8,
+        spec: &Spec,
+        command: &Command<'_>,
+    ) -> usize {
         match command {
             Command::Keys { .. } | Command::KeyTree(_) => {
                 return (self.env.client_budget.turn_output_bytes_max() / 2)
@@ -197,7 +203,7 @@ impl Shard {
     /// The same for the commands of an `EXEC`.
     pub(crate) fn exec_reply_len<'a>(
         &self,
-        to: u16,
+        to: ShardId,
         db: u8,
         calls: impl Iterator<Item = (&'static Spec, Args<'a>)>,
     ) -> usize {
@@ -249,7 +255,7 @@ impl Shard {
     /// `current` is its connection, if that is this shard's.
     pub(crate) fn unmet_need(
         &mut self,
-        to: u16,
+        to: ShardId,
         (len, is_delayed): (usize, bool),
         current: Option<&Session>,
         wire: &impl Wire,
@@ -273,7 +279,7 @@ impl Shard {
     /// The same for a forwarded command on this shard's keys.
     pub(crate) fn unmet_need_of(
         &mut self,
-        (from, db): (u16, u8),
+        (from, db): (ShardId, u8),
         (spec, command): (&Spec, &Command<'_>),
         wire: &impl Wire,
     ) -> Option<ReplyNeed> {
@@ -289,7 +295,7 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn may_lack_memory(
         &self,
-        to: u16,
+        to: ShardId,
         (spec, command): (&Spec, &Command<'_>),
         wire: &impl Wire,
     ) -> bool {
@@ -380,8 +386,8 @@ impl Shard {
     }
 
     /// Drops the commands that have come from these shards, whose clients get an error.
-    pub(super) fn discard_locked_reads(&mut self, addresses: &Range<u16>) {
-        let lost = self.results.locked.extract_if(.., |need, _| addresses.contains(&need.to));
+    pub(super) fn discard_locked_reads(&mut self, addresses: ShardRange) {
+        let lost = self.results.locked.extract_if(.., |need, _| addresses.contains(need.to));
         for read in lost.flat_map(|(_, queue)| queue) {
             self.store.participants().release(read.position);
         }
@@ -457,7 +463,7 @@ impl Shard {
         let window_bytes = budget.turn_output_bytes_max().max(LARGE_RESULT_BYTES);
         let limit_of = |link: &Link| {
             let class = link.largest_reply(fresh_bytes, window_bytes, wire);
-            Some((self.env.routes.peer_of(link.peer)?.addresses.clone(), class))
+            Some((self.env.routes.peer_of(link.peer)?.addresses, class))
         };
         Capacity {
             node: budget.largest_reply(self.client_bytes(wire), fresh_bytes),

@@ -1,6 +1,7 @@
 //! A shard's search indexes: their definitions, their memory, and the scans of queries.
 
 use velodrome_commands::{Failure, ZeroCopyValue};
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::Encoder;
 use velodrome_search::{Indexes, Progress, Scan, Source};
@@ -41,7 +42,7 @@ pub(super) fn maintain(engine: &mut Engine, env: &Env) -> bool {
 /// `from` is the shard of its coordinator.
 pub(crate) fn scan(
     (engine, env): (&mut Engine, &mut Env),
-    (command, caller, from): (&SearchCommand<'_>, &Caller, u16),
+    (command, caller, from): (&SearchCommand<'_>, &Caller, ShardId),
     paused: &mut Option<Box<(Scan, SweptBytes)>>,
     out: &mut Encoder<'_>,
     wire: &impl Wire,

@@ -327,7 +327,7 @@ fn shutdown_leaves_no_partial_transaction() {
         }
         node.stop();
         let values = node.shards().zip(&keys).map(|(shard, key)| {
-            let slot = velodrome_ring::slot(key.as_bytes());
+            let slot = velodrome_ring::key_slot(key.as_bytes());
             let key = shard.store.engine().hasher().key(0, slot, key.as_bytes());
             shard
                 .store

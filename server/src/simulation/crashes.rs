@@ -14,6 +14,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_config::FsyncPolicy;
 use velodrome_engine::{Cause, Change, Effect, ValueRef, Version, aof};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_storage::recovery::{clean, recover};
 use velodrome_storage::writer::Writer;
 
@@ -77,7 +78,7 @@ fn push_write(shard: usize, key: &[u8], version: u64, value: &[u8], records: &mu
     let value = ValueRef::Inline(value);
     let change = Change::Written { key, value, expires_at_ms: None, client_flags: 0, tag: 0 };
     aof::push_effect(
-        &Effect { slot: shard as u16, db: 0, version: Version(version), change },
+        &Effect { slot: Slot::from_index(shard), db: 0, version: Version(version), change },
         records,
     );
 }
@@ -117,7 +118,7 @@ impl ModelShard {
             if items.contains_key(&key) && rng.random_ratio(1, 3) {
                 items.remove(&key);
                 let change = Change::Removed { key: &[key], cause: Cause::Deleted };
-                let (slot, version) = (self.number as u16, Version(self.version));
+                let (slot, version) = (Slot::from_index(self.number), Version(self.version));
                 aof::push_effect(&Effect { slot, db: 0, version, change }, &mut records);
             } else {
                 items.insert(key, self.version);
@@ -174,7 +175,7 @@ fn read(disk: &SimulatedDisk) -> io::Result<Option<(u64, [Items; SHARDS])>> {
     let recovered = recover(disk, &mut |chunk, _| {
         for effect in chunk.effects(&|_| {}) {
             let effect = effect.expect("frames with a valid checksum are valid");
-            apply(&mut found[usize::from(effect.slot)], &effect);
+            apply(&mut found[effect.slot.index()], &effect);
         }
         Ok(())
     })?;
@@ -190,7 +191,11 @@ fn open_files(aof: &Arc<Aof>) -> (Arc<Snapshots>, Arc<NodeLog>, [LogHandle; SHAR
     let snapshots = Snapshots::new(SHARDS, aof.clone(), Arc::new(Mailboxes::new(SHARDS)));
     let files = Some((aof.clone(), snapshots.feed().clone()));
     let log = Arc::new(NodeLog::new(SHARDS, Default::default(), files));
-    (snapshots, log.clone(), std::array::from_fn(|it| LogHandle::new(log.clone(), it as u16)))
+    (
+        snapshots,
+        log.clone(),
+        std::array::from_fn(|it| LogHandle::new(log.clone(), ShardId::from_index(it))),
+    )
 }
 
 /// Writes until the disk fails or the workload ends. Returns `None` if the append-only log has a gap
@@ -388,7 +393,7 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
         first.fill((number, write(0, SHARED_KEY)), std::iter::empty());
         first.add_records(write(0, 0).unwrap());
         let synced = Condition::logged(Durability::Synced);
-        first.defer_stored(Condition { until_ms: Some(9), ..synced }, 0, 7);
+        first.defer_stored(Condition { until_ms: Some(9), ..synced }, ShardId::FIRST, 7);
         first.append(0);
         thread.work().unwrap();
         assert!(aof.written_bytes() == 0 && first.take_ended(0).is_empty());
@@ -398,7 +403,7 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
             false => second.fill((number, write(1, SHARED_KEY)), std::iter::empty()),
         }
         second.append(0);
-        first.notify(0);
+        first.notify(ShardId::FIRST);
         assert!(first.take_notices().is_some() && first.take_ended(0).is_empty());
         thread.work().unwrap();
         assert!(first.is_aof_due() && !second.is_aof_due());

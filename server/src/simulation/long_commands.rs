@@ -1,5 +1,6 @@
 //! Tests that commands on large collections let other clients run, and stay atomic.
 
+use velodrome_ids::Slot;
 use velodrome_net::ConnId;
 
 use super::harness::ShardHarness;
@@ -128,7 +129,14 @@ fn a_write_to_nearly_all_slots_is_atomic_and_lets_other_keys_pass() {
     let mut fixture = Fixture::new();
     fixture.begin(&(0..ELEMENTS).fold("MSET".to_owned(), |line, n| line + &format!(" k{n} v")));
     for _ in 0..TURNS_MAX {
-        if fixture.harness.shard().store.participants().first_uncommitted_slot(0).is_none() {
+        if fixture
+            .harness
+            .shard()
+            .store
+            .participants()
+            .first_uncommitted_slot(Slot::FIRST)
+            .is_none()
+        {
             fixture.harness.turn();
         }
     }

@@ -101,7 +101,7 @@ impl CachingClient {
     /// Compares every cached value with the stored one. Returns the number of cached keys.
     fn check(&self, stored: &Items) -> usize {
         for (key, value) in &self.cache {
-            let item_key = (velodrome_ring::slot(key.as_bytes()), key.as_bytes().to_vec());
+            let item_key = (velodrome_ring::key_slot(key.as_bytes()), key.as_bytes().to_vec());
             let found =
                 stored.get(&item_key).map(|value| String::from_utf8_lossy(value).into_owned());
             assert_eq!(*value, found, "{key} is stale at a client with {:?}", self.options);

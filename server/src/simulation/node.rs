@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_config::{Config, FsyncPolicy};
 use velodrome_engine::{Compression, Compressor, Engine, KeyHasher};
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_process::clock::Clock;
 
@@ -101,7 +102,9 @@ pub(super) fn key_on(shards: usize, shard: usize, name: &str) -> String {
     let routes = routes_of(shards);
     (0..)
         .map(|n| format!("{name}:{n}"))
-        .find(|key| routes.shard_of(velodrome_ring::slot(key.as_bytes())) == shard as u16)
+        .find(|key| {
+            routes.shard_of(velodrome_ring::key_slot(key.as_bytes())) == ShardId::from_index(shard)
+        })
         .expect("every shard has slots")
 }
 
@@ -148,7 +151,7 @@ impl Shards {
             let mut config = velodrome_engine::Config::for_memory(
                 sim_config.quota_bytes,
                 hasher,
-                velodrome_ring::slot,
+                velodrome_ring::key_slot,
             );
             config.address_space_bytes = ADDRESS_SPACE_BYTES;
             let share = |items: u64| (items + (count - 1 - id) as u64) / count as u64;
@@ -157,7 +160,7 @@ impl Shards {
             let engine = Engine::new(config, Consumers::default()).expect("2 MiB are enough");
             let config = Config { max_items: sim_config.items_max, ..Config::default() };
             let mut shard = Shard::new(
-                id as u16,
+                ShardId::from_index(id),
                 engine,
                 config,
                 node_state.clone(),
@@ -260,8 +263,9 @@ impl<A: Actor> Node<A> {
 
     /// Moves every slot to the next shard.
     pub(super) fn move_every_slot(&mut self) {
-        let count = self.turns.len() as u16;
-        let next = (0..16384).map(|slot| (slot, (self.routes.shard_of(slot) + 1) % count));
+        let shards = ShardRange::local(self.turns.len());
+        let next = Slot::all()
+            .map(|slot| (slot, shards.round_robin(self.routes.shard_of(slot).number() + 1)));
         let routes = Arc::new(self.routes.with_slots(next));
         self.routes = routes.clone();
         self.shards_mut().for_each(|shard| shard.env.routes = routes.clone());
@@ -397,18 +401,18 @@ impl<A: Actor> Node<A> {
         let slots = from..=from.saturating_add(4000).min(16383);
         let next = match self.rng.random_range(0..4) {
             0 => {
-                let core = self.rng.random_range(0..self.turns.len() as u16);
-                self.routes.with_slots(slots.map(|slot| (slot, core)))
+                let core = ShardId::new(self.rng.random_range(0..self.turns.len() as u16));
+                self.routes.with_slots(slots.map(|slot| (Slot::new(slot), core)))
             }
             1 => self.routes.as_ref().clone(),
             _ => {
                 let spread = routes_of(cores);
-                self.routes.with_slots((0..16384).map(|slot| (slot, spread.shard_of(slot))))
+                self.routes.with_slots(Slot::all().map(|slot| (slot, spread.shard_of(slot))))
             }
         };
         self.routes = Arc::new(next);
         let sender = self.rng.random_range(0..self.turns.len());
-        for to in 0..self.turns.len() as u16 {
+        for to in ShardId::all(self.turns.len()) {
             self.turns[sender].shard.env.send(to, Message::Routes(self.routes.clone()));
         }
     }

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use velodrome_engine::{Change, Config, Effect, KeyHasher, Policy, ValueRef, Version, aof};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::writer::Writer;
 
@@ -17,8 +18,8 @@ const QUEUED_BYTES: u64 = 20 << 20;
 const NOW_MS: u64 = 1_800_000_000_000;
 const PAST_MS: u64 = NOW_MS - 60_000;
 
-fn slot_of(key: &[u8]) -> u16 {
-    u16::from(key[0] % 2)
+fn slot_of(key: &[u8]) -> Slot {
+    Slot::new((key[0] % 2).into())
 }
 
 /// Logs the changes and replays them, each chunk a second after the last. Returns the shards' engines, and
@@ -28,7 +29,7 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
     let data_dir = DataDir::open(directory.path()).unwrap();
     let mut writer = Writer::new(data_dir.clone(), 1, 1, u64::MAX);
     for (change, number) in changes.iter().zip(1..) {
-        let effect = Effect { slot: 0, db: 0, version: Version(number), change: *change };
+        let effect = Effect { slot: Slot::FIRST, db: 0, version: Version(number), change: *change };
         let mut records = Vec::new();
         aof::push_effect(&Effect { slot: slot_of(effect.key().unwrap()), ..effect }, &mut records);
         writer.append(&records[..], false).unwrap();
@@ -49,9 +50,15 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
         engine
     });
     let mut replays = Vec::new();
-    for ((id, input), engine) in (0..).zip(inputs).zip(&mut engines) {
+    for ((id, input), engine) in (0..).map(ShardId::new).zip(inputs).zip(&mut engines) {
         env.id = id;
-        replays.push(Replay::begin(engine, &env, input, Box::new(move |slot| slot == id), false));
+        replays.push(Replay::begin(
+            engine,
+            &env,
+            input,
+            Box::new(move |slot| slot.index() == id.index()),
+            false,
+        ));
     }
     let (mut now_ms, mut peak_bytes, mut has_ended) = (NOW_MS, [0; 2], [false; 2]);
     while has_ended != [true; 2] {
@@ -80,7 +87,7 @@ fn expiry_set(key: &[u8], expires_at_ms: u64) -> Change<'_> {
 }
 
 fn has_lasting_key(engines: &[Engine; 2], name: &[u8]) -> bool {
-    let engine = &engines[usize::from(slot_of(name))];
+    let engine = &engines[slot_of(name).index()];
     let item = engine.peek(&engine.hasher().key(0, slot_of(name), name), NOW_MS);
     item.is_some_and(|it| it.expires_at_ms.is_none())
 }

@@ -5,6 +5,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::ShardId;
 use velodrome_transactions::Reply;
 
 use super::seeds::each_seed;
@@ -75,7 +76,9 @@ fn check(seed: u64) {
                 expected.push_str(&format!("{number} "));
             }
             match wait {
-                Some(wait) => waiting.push((queue.reserve(suppressed, 0, false), number, wait)),
+                Some(wait) => {
+                    waiting.push((queue.reserve(suppressed, ShardId::FIRST, false), number, wait))
+                }
                 None if suppressed => {}
                 None if queue.is_empty() => received.push_str(&format!("{number} ")),
                 None => {

@@ -428,7 +428,7 @@ fn keys_in_a_transaction_sees_only_earlier_commands() {
 #[test]
 fn countkeysinslot_does_not_see_later_pipelined_writes() {
     for key in keys() {
-        let count = format!("CLUSTER COUNTKEYSINSLOT {}", velodrome_ring::slot(key.as_bytes()));
+        let count = format!("CLUSTER COUNTKEYSINSLOT {}", velodrome_ring::key_slot(key.as_bytes()));
         check(&[
             (&count, Reply::Integer(0)),
             (&format!("SET {key} 1"), ok()),

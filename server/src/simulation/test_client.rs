@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use velodrome_config::Config;
 use velodrome_engine::{Config as EngineConfig, Engine, KeyHasher};
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits, RequestParser};
@@ -50,7 +51,7 @@ impl TestClient {
 
     fn with_ids(ids: &[u64]) -> Self {
         let hasher = KeyHasher::new([1, 2]);
-        let engine = EngineConfig::for_memory(MEMORY_BYTES, hasher, velodrome_ring::slot);
+        let engine = EngineConfig::for_memory(MEMORY_BYTES, hasher, velodrome_ring::key_slot);
         let engine = Engine::new(engine, Consumers::default()).expect("the limits are valid");
         let mut node_state = NodeState::new(1, START_MS - 5_000);
         node_state.node_id = "0123456789abcdef0123456789abcdef01234567".into();
@@ -61,7 +62,7 @@ impl TestClient {
         let routes = Arc::new(Routes::standalone(1));
         let (node_state, mailboxes) = (Arc::new(node_state), Arc::new(Mailboxes::new(1)));
         let mut shard = Shard::new(
-            0,
+            ShardId::FIRST,
             engine,
             Config::default(),
             node_state,
@@ -80,7 +81,7 @@ impl TestClient {
         Self {
             shard,
             wire,
-            endpoint: Endpoint::new(0, mailboxes),
+            endpoint: Endpoint::new(ShardId::FIRST, mailboxes),
             conn: ConnId::new(0, ids[0] as u32),
         }
     }

@@ -18,7 +18,7 @@ fn an_earlier_transaction_is_too_late_for_a_key_that_has_been_watched() {
     turn.turn();
     assert_eq!(turn.wire.take(conn, usize::MAX), b"+OK\r\n");
 
-    let (locks, slot) = (&turn.shard.store.participants().locks, velodrome_ring::slot(b"k"));
+    let (locks, slot) = (&turn.shard.store.participants().locks, velodrome_ring::key_slot(b"k"));
     let is_late = |mode| locks.is_late(&LockSet::one(slot, mode), earlier, u64::MAX, earlier);
     assert!(is_late(Mode::Exclusive) && !is_late(Mode::Shared));
 }

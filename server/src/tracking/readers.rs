@@ -8,6 +8,7 @@ use std::sync::Arc;
 use hashbrown::{DefaultHashBuilder, HashMap, HashSet};
 use indexmap::IndexMap;
 use velodrome_engine::{Cause, Change, Effect};
+use velodrome_ids::ShardId;
 
 use crate::limits::READERS_SWEPT_PER_TICK;
 use crate::tracking::{ChangeOrigin, Invalidation};
@@ -19,7 +20,7 @@ const KEY_BYTES: usize = 160;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reader {
     /// The address of the client's shard.
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) client: u64,
 }
 
@@ -42,13 +43,13 @@ pub(crate) struct Readers {
     /// The index of the next key to evict from a full table.
     victim: usize,
     /// The BCAST prefixes of each shard's clients.
-    prefixes: HashMap<u16, Vec<Arc<[u8]>>>,
+    prefixes: HashMap<ShardId, Vec<Arc<[u8]>>>,
     /// The shards whose clients have ever read something.
-    shards: HashSet<u16>,
+    shards: HashSet<ShardId>,
     /// The client running the current command, if it set NOLOOP.
     writer: Option<Reader>,
     /// Unsent invalidations, each with its destination shard.
-    invalidations: Vec<(u16, Invalidation)>,
+    invalidations: Vec<(ShardId, Invalidation)>,
     /// Everything has changed.
     all_invalid: bool,
     /// Disconnected clients that are being removed from their keys. The first `sweep` keys have not
@@ -189,7 +190,7 @@ impl Readers {
     }
 
     /// Takes the invalidations with their destination shards. Those that flush a cache come first.
-    pub(crate) fn take_invalidations(&mut self) -> impl Iterator<Item = (u16, Invalidation)> {
+    pub(crate) fn take_invalidations(&mut self) -> impl Iterator<Item = (ShardId, Invalidation)> {
         let flushed =
             if std::mem::take(&mut self.all_invalid) { self.tracking_shards() } else { Vec::new() };
         let flushes = flushed.into_iter().map(|shard| (shard, Invalidation::All));
@@ -197,13 +198,13 @@ impl Readers {
     }
 
     /// The shards whose clients may have cached keys of this shard.
-    pub(crate) fn tracking_shards(&self) -> Vec<u16> {
+    pub(crate) fn tracking_shards(&self) -> Vec<ShardId> {
         let broadcast_shards = self.prefixes.keys().filter(|shard| !self.shards.contains(*shard));
         self.shards.iter().chain(broadcast_shards).copied().collect()
     }
 
     /// Replaces the BCAST prefixes of a shard's clients.
-    pub(crate) fn set_prefixes(&mut self, shard: u16, prefixes: Vec<Arc<[u8]>>) {
+    pub(crate) fn set_prefixes(&mut self, shard: ShardId, prefixes: Vec<Arc<[u8]>>) {
         if prefixes.is_empty() {
             self.prefixes.remove(&shard);
         } else {
@@ -266,7 +267,7 @@ mod tests {
     const MAX: ReaderLimits = ReaderLimits { keys: 100, bytes: usize::MAX };
 
     fn reader(client: u64) -> Reader {
-        Reader { shard: 3, client }
+        Reader { shard: ShardId::new(3), client }
     }
 
     fn invalidated(readers: &mut Readers) -> Vec<u64> {

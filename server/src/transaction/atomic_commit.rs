@@ -20,6 +20,7 @@
 //! that needed one stands, and clients at that level get `UNCERTAIN`.
 
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 
 use crate::limits::DOUBT_MS_MAX;
 use crate::mail::batch::{Message, Ticket};
@@ -30,7 +31,7 @@ use crate::transaction::exchange::{Action, ExchangeHandle};
 use crate::transaction::job::Resolution;
 
 /// Shards, each with the groups that a phase concerns there.
-pub(super) type Voters = Vec<(u16, GroupSet)>;
+pub(super) type Voters = Vec<(ShardId, GroupSet)>;
 
 /// One atomic commit, as a transaction of this shard drives it.
 pub(super) struct AtomicCommit<'a> {

@@ -11,6 +11,7 @@ use velodrome_commands::{
     Operation, Output, ZeroCopyValue, write_long_reply,
 };
 use velodrome_engine::LargeRequest;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, Topic, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
@@ -45,13 +46,13 @@ pub(crate) trait Host {
     fn indexes(&self) -> Arc<IndexDefinitions>;
 
     /// Whether a shard of this node would reject a write for lack of memory.
-    fn is_full(&self, shard: u16) -> bool;
+    fn is_full(&self, shard: ShardId) -> bool;
 
     /// Whether a shard of this node has connections.
-    fn has_clients(&self, shard: u16) -> bool;
+    fn has_clients(&self, shard: ShardId) -> bool;
 
     /// Whether a shard of this node has subscribers.
-    fn has_subscribers(&self, shard: u16) -> bool;
+    fn has_subscribers(&self, shard: ShardId) -> bool;
 
     /// How many clients of another node would receive a message.
     fn receivers_on(&self, member: Member, topic: Topic, channel: &[u8]) -> u32;
@@ -175,12 +176,12 @@ impl Attempt {
         self.rounds.view().routes.slots(self.origin.caller.db)
     }
 
-    fn shard_of(&self, slot: u16) -> u16 {
+    fn shard_of(&self, slot: Slot) -> ShardId {
         self.rounds.view().routes.shard_of(slot)
     }
 
     /// The shard of a slot, which the next round locks if necessary.
-    pub(super) fn owner(&mut self, slot: u16, mode: Mode) -> (u16, u16) {
+    pub(super) fn owner(&mut self, slot: Slot, mode: Mode) -> (ShardId, Slot) {
         let shard = self.shard_of(slot);
         debug_assert!(self.rounds.may_lock(shard), "the plan covers every key");
         self.rounds.require_slot(slot, mode);
@@ -582,7 +583,7 @@ impl Attempt {
     /// Adds a command without a key for each of these shards.
     pub(super) fn add_to_shards<'a>(
         &mut self,
-        shards: &[u16],
+        shards: &[ShardId],
         caller: Caller,
         words: impl Iterator<Item = &'a [u8]> + Clone,
     ) {

@@ -4,6 +4,7 @@
 
 use velodrome_collections::steps;
 use velodrome_commands::{EachKey, Failure, ZeroCopyValue};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Encoded, Encoder};
@@ -19,7 +20,7 @@ const NAME_LEN_MAX: usize = "EXISTS".len();
 /// Some keys of a command, all of one shard.
 struct Piece {
     /// The shard, and the slot of the first key.
-    place: (u16, u16),
+    place: (ShardId, Slot),
     indices: Vec<u32>,
     value_bytes: usize,
 }
@@ -123,13 +124,13 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
     // In a cluster, one key may be refused while others are served.
     let keys_max = if attempt.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
     let mut pieces: Vec<Piece> = Vec::new();
-    let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().into()];
+    let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().index()];
     let mut unserved = Dealt::default();
     let add = |index: usize| {
         let place = attempt.owner(attempt.slots().of(keys.key(index)), mode);
         let bytes = keys.value(index).map_or(0, <[u8]>::len);
         // A slot without a primary has no address, and aborts the round.
-        let dealt = shards.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
+        let dealt = shards.get_mut(place.0.index()).unwrap_or(&mut unserved);
         // A long value is the first of its piece, where the shard looks for what must fit.
         let has_room = |at: &usize| {
             let Piece { indices, value_bytes, .. } = &pieces[*at];
@@ -145,7 +146,9 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
         pieces[at].value_bytes += bytes;
     };
     steps::for_each(keys.len(), 0..keys.len(), add).await;
-    for (shard, dealt) in (0..).zip(shards).filter(|(_, dealt)| dealt.keys > KEYS_PER_OP_MAX) {
+    for (shard, dealt) in
+        ShardId::all(shards.len()).zip(shards).filter(|(_, dealt)| dealt.keys > KEYS_PER_OP_MAX)
+    {
         // Growing would copy them in one step. A key may have a value, and a command of its own.
         let bytes = dealt.bytes + NAME_LEN_MAX * dealt.keys;
         attempt.rounds.reserve_arguments(shard, 3 * dealt.keys, bytes);

@@ -3,6 +3,7 @@
 //! They ask every shard of every member, and go on without a node that does not answer in time.
 
 use velodrome_commands::Failure;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{ClientCommand, ClientProperty, Command};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded};
 use velodrome_transactions::{Call, Reply, Source, Transaction};
@@ -20,7 +21,7 @@ use crate::transaction::exchange::Exchange;
 /// What the shards have answered.
 struct Answers {
     /// Each with its shard, this node's first.
-    replies: Vec<(u16, Vec<u8>)>,
+    replies: Vec<(ShardId, Vec<u8>)>,
     /// The names of the nodes that have not answered.
     silent: Vec<String>,
 }
@@ -127,7 +128,7 @@ async fn ask<'a>(attempt: &mut Attempt, words: impl Iterator<Item = &'a [u8]> + 
     let view = attempt.rounds.view();
     let (routes, mut shards) = (view.routes.clone(), view.routes.local_shards().to_vec());
     shards.retain(|shard| *shard == view.shard || attempt.host.has_clients(*shard));
-    let remote = routes.members().iter().flat_map(|peer| peer.addresses.clone());
+    let remote = routes.members().iter().flat_map(|peer| peer.addresses.iter());
     shards.extend(remote.filter(|shard| view.reaches(*shard)));
     attempt.add_to_shards(&shards, attempt.origin.caller, words);
     attempt.rounds.send_unlocked(CLIENTS_WAIT_MS_MAX);
@@ -135,7 +136,7 @@ async fn ask<'a>(attempt: &mut Attempt, words: impl Iterator<Item = &'a [u8]> + 
     attempt.exchange.get().end_time_limit();
     replies.retain(|(_, bytes)| !bytes.is_empty());
     let has_answered = |shard| replies.iter().any(|(from, _)| *from == shard);
-    let silent = routes.members().iter().filter(|peer| !peer.addresses.clone().all(has_answered));
+    let silent = routes.members().iter().filter(|peer| !peer.addresses.iter().all(has_answered));
     let nodes = silent.filter_map(|peer| routes.cluster.as_ref()?.nodes.get(&peer.member.node));
     Answers { silent: nodes.map(|node| node.info.name.clone()).collect(), replies }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use velodrome_commands::{self as commands, Keyspace};
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{
@@ -87,7 +88,7 @@ impl Continuation {
     }
 
     /// Adds the script's part on a shard, whose changes may go to the files.
-    pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, has_files: bool) {
+    pub(crate) fn add(&mut self, shard: ShardId, journal: &mut Journal, has_files: bool) {
         let has_changes = has_files && journal.has_written();
         let changed_groups = journal.changed_groups();
         self.participants.push(ParticipantStatus { shard, has_changes, changed_groups });

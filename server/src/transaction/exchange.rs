@@ -6,7 +6,6 @@
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,10 +14,10 @@ use smallvec::SmallVec;
 use velodrome_commands::{ExecContext, PairLimits};
 use velodrome_config::Consistency;
 use velodrome_engine::DatabaseSet;
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
@@ -42,13 +41,13 @@ use crate::transaction::side_effects::SideEffects;
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Sends an attempt's first steps. They get its position.
-    Begin(SmallVec<(u16, TransactionStep), 1>),
+    Begin(SmallVec<(ShardId, TransactionStep), 1>),
     /// Runs a further step on a shard of this node.
-    Step(u16, TransactionStep),
+    Step(ShardId, TransactionStep),
     /// Ends an attempt on a shard of this node.
-    End(u16, TransactionId, Ending),
+    End(ShardId, TransactionId, Ending),
     /// Sends any other message, to a shard of any node.
-    Send(u16, Message),
+    Send(ShardId, Message),
     /// Runs a command about the connection or the node. The reply is operation `part`.
     Local { part: u32, command: Box<LocalCommand> },
     /// Registers the blocked client on the shards of its keys.
@@ -108,7 +107,7 @@ pub(crate) enum Wake {
 /// The shard as an attempt sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) routes: Arc<Routes>,
     /// The nodes that can be sent to.
     pub(crate) links: Vec<Member>,
@@ -138,7 +137,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(super) fn reaches(&self, shard: u16) -> bool {
+    pub(super) fn reaches(&self, shard: ShardId) -> bool {
         self.routes.is_local(shard)
             || self.routes.peer(shard).is_some_and(|peer| self.links.contains(&peer.member))
     }
@@ -149,17 +148,17 @@ impl View {
 
     /// The primaries of these groups in ascending order, each with its groups. `NO_ADDRESS` has those
     /// without one.
-    pub(super) fn primaries(&self, groups: GroupSet) -> Vec<(u16, GroupSet)> {
-        let mut primaries = BTreeMap::<u16, GroupSet>::new();
+    pub(super) fn primaries(&self, groups: GroupSet) -> Vec<(ShardId, GroupSet)> {
+        let mut primaries = BTreeMap::<ShardId, GroupSet>::new();
         for group in groups.iter() {
-            let shard = self.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+            let shard = self.routes.shard_of(group.first_slot());
             primaries.entry(shard).or_default().add(group);
         }
         primaries.into_iter().collect()
     }
 
     /// The shards within a scope that can be reached.
-    pub(super) fn shards_within(&self, scope: Scope) -> Vec<u16> {
+    pub(super) fn shards_within(&self, scope: Scope) -> Vec<ShardId> {
         let shards = self.routes.within(scope, &self.shard).iter().copied();
         shards.filter(|shard| self.reaches(*shard)).collect()
     }
@@ -179,7 +178,7 @@ pub(crate) struct LongScript {
 /// What the coordinator knows of a participant of its attempt.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ParticipantStatus {
-    pub(super) shard: u16,
+    pub(super) shard: ShardId,
     pub(super) has_changes: bool,
     pub(super) changed_groups: GroupSet,
 }
@@ -231,7 +230,7 @@ pub(crate) struct Exchange {
     /// It has used keys of another node for a tracking client that this shard does not have.
     pub(crate) has_untracked_keys: bool,
     /// The slots whose hits and misses a read without locks has counted before it failed.
-    pub(super) counted_slots: BTreeSet<u16>,
+    pub(super) counted_slots: BTreeSet<Slot>,
     /// When the current round ends without the results that are missing.
     pub(super) round_until_ms: Option<u64>,
     /// The operations that then get an empty reply. Without any, the attempt is aborted.
@@ -256,7 +255,7 @@ pub(crate) struct Exchange {
     /// Steps that have not been answered.
     open: usize,
     /// The shards of other nodes that were sent to.
-    remote_shards: Vec<u16>,
+    remote_shards: Vec<ShardId>,
     pub(crate) reply_size: ReplySize,
 }
 
@@ -414,7 +413,7 @@ impl Exchange {
 
     /// Records that a step or a lock request awaits its answer from this shard. Returns whether it
     /// is the attempt's first there.
-    pub(super) fn open(&mut self, shard: u16) -> bool {
+    pub(super) fn open(&mut self, shard: ShardId) -> bool {
         let is_first = self.participants.iter().all(|it| it.shard != shard);
         if is_first {
             self.participants.push(ParticipantStatus { shard, ..ParticipantStatus::default() });
@@ -424,7 +423,7 @@ impl Exchange {
     }
 
     /// Queues a message, and remembers a receiver whose node may be lost.
-    pub(super) fn send(&mut self, to: u16, message: Message) {
+    pub(super) fn send(&mut self, to: ShardId, message: Message) {
         if !self.view.routes.is_local(to) && !self.remote_shards.contains(&to) {
             self.remote_shards.push(to);
         }
@@ -471,7 +470,7 @@ impl Exchange {
     }
 
     /// Takes what a participant has reported.
-    pub(crate) fn take_report(&mut self, from: u16, mut report: StepResults) {
+    pub(crate) fn take_report(&mut self, from: ShardId, mut report: StepResults) {
         report.results.drain(..).for_each(|(part, result)| self.fill(part, result));
         self.events.append(&mut report.events);
         self.ready_keys.append(&mut report.ready_keys);
@@ -494,7 +493,7 @@ impl Exchange {
     }
 
     /// Takes the end of a step on another node.
-    pub(crate) fn take_step_end(&mut self, from: u16, outcome: Result<GroupSet, Veto>) {
+    pub(crate) fn take_step_end(&mut self, from: ShardId, outcome: Result<GroupSet, Veto>) {
         let outcome = outcome.map_err(|veto| match veto {
             Veto::Conflict => Abort::Conflict,
             Veto::Evicted => Abort::Evicted,
@@ -520,11 +519,11 @@ impl Exchange {
     }
 
     /// Aborts the attempt if it involves one of these shards. Returns whether it does.
-    pub(crate) fn lose(&mut self, shards: &Range<u16>) -> bool {
-        let is_involved = self.remote_shards.iter().any(|shard| shards.contains(shard));
+    pub(crate) fn lose(&mut self, shards: ShardRange) -> bool {
+        let is_involved = self.remote_shards.iter().any(|shard| shards.contains(*shard));
         if is_involved {
             self.abort = Some(Abort::NodeLost);
-            if self.participants.iter().any(|it| shards.contains(&it.shard)) {
+            if self.participants.iter().any(|it| shards.contains(it.shard)) {
                 self.open = 0;
             }
         }

@@ -7,6 +7,7 @@ use velodrome_collections::steps;
 use velodrome_commands as commands;
 use velodrome_config::cluster_wide;
 use velodrome_engine::{DATABASES_MAX, DatabaseSet, SLOT_COUNT};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
     Route, ScriptCommand, SearchCommand, Spec, flags,
@@ -31,7 +32,7 @@ pub(crate) struct Job {
     pub(crate) work: Work,
     pub(crate) caller: Caller,
     /// The shard that has the client.
-    pub(crate) client_shard: u16,
+    pub(crate) client_shard: ShardId,
     /// `None` if it is internal, or a forwarded command that makes no calls.
     pub(crate) client: Option<Arc<Client>>,
 }
@@ -41,7 +42,7 @@ pub(crate) enum Work {
     /// One command, which may be a script or may block.
     Command { spec: &'static Spec, args: Arguments },
     /// `EXEC`, with the shard and the slot of each watched key.
-    Exec { queued: Box<MultiQueue>, watched: Vec<(u16, u16)> },
+    Exec { queued: Box<MultiQueue>, watched: Vec<(ShardId, Slot)> },
     /// Serves the clients that are blocked on keys which a plain command has just changed.
     Serve(Vec<DbKey>),
     /// Finishes another transaction's atomic commit.
@@ -62,7 +63,7 @@ pub(crate) struct Resolution {
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) client: u64,
-    pub(super) shards: Vec<u16>,
+    pub(super) shards: Vec<ShardId>,
 }
 
 /// What a job is known to need before it runs.
@@ -189,7 +190,7 @@ impl Job {
     }
 
     /// A job that no client has asked for.
-    pub(crate) fn internal(work: Work, shard: u16) -> Self {
+    pub(crate) fn internal(work: Work, shard: ShardId) -> Self {
         Self { work, caller: Caller::internal(), client_shard: shard, client: None }
     }
 
@@ -202,7 +203,7 @@ impl Job {
     /// The client whose watched keys must be unchanged.
     pub(super) fn watcher(&self) -> Option<Watcher> {
         let Work::Exec { watched, .. } = &self.work else { return None };
-        let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
+        let mut shards: Vec<ShardId> = watched.iter().map(|(shard, _)| *shard).collect();
         shards.dedup();
         (!shards.is_empty()).then_some(Watcher { client: self.caller.client, shards })
     }
@@ -213,12 +214,12 @@ impl Declared {
     async fn of_many_keys(mut filter: KeyFilter, keys: Keys<'_>, slots: Slots, mode: Mode) -> Self {
         let mut is_used = vec![false; SLOT_COUNT];
         let add = |(key, _)| {
-            is_used[usize::from(slots.of(key))] = true;
+            is_used[slots.of(key).index()] = true;
             filter.insert(key);
         };
         steps::for_each(keys.len(), keys.iter(), add).await;
         let slots =
-            (0..).zip(is_used).filter_map(|(slot, is_used)| is_used.then_some((slot, mode)));
+            Slot::all().zip(is_used).filter_map(|(slot, is_used)| is_used.then_some((slot, mode)));
         Self { locks: slots.collect(), filter: Some(Arc::new(filter)), ..Self::default() }
     }
 
@@ -295,7 +296,7 @@ pub(super) fn locks_of_blocked(client: &BlockedCommand, routes: &Routes) -> Lock
 }
 
 /// The shard and the slot of each key.
-pub(crate) fn places_of(db: u8, keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
+pub(crate) fn places_of(db: u8, keys: Keys<'_>, routes: &Routes) -> Vec<(ShardId, Slot)> {
     let slots = routes.slots(db);
     keys.iter().map(|(key, _)| slots.of(key)).map(|slot| (routes.shard_of(slot), slot)).collect()
 }
@@ -318,12 +319,12 @@ pub(crate) fn keys_of<'a>(
 pub(crate) fn slots_of<'a>(
     command: &Command<'a>,
     slots: Slots,
-) -> impl Iterator<Item = u16> + Clone + use<'a> {
+) -> impl Iterator<Item = Slot> + Clone + use<'a> {
     keys_of(command).map(move |key| slots.of(key))
 }
 
 /// The slots of a command's keys. With one key, that is `known`.
-pub(crate) fn slots_in(command: &Command<'_>, known: u16, slots: Slots) -> SmallVec<u16, 8> {
+pub(crate) fn slots_in(command: &Command<'_>, known: Slot, slots: Slots) -> SmallVec<Slot, 8> {
     match command.route() {
         Route::Key(_) => SmallVec::inline([known]),
         Route::Keys(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
@@ -350,7 +351,7 @@ pub(crate) fn uses_other_slots(command: &Command<'_>, slots: Slots) -> bool {
 }
 
 /// The slot to which `MOVE` or `COPY` writes, if the two databases differ in their slots.
-fn slot_in_other_database(command: &Command<'_>, slots: Slots) -> Option<u16> {
+fn slot_in_other_database(command: &Command<'_>, slots: Slots) -> Option<Slot> {
     let (Command::Move { db, .. } | Command::Copy { db: Some(db), .. }) = *command else {
         return None;
     };

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use hashbrown::HashMap;
 use velodrome_commands::{LongPacked, Removal, Reversal};
 use velodrome_engine::{Change as EngineChange, Effect, Lookups};
+use velodrome_ids::{GroupId, ShardId, Slot};
 use velodrome_protocol::resp::ArgumentBuffer;
-use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::Weight;
 use velodrome_search::Scan;
 use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
@@ -62,7 +62,7 @@ pub(crate) struct Participants {
 #[derive(Debug)]
 pub(crate) enum LockWaiter {
     /// A command that is not part of a transaction.
-    Request { from: u16, request: Request, args: ArgumentBuffer },
+    Request { from: ShardId, request: Request, args: ArgumentBuffer },
     /// A part of a split command.
     Part(Box<LockedPart>),
     /// The next step of this transaction.
@@ -77,7 +77,7 @@ pub(crate) enum LockWaiter {
 #[derive(Debug)]
 pub(crate) struct LockedRequest {
     pub(crate) position: Position,
-    pub(crate) from: u16,
+    pub(crate) from: ShardId,
     pub(crate) request: Request,
     pub(crate) args: ArgumentBuffer,
 }
@@ -220,7 +220,7 @@ pub(crate) struct Journal {
     pub(crate) reads: BTreeMap<Box<[u8]>, Vec<(Reader, ReaderLimits)>>,
     /// The groups that it has changed, and those that have refused it.
     changed_groups: GroupSet,
-    refusals: Vec<(u16, Unavailable)>,
+    refusals: Vec<(GroupId, Unavailable)>,
 }
 
 /// An effect, with what its consumers need to know about its command.
@@ -333,7 +333,7 @@ impl Participants {
 
     /// Notes that an expired key was removed, which a write does without asking.
     #[cold]
-    pub(crate) fn expired(&mut self, slot: u16) {
+    pub(crate) fn expired(&mut self, slot: Slot) {
         self.locks.record_expiry(slot, self.latest_ms);
     }
 
@@ -370,7 +370,7 @@ impl Participants {
 
     /// Whether an expired item of this slot may be removed. A transaction that has the slot may
     /// have seen it, and its clock stands still.
-    pub(crate) fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
+    pub(crate) fn may_expire(&mut self, slot: Slot, now_ms: u64) -> bool {
         let may_expire = match self.active.as_deref() {
             Some(journal) if journal.locks.covers(slot, Mode::Shared) => journal.may_expire,
             _ => !self.locks.is_held(slot),
@@ -382,7 +382,7 @@ impl Participants {
     }
 
     /// Tells the transactions that have a key's slot that the key was evicted.
-    pub(crate) fn evicted(&mut self, store: u8, slot: u16, key: &[u8]) {
+    pub(crate) fn evicted(&mut self, store: u8, slot: Slot, key: &[u8]) {
         let is_held = self.locks.is_held(slot);
         let others = self.by_id.values_mut().take_while(|_| is_held);
         let journals = others.filter_map(|it| it.journal.as_deref_mut());
@@ -394,16 +394,16 @@ impl Participants {
     }
 
     /// Keeps the transactions that have locks in a group from committing across groups.
-    pub(crate) fn void_locks(&mut self, group: u16) {
+    pub(crate) fn void_locks(&mut self, group: GroupId) {
         for participant in self.by_id.values_mut() {
             let locks = &participant.journal().locks;
             participant.has_void_locks |= locks.whole_mode().is_some()
-                || locks.slots().iter().any(|(slot, _)| group_of(*slot) == group);
+                || locks.slots().iter().any(|(slot, _)| slot.group() == group);
         }
     }
 
     /// Whether a transaction has uncommitted changes in a group.
-    pub(crate) fn has_changed(&self, group: u16) -> bool {
+    pub(crate) fn has_changed(&self, group: GroupId) -> bool {
         self.by_id.values().any(|it| it.journal().decision(group) == Some(Ok(())))
     }
 
@@ -414,7 +414,7 @@ impl Participants {
     }
 
     /// The first slot from this one on that may have uncommitted changes.
-    pub(crate) fn first_uncommitted_slot(&self, from: u16) -> Option<u16> {
+    pub(crate) fn first_uncommitted_slot(&self, from: Slot) -> Option<Slot> {
         let journals = self.by_id.values().map(|it| it.journal()).filter(|it| it.has_written);
         let first_of = |journal: &Journal| match journal.locks.whole_mode() {
             Some(Mode::Exclusive) => Some(from),
@@ -522,20 +522,20 @@ impl Journal {
     }
 
     /// Whether it may change a group, if that has been decided. Its first write decides for all.
-    pub(crate) fn decision(&self, group: u16) -> Option<Result<(), Unavailable>> {
+    pub(crate) fn decision(&self, group: GroupId) -> Option<Result<(), Unavailable>> {
         let refusal = self.refusals.iter().find(|(other, _)| *other == group);
-        refusal.map(|it| Err(it.1)).or(self.changed_groups.contains(group.into()).then_some(Ok(())))
+        refusal.map(|it| Err(it.1)).or(self.changed_groups.contains(group).then_some(Ok(())))
     }
 
     /// Records that a group has refused its first write.
-    pub(crate) fn refuse(&mut self, group: u16, reason: Unavailable) {
+    pub(crate) fn refuse(&mut self, group: GroupId, reason: Unavailable) {
         self.refusals.push((group, reason));
     }
 
     /// Records that a slot's group has uncommitted changes.
-    pub(crate) fn changed_slot(&mut self, slot: u16) {
-        if self.decision(group_of(slot)).is_none() {
-            self.changed_groups.add(group_of(slot));
+    pub(crate) fn changed_slot(&mut self, slot: Slot) {
+        if self.decision(slot.group()).is_none() {
+            self.changed_groups.add(slot.group());
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use velodrome_commands::ZeroCopyValue;
 use velodrome_engine::Lookups;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::{LockSet, Position};
@@ -27,7 +28,7 @@ pub(crate) struct Parts {
     /// The parts that have just got their locks, and run before the turn goes on.
     pub(crate) granted: VecDeque<Box<LockedPart>>,
     /// The parts that wait for their clock, by their client's shard.
-    pub(crate) locked: HashMap<(u16, PartId), Box<LockedPart>>,
+    pub(crate) locked: HashMap<(ShardId, PartId), Box<LockedPart>>,
     /// The commands and the results of the part that runs.
     pub(crate) commands: MultiQueue,
     pub(crate) results: Vec<u8>,
@@ -91,7 +92,7 @@ pub(crate) struct JoinBuffers {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentPart {
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     /// Where its results begin in [`JoinBuffers::results`]; `None` until it is done.
     pub(crate) start: Option<usize>,
 }
@@ -99,7 +100,7 @@ pub(crate) struct SentPart {
 /// A part of a write that waits for its locks, or has them.
 #[derive(Debug)]
 pub(crate) struct LockedPart {
-    pub(crate) from: u16,
+    pub(crate) from: ShardId,
     pub(crate) position: Position,
     pub(crate) request: PartRequest,
     pub(crate) locks: LockSet,

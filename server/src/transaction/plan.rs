@@ -1,6 +1,7 @@
 //! How an attempt is isolated from others, and which locks it takes first.
 
 use velodrome_config::Consistency;
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Command, ConfigCommand, ExportCommand, Route};
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::{LockSet, Mode, Source};
@@ -94,7 +95,7 @@ pub(super) fn plan(
     }
     if !learnt.is_empty() {
         // Slots that have moved to another node meanwhile fail when they are used.
-        let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.shard_of(*slot));
+        let is_here = |(slot, _): &&(Slot, Mode)| routes.is_local(routes.shard_of(*slot));
         let here: LockSet = learnt.slots().iter().filter(is_here).copied().collect();
         locks.merge(&here.with_whole(learnt.whole_mode()));
     } else if !view.is_replicated && declared.filter.is_some() {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use velodrome_commands::{Failure, ZeroCopyValue};
 use velodrome_config::Consistency;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 
 use crate::mail::batch::{Caller, NO_SLOT};
 use crate::mail::step::{Abort, Task};
@@ -29,7 +29,7 @@ impl AsRef<[u8]> for Part {
 /// migration has come between, the job runs again.
 pub(super) async fn gather<'a>(
     attempt: &mut Attempt,
-    shards: &[u16],
+    shards: &[ShardId],
     (caller, consistency): (Caller, Option<Consistency>),
     words: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Result<Vec<Part>, Failure> {
@@ -58,11 +58,11 @@ pub(super) async fn gather<'a>(
 }
 
 /// For each shard, the groups that it is the primary of, with their epochs.
-fn expected(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
+fn expected(view: &View) -> BTreeMap<ShardId, Vec<(GroupId, u32)>> {
     let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
     let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
-    for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
-        let shard = view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+    for (group, state) in GroupId::all().zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
+        let shard = view.routes.shard_of(group.first_slot());
         if let Some(epochs) = primaries.get_mut(&shard) {
             epochs.push((group, state.configuration.epoch));
         }

@@ -15,6 +15,7 @@ use std::ops::Range;
 use velodrome_commands::{Action, Failure, ItemTransfer, Keyspace, NO_DATABASE, Operation, Output};
 use velodrome_config::Consistency;
 use velodrome_engine::{Cursor, is_database_slot};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Spec, find};
 use velodrome_protocol::resp::{Args, Encoded, Proto};
 use velodrome_ring::colocation::{database_slot, move_of};
@@ -48,8 +49,8 @@ const SWAP_FAILED: &str =
 /// A key, with the slots that it leaves and enters.
 struct Move {
     key: Vec<u8>,
-    from: u16,
-    to: u16,
+    from: Slot,
+    to: Slot,
 }
 
 /// On whose behalf the keys of this generation move.
@@ -152,7 +153,7 @@ async fn copy_some(
 
 /// The slots that can have keys which must move.
 pub(crate) fn slots_to_leave(db: u8, colocates: bool) -> [Range<usize>; 2] {
-    let slot = usize::from(database_slot(db));
+    let slot = database_slot(db).index();
     if colocates { [0..slot, slot + 1..SLOT_COUNT] } else { [slot..slot + 1, 0..0] }
 }
 
@@ -165,7 +166,7 @@ async fn scan(
     let asked = runs.split_off(runs.len().saturating_sub(RUNS_MAX));
     let held = attempt.exchange.get().reply_size.held();
     for Range { start, .. } in &asked {
-        let shard = attempt.rounds.view().routes.shard_of(start.slot() as u16);
+        let shard = attempt.rounds.view().routes.shard_of(Slot::from_index(start.slot()));
         let words =
             format!("SCAN {} COUNT {} SLOT {}", start.0, PAGE_KEYS / asked.len(), start.slot());
         let words = words.split(' ').map(str::as_bytes);
@@ -243,7 +244,11 @@ async fn sync(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
 }
 
 /// Runs a command on shards that include all primaries.
-async fn ask(attempt: &mut Attempt, shards: &[u16], words: &[&str]) -> Result<Vec<Part>, Failure> {
+async fn ask(
+    attempt: &mut Attempt,
+    shards: &[ShardId],
+    words: &[&str],
+) -> Result<Vec<Part>, Failure> {
     let (caller, words) = (attempt.origin.caller, words.iter().map(|it| it.as_bytes()));
     primaries::gather(attempt, shards, (caller, caller.consistency), words).await
 }
@@ -292,7 +297,7 @@ pub(super) async fn swap(
 }
 
 impl Move {
-    fn operation<'a>(&'a self, db: u8, slot: u16, action: Action<'a>) -> Operation<'a> {
+    fn operation<'a>(&'a self, db: u8, slot: Slot, action: Action<'a>) -> Operation<'a> {
         Operation { slot: Some(slot), ..Operation::new(db, &self.key[..], action) }
     }
 }

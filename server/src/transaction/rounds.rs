@@ -5,9 +5,9 @@
 
 use smallvec::SmallVec;
 use velodrome_engine::LargeRequest;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentRange, Proto};
-use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket, TransactionId};
@@ -26,14 +26,14 @@ const INTERRUPTED: &str = "UNCERTAIN The transaction was interrupted after a com
                            undone: it may have run in part";
 
 /// The steps of a round, by shard.
-type Steps = SmallVec<(u16, TransactionStep), 1>;
+type Steps = SmallVec<(ShardId, TransactionStep), 1>;
 
 /// On whose behalf an operation runs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     pub(super) spec: Option<&'static Spec>,
     pub(super) caller: Caller,
-    pub(super) client_shard: u16,
+    pub(super) client_shard: ShardId,
     /// Its duration is reported.
     pub(super) is_timed: bool,
 }
@@ -130,13 +130,13 @@ impl Rounds {
 
     /// The client, if it watches keys of this shard. Another shard may have missed the end of an
     /// earlier watch, and would then fail every `EXEC`.
-    fn watcher_on(&self, shard: u16) -> Option<u64> {
+    fn watcher_on(&self, shard: ShardId) -> Option<u64> {
         self.watcher.as_ref().filter(|it| it.shards.contains(&shard)).map(|it| it.client)
     }
 
     fn is_in_one_group(&self) -> bool {
         let groups = [self.locks.slots().first(), self.locks.slots().last()]
-            .map(|it| it.map(|(slot, _)| group_of(*slot)));
+            .map(|it| it.map(|(slot, _)| slot.group()));
         self.locks.whole_mode().is_none() && groups[0] == groups[1]
     }
 
@@ -152,12 +152,12 @@ impl Rounds {
     }
 
     /// Whether an attempt with locks could lock this shard.
-    pub(super) fn may_lock(&self, shard: u16) -> bool {
+    pub(super) fn may_lock(&self, shard: ShardId) -> bool {
         self.isolation != Isolation::Node || self.view.routes.is_local(shard)
     }
 
     /// The shards that a lock on all keys covers.
-    pub(super) fn lockable_shards(&self) -> Vec<u16> {
+    pub(super) fn lockable_shards(&self) -> Vec<ShardId> {
         let routes = &self.view.routes;
         match self.isolation {
             Isolation::Cluster(_) => {
@@ -207,7 +207,7 @@ impl Rounds {
         locks.slots().iter().for_each(|(slot, mode)| self.require_slot(*slot, *mode));
     }
 
-    pub(super) fn require_slot(&mut self, slot: u16, mode: Mode) {
+    pub(super) fn require_slot(&mut self, slot: Slot, mode: Mode) {
         if self.is_isolated() && !self.locks.covers(slot, mode) {
             self.locks.add(slot, mode);
             self.step(self.view.routes.shard_of(slot)).locks.add(slot, mode);
@@ -217,7 +217,7 @@ impl Rounds {
     /// Adds a command to the next round.
     pub(super) fn add_command<'a>(
         &mut self,
-        (shard, slot): (u16, u16),
+        (shard, slot): (ShardId, Slot),
         origin: Origin,
         args: impl Iterator<Item = &'a [u8]>,
     ) {
@@ -229,7 +229,7 @@ impl Rounds {
     /// Returns false if it must be copied.
     pub(super) fn add_in_place(
         &mut self,
-        place: (u16, u16),
+        place: (ShardId, Slot),
         origin: Origin,
         args: Args<'_>,
         received: LargeRequest,
@@ -245,12 +245,12 @@ impl Rounds {
     }
 
     /// Makes room for the arguments of commands that the next round will have for a shard.
-    pub(super) fn reserve_arguments(&mut self, shard: u16, count: usize, bytes: usize) {
+    pub(super) fn reserve_arguments(&mut self, shard: ShardId, count: usize, bytes: usize) {
         self.step(shard).args.reserve(count, bytes);
     }
 
     /// Adds any other operation to the next round.
-    pub(super) fn add_task(&mut self, place: (u16, u16), origin: Origin, task: Task) {
+    pub(super) fn add_task(&mut self, place: (ShardId, Slot), origin: Origin, task: Task) {
         self.add(place, origin, task, ArgumentRange::default());
     }
 
@@ -264,7 +264,13 @@ impl Rounds {
         exchange.add_part()
     }
 
-    fn add(&mut self, (shard, slot): (u16, u16), origin: Origin, task: Task, args: ArgumentRange) {
+    fn add(
+        &mut self,
+        (shard, slot): (ShardId, Slot),
+        origin: Origin,
+        task: Task,
+        args: ArgumentRange,
+    ) {
         let Origin { spec, mut caller, client_shard, is_timed } = origin;
         // Another node would take the client for one of this shard.
         if client_shard != self.view.shard && !self.view.routes.is_local(shard) {
@@ -284,7 +290,7 @@ impl Rounds {
     }
 
     /// This round's step for a shard.
-    fn step(&mut self, shard: u16) -> &mut TransactionStep {
+    fn step(&mut self, shard: ShardId) -> &mut TransactionStep {
         let at = self.steps.iter().rposition(|(other, _)| *other == shard).unwrap_or_else(|| {
             self.steps.push((shard, TransactionStep::new(self.attempt)));
             self.steps.len() - 1
@@ -359,7 +365,7 @@ impl Rounds {
 
     /// Whether the only round of a transaction on several shards can travel with its locks. Its
     /// position makes it atomic, and it has nothing to undo if a shard refuses its clock.
-    fn reads_in_one_trip(&self, steps: &[(u16, TransactionStep)]) -> bool {
+    fn reads_in_one_trip(&self, steps: &[(ShardId, TransactionStep)]) -> bool {
         self.may_guess_clock
             && !self.has_written
             && self.commits_with_step()
@@ -398,9 +404,9 @@ impl Rounds {
     }
 
     /// The declared locks, by shard in ascending order.
-    fn declared(&self) -> SmallVec<(u16, LockSet), 1> {
+    fn declared(&self) -> SmallVec<(ShardId, LockSet), 1> {
         let (routes, slots) = (&self.view.routes, self.locks.slots());
-        let shards: SmallVec<u16, 8> = match self.locks.whole_mode() {
+        let shards: SmallVec<ShardId, 8> = match self.locks.whole_mode() {
             Some(_) => {
                 // A slot's node may have been declared down before its groups have moved.
                 let mut shards = routes.shards_of(slots);
@@ -490,7 +496,7 @@ impl Rounds {
     }
 
     /// Requests locks on shards of one node. They wait, all at one position.
-    fn lock_node(&self, locks: &[(u16, LockSet)]) {
+    fn lock_node(&self, locks: &[(ShardId, LockSet)]) {
         let watcher = locks.iter().find_map(|(shard, _)| self.watcher_on(*shard));
         let (transaction, mut exchange) = (self.attempt, self.exchange.get());
         for (shard, _) in locks {
@@ -503,8 +509,9 @@ impl Rounds {
             let steps = locks.iter().map(|(shard, locks)| (*shard, step(locks.clone())));
             return exchange.actions.push_back(Action::Begin(steps.collect()));
         }
-        let start = self.view.routes.peer(first).expect("it is reached").addresses.start;
-        let locks = locks.iter().map(|(shard, locks)| (shard - start, locks.into())).collect();
+        let addresses = self.view.routes.peer(first).expect("it is reached").addresses;
+        let locks =
+            locks.iter().map(|(shard, locks)| (addresses.core_of(*shard), locks.into())).collect();
         exchange.send(first, Message::LockShards(LockShards { transaction, watcher, locks }));
     }
 
@@ -541,7 +548,7 @@ impl Rounds {
         }
     }
 
-    fn send_remote_step(&mut self, shard: u16, step: TransactionStep, stage: RemoteStage) {
+    fn send_remote_step(&mut self, shard: ShardId, step: TransactionStep, stage: RemoteStage) {
         if stage == RemoteStage::Only {
             self.stage = Stage::Committed;
         }
@@ -591,7 +598,7 @@ impl Rounds {
         }
     }
 
-    fn send(&mut self, shard: u16, mut step: TransactionStep) {
+    fn send(&mut self, shard: ShardId, mut step: TransactionStep) {
         if !(self.is_isolated() && self.view.routes.is_local(shard)) {
             let message = self.run_message(step);
             return self.exchange.get().send(shard, message);
@@ -652,10 +659,11 @@ impl Rounds {
         let participants = self.exchange.get().participants.clone();
         let groups: GroupSet =
             participants.iter().flat_map(|it| it.changed_groups.iter()).collect();
-        let is_read = |(slot, _): &&(u16, Mode)| !groups.contains(group_of(*slot).into());
+        let is_read = |(slot, _): &&(Slot, Mode)| !groups.contains(slot.group());
         let read: Vec<_> = self.locks.slots().iter().filter(is_read).copied().collect();
         let readers = self.view.routes.shards_of(&read);
-        let has_read = |shard: &u16| self.locks.whole_mode().is_some() || readers.contains(shard);
+        let has_read =
+            |shard: &ShardId| self.locks.whole_mode().is_some() || readers.contains(shard);
         let readers = participants.iter().map(|it| it.shard).filter(has_read);
         let readers = readers.map(|shard| (shard, GroupSet::default())).collect();
         let writers = participants.iter().filter(|it| it.has_written());

@@ -5,6 +5,7 @@ use std::ops::Range;
 use velodrome_acl::permission::Context;
 use velodrome_commands::{EachKey, Failure, SCAN_UNITS};
 use velodrome_engine::{Cursor, SLOT_COUNT};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Command, Scan};
 use velodrome_protocol::resp::{ArgumentBuffer, Elements, Encoded};
 use velodrome_ring::colocation::Slots;
@@ -34,7 +35,7 @@ struct Page {
 #[derive(Clone, Copy, Debug)]
 struct Run {
     from: Cursor,
-    shard: u16,
+    shard: ShardId,
     /// The slot after the last one.
     end: usize,
 }
@@ -149,8 +150,10 @@ fn runs_from(
 ) -> Vec<Run> {
     let (mut runs, mut from) = (Vec::new(), from.max(Cursor::at(slots.start)));
     while runs.len() < width && from.slot() < slots.end {
-        let (shard, end) =
-            (view.routes.shard_of(from.slot() as u16), view.routes.end_of_run(from.slot()));
+        let (shard, end) = (
+            view.routes.shard_of(Slot::from_index(from.slot())),
+            view.routes.end_of_run(from.slot()),
+        );
         if scope == Scope::Cluster || view.routes.within(scope, &view.shard).contains(&shard) {
             runs.push(Run { from, shard, end });
         }
@@ -196,7 +199,7 @@ impl Page {
             self.count += keys.count;
         } else {
             // A shard with other routes may end its run at a later slot.
-            for key in keys.filter(|key| usize::from(slots.of(key.bulk())) < run.end) {
+            for key in keys.filter(|key| slots.of(key.bulk()).index() < run.end) {
                 self.keys.extend_from_slice(key.0);
                 self.count += 1;
             }

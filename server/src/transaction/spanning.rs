@@ -5,7 +5,6 @@
 
 use velodrome_metrics::hot_transactions::HotTransactions;
 use velodrome_protocol::command::{Command, ScriptRef};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_scripts::sha1_of;
 
 use crate::mail::routes::Routes;
@@ -30,8 +29,7 @@ pub(super) fn count(
     let Some((name, keys)) = describe(job) else { return };
     let shard_of = |key: &[u8]| routes.shard_of_key(job.caller.db, key);
     // A script may write keys that it has not declared.
-    let written =
-        resolution.commit.groups.iter().map(|it| routes.shard_of(it * SLOTS_PER_GROUP as u16));
+    let written = resolution.commit.groups.iter().map(|it| routes.shard_of(it.first_slot()));
     let mut shards = keys.iter().map(|key| shard_of(key)).chain(written);
     let Some(first) = shards.next() else { return };
     if shards.any(|shard| !routes.on_same_node(first, shard)) {

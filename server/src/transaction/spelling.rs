@@ -37,7 +37,7 @@ impl Spelling {
                 Task::Apply(operation) => {
                     let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
                     request.caller.no_touch |= !operation.touches();
-                    let slot = operation.slot.map(|slot| slot.to_le_bytes().to_vec());
+                    let slot = operation.slot.map(|slot| slot.number().to_le_bytes().to_vec());
                     let (wire, decoder) = operation.into_wire();
                     self.decoders.push((exchange.get().index_of(part), decoder));
                     let named = || [key, name.into()].into_iter().chain(slot).collect();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use velodrome_commands::TreeLevel;
 use velodrome_engine::{CANDIDATE_UNITS, Cursor, Effects, Engine, Item, SLOT_COUNT, Search};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -37,7 +38,7 @@ pub(crate) struct SweptBytes {
 #[derive(Debug, Default)]
 pub(crate) struct Swap {
     /// The slot after that of `keys`.
-    pub(crate) next_slot: u16,
+    pub(crate) next_slot: Slot,
     /// Keys that are in either database, and have not been exchanged.
     pub(crate) keys: BTreeSet<Box<[u8]>>,
 }
@@ -97,7 +98,7 @@ impl Sweep {
 /// The slots of the keys that may match a pattern: only one, if it begins with a whole hash tag.
 pub(crate) fn slots_matching(pattern: Option<&[u8]>, slots: Slots) -> Range<usize> {
     let prefix = glob::literal_prefix(pattern.unwrap_or_default());
-    let slot = (hash_tag(&prefix).len() < prefix.len()).then(|| usize::from(slots.of(&prefix)));
+    let slot = (hash_tag(&prefix).len() < prefix.len()).then(|| slots.of(&prefix).index());
     slot.map_or(0..SLOT_COUNT, |slot| slot..slot + 1)
 }
 

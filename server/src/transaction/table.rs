@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use smallvec::SmallVec;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Position, Reply};
@@ -103,7 +104,7 @@ pub(crate) enum Recipient {
     /// A client of this shard; `reply_index` is reserved once the transaction has to wait.
     Client { conn: ConnId, reply_index: Option<u32> },
     /// The shard that has forwarded a script or a long command.
-    Shard { from: u16, request: Request },
+    Shard { from: ShardId, request: Request },
     /// It only serves blocked clients, or resolves a commit.
     Nobody,
 }
@@ -145,11 +146,11 @@ pub(crate) struct Blocking {
     pub(crate) until_ms: Option<u64>,
     pub(crate) claim: Claim,
     /// The command with which it is registered, and the shards where it is.
-    pub(crate) registered: Option<(Parked, SmallVec<u16, 2>)>,
+    pub(crate) registered: Option<(Parked, SmallVec<ShardId, 2>)>,
     /// The slots whose writers it has told to become transactions.
-    pub(crate) announced: SmallVec<u16, 2>,
+    pub(crate) announced: SmallVec<Slot, 2>,
     /// The shards, each with its turn, that may send such writes without knowing that.
-    pub(crate) unaware_turns: Vec<(u16, u64)>,
+    pub(crate) unaware_turns: Vec<(ShardId, u64)>,
     /// No shard would tell it of a ready key, so it tries again at every tick.
     pub(crate) must_poll: bool,
     /// Its wait is over, unless it is being served.
@@ -258,7 +259,7 @@ impl Transactions {
     }
 
     /// The id for the next transaction, which [`Transactions::insert`] must then be given.
-    pub(crate) fn next_id(&mut self, shard: u16) -> TransactionId {
+    pub(crate) fn next_id(&mut self, shard: ShardId) -> TransactionId {
         let table_index = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
             (self.entries.len() - 1) as u32

@@ -17,6 +17,7 @@ use std::iter;
 
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, Keys, Spec};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder};
 use velodrome_transactions::Reply;
@@ -50,7 +51,7 @@ pub(super) struct ValidatedRead<'a> {
 /// Keys that one node reads in a step.
 struct Piece {
     /// A shard of that node.
-    to: u16,
+    to: ShardId,
     indexes: SmallVec<u16, 16>,
     /// Their version, their age and the reply, once they are read.
     answer: Vec<u8>,

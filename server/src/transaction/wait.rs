@@ -6,6 +6,7 @@
 //! is up.
 
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
 use velodrome_transactions::Reply;
@@ -77,7 +78,7 @@ impl Wait {
         let mut best = Counts::default();
         while exchange.get().wait_end.is_none() {
             let view = exchange.get().view.clone();
-            let is_up = |it: &u16| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
+            let is_up = |it: &ShardId| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
             // The writes may be lost with their primary, and its successor cannot know.
             if level == Consistency::One && !first_primaries.iter().all(|it| is_up(&it.0)) {
                 break;
@@ -145,7 +146,7 @@ impl Wait {
         self,
         exchange: &ExchangeHandle,
         caller: Caller,
-        shards: &[(u16, GroupSet)],
+        shards: &[(ShardId, GroupSet)],
         until_ms: u64,
     ) -> Option<Vec<Option<Vec<u8>>>> {
         let now_ms = exchange.get().now_ms;
@@ -191,6 +192,6 @@ impl Wait {
 /// How many replicas all these groups have besides their primaries. More would never confirm.
 fn other_replicas(view: &View, groups: GroupSet) -> usize {
     let cluster = view.routes.cluster.as_ref().expect("a replicated shard has a cluster state");
-    let copies = groups.iter().map(|it| cluster.groups[usize::from(it)].configuration.copies.len());
+    let copies = groups.iter().map(|it| cluster.groups[it.index()].configuration.copies.len());
     copies.min().expect("there are groups").saturating_sub(1)
 }

@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
-use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use hashbrown::{DefaultHashBuilder, Equivalent, HashMap};
 use indexmap::{IndexMap, IndexSet};
 use velodrome_commands::WaitCondition;
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_net::ConnId;
 use velodrome_ring::SLOT_COUNT;
 
@@ -26,7 +26,7 @@ use crate::mail::step::{DbKey, Parked};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum WaiterId {
     Local { client: u64 },
-    Remote { shard: u16, client: u64 },
+    Remote { shard: ShardId, client: u64 },
 }
 
 /// A blocked client.
@@ -39,7 +39,7 @@ pub(crate) enum Waiter {
 /// A blocked client of another node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RemoteWaiter {
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) conn: ConnId,
     pub(crate) client: u64,
 }
@@ -166,9 +166,9 @@ impl Waiters {
     }
 
     /// Unregisters all clients of these shards.
-    pub(crate) fn remove_shards(&mut self, shards: &Range<u16>) {
+    pub(crate) fn remove_shards(&mut self, shards: ShardRange) {
         let is_lost =
-            |id: &&_| matches!(id, WaiterId::Remote { shard, .. } if shards.contains(shard));
+            |id: &&_| matches!(id, WaiterId::Remote { shard, .. } if shards.contains(*shard));
         // Sorted, to keep the simulation deterministic.
         let lost: BTreeSet<_> = self.registrations.keys().filter(is_lost).copied().collect();
         lost.into_iter().for_each(|id| _ = self.remove(id));
@@ -342,14 +342,14 @@ impl Default for AwaitedSlots {
 }
 
 impl AwaitedSlots {
-    pub(crate) fn add(&self, slots: &[u16]) {
-        slots.iter().for_each(|slot| _ = self.counts[usize::from(*slot)].fetch_add(1, SeqCst));
+    pub(crate) fn add(&self, slots: &[Slot]) {
+        slots.iter().for_each(|slot| _ = self.counts[slot.index()].fetch_add(1, SeqCst));
         self.total.fetch_add(slots.len(), SeqCst);
     }
 
-    pub(crate) fn remove(&self, slots: &[u16]) {
+    pub(crate) fn remove(&self, slots: &[Slot]) {
         for slot in slots {
-            self.counts[usize::from(*slot)].fetch_sub(1, SeqCst);
+            self.counts[slot.index()].fetch_sub(1, SeqCst);
             self.total.fetch_sub(1, SeqCst);
         }
     }
@@ -358,8 +358,8 @@ impl AwaitedSlots {
         self.total.load(SeqCst) == 0
     }
 
-    pub(crate) fn contains(&self, slot: u16) -> bool {
-        self.counts[usize::from(slot)].load(SeqCst) > 0
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
+        self.counts[slot.index()].load(SeqCst) > 0
     }
 }
 
@@ -374,13 +374,14 @@ mod tests {
     }
 
     fn add(waiters: &mut Waiters, (shard, client): (u16, u64), condition: &WaitCondition) {
+        let shard = ShardId::new(shard);
         let waiter = Waiter::Remote(RemoteWaiter { shard, conn: ConnId::new(1, 1), client });
         waiters.add(&waiter, vec![(key(b"a"), condition.clone())]);
     }
 
     fn wake(waiters: &mut Waiters, available: &[u64]) -> Vec<(u16, u64)> {
         let ready = waiters.find_ready(&key(b"a"), available, &[], 0);
-        ready.remote.iter().map(|it| (it.shard, it.client)).collect()
+        ready.remote.iter().map(|it| (it.shard.number(), it.client)).collect()
     }
 
     #[test]
@@ -394,7 +395,7 @@ mod tests {
         add(&mut waiters, (2, 7), &LIST);
         assert_eq!(wake(&mut waiters, &[3]), [(2, 7)]);
         assert_eq!(wake(&mut waiters, &[3]), [], "the others would race with it");
-        waiters.remove(WaiterId::Remote { shard: 2, client: 7 });
+        waiters.remove(WaiterId::Remote { shard: ShardId::new(2), client: 7 });
         assert_eq!(wake(&mut waiters, &[2]), [(2, 8)]);
 
         waiters.take_touched();
@@ -410,10 +411,10 @@ mod tests {
         (2..5).for_each(|shard| add(&mut waiters, (shard, 7), &LIST));
         assert_eq!(wake(&mut waiters, &[1]), [(2, 7)]);
         waiters.take_touched();
-        waiters.remove_shards(&(2..4));
+        waiters.remove_shards(ShardRange::new(ShardId::new(2), ShardId::new(4)));
         assert_eq!(waiters.take_touched(), [key(b"a")]);
         assert_eq!(wake(&mut waiters, &[1]), [(4, 7)]);
-        waiters.remove(WaiterId::Remote { shard: 4, client: 7 });
+        waiters.remove(WaiterId::Remote { shard: ShardId::new(4), client: 7 });
         assert!(waiters.is_empty() && waiters.registrations.is_empty());
     }
 

@@ -7,11 +7,11 @@
 //! dirty until it is forgotten.
 
 use std::num::NonZeroU64;
-use std::ops::Range;
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 use velodrome_engine::DATABASES_MAX;
+use velodrome_ids::{ShardRange, Slot};
 
 use crate::mail::remote::address_of_client;
 
@@ -24,7 +24,7 @@ const KEY_BYTES: usize = 256;
 /// The watched keys of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct WatchTable {
-    slots: [HashMap<u16, Watched>; DATABASES_MAX],
+    slots: [HashMap<Slot, Watched>; DATABASES_MAX],
     watchers: HashMap<Watcher, Watching>,
     /// Clients of other nodes whose keys were dropped with their link. They count as dirty, because
     /// their node may be alive.
@@ -50,7 +50,7 @@ struct Watching {
     dirty: bool,
     /// The earliest deadline of the keys, as of the beginning of their watch.
     deadline_ms: Option<NonZeroU64>,
-    keys: Vec<(u8, u16, Arc<[u8]>)>,
+    keys: Vec<(u8, Slot, Arc<[u8]>)>,
     bytes: usize,
 }
 
@@ -77,7 +77,7 @@ impl WatchTable {
     pub(crate) fn watch(
         &mut self,
         watcher: Watcher,
-        (db, slot, key): (u8, u16, &[u8]),
+        (db, slot, key): (u8, Slot, &[u8]),
         found: Option<Option<NonZeroU64>>,
         bytes_max: usize,
     ) -> bool {
@@ -133,7 +133,7 @@ impl WatchTable {
     }
 
     /// Drops the keys that the clients of these unreachable shards watch, and fails their next `EXEC`.
-    pub(crate) fn interrupt(&mut self, shards: &Range<u16>) {
+    pub(crate) fn interrupt(&mut self, shards: ShardRange) {
         let watchers = self.watchers.keys().copied().filter(|it| is_client_of(*it, shards));
         for watcher in watchers.collect::<Vec<_>>() {
             self.forget(watcher);
@@ -142,19 +142,19 @@ impl WatchTable {
     }
 
     /// Removes the clients of shards that will never return.
-    pub(crate) fn forget_shards(&mut self, shards: &Range<u16>) {
+    pub(crate) fn forget_shards(&mut self, shards: ShardRange) {
         self.interrupt(shards);
         self.interrupted.retain(|it| !is_client_of(*it, shards));
     }
 
     /// The watched keys of a database, with their slots.
-    pub(crate) fn watched(&self, db: u8) -> Vec<(u16, Arc<[u8]>)> {
+    pub(crate) fn watched(&self, db: u8) -> Vec<(Slot, Arc<[u8]>)> {
         let slots = self.slots[usize::from(db)].iter();
         slots.flat_map(|(slot, keys)| keys.keys().map(|key| (*slot, key.clone()))).collect()
     }
 
     /// A key has a new value or deadline.
-    pub(crate) fn changed(&mut self, db: u8, slot: u16, key: &[u8]) {
+    pub(crate) fn changed(&mut self, db: u8, slot: Slot, key: &[u8]) {
         let watched = self.slots[usize::from(db)].get(&slot);
         if let Some(by) = watched.and_then(|watched| watched.get(key)) {
             mark(&mut self.watchers, by.iter());
@@ -162,7 +162,7 @@ impl WatchTable {
     }
 
     /// A key was removed.
-    pub(crate) fn removed(&mut self, db: u8, slot: u16, key: &[u8]) {
+    pub(crate) fn removed(&mut self, db: u8, slot: Slot, key: &[u8]) {
         let watched = self.slots[usize::from(db)].get(&slot);
         if let Some(by) = watched.and_then(|watched| watched.get(key)) {
             mark(&mut self.watchers, by.iter().filter(|by| by.found));
@@ -170,15 +170,15 @@ impl WatchTable {
     }
 
     /// All keys of a slot were removed.
-    pub(crate) fn flushed(&mut self, db: u8, slot: u16) {
+    pub(crate) fn flushed(&mut self, db: u8, slot: Slot) {
         for by in self.slots[usize::from(db)].get(&slot).into_iter().flat_map(HashMap::values) {
             mark(&mut self.watchers, by.iter().filter(|by| by.found));
         }
     }
 }
 
-fn is_client_of(watcher: Watcher, shards: &Range<u16>) -> bool {
-    address_of_client(watcher).is_some_and(|address| shards.contains(&address))
+fn is_client_of(watcher: Watcher, shards: ShardRange) -> bool {
+    address_of_client(watcher).is_some_and(|address| shards.contains(address))
 }
 
 fn mark<'a>(watchers: &mut HashMap<Watcher, Watching>, dirty: impl Iterator<Item = &'a By>) {
@@ -196,14 +196,14 @@ mod tests {
     #[test]
     fn a_change_makes_every_watcher_dirty_until_forgotten() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, 7, b"k"), Some(None), usize::MAX));
-        assert!(table.watch(2, (0, 7, b"k"), Some(None), usize::MAX));
-        assert!(table.watch(2, (1, 7, b"k"), Some(None), usize::MAX));
-        table.changed(1, 7, b"k");
+        assert!(table.watch(1, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
+        assert!(table.watch(2, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
+        assert!(table.watch(2, (1, Slot::new(7), b"k"), Some(None), usize::MAX));
+        table.changed(1, Slot::new(7), b"k");
         assert!(table.clean(1, 0) && !table.clean(2, 0));
-        table.flushed(0, 8);
+        table.flushed(0, Slot::new(8));
         assert!(table.clean(1, 0));
-        table.flushed(0, 7);
+        table.flushed(0, Slot::new(7));
         assert!(!table.clean(1, 0));
         table.forget(1);
         table.forget(2);
@@ -214,13 +214,13 @@ mod tests {
     #[test]
     fn a_key_that_was_not_there_changes_when_it_is_written_only() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, 7, b"k"), None, usize::MAX));
-        assert!(table.watch(2, (0, 7, b"k"), Some(None), usize::MAX));
-        table.removed(0, 7, b"k");
+        assert!(table.watch(1, (0, Slot::new(7), b"k"), None, usize::MAX));
+        assert!(table.watch(2, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
+        table.removed(0, Slot::new(7), b"k");
         assert!(table.clean(1, 0) && !table.clean(2, 0));
-        table.flushed(0, 7);
+        table.flushed(0, Slot::new(7));
         assert!(table.clean(1, 0));
-        table.changed(0, 7, b"k");
+        table.changed(0, Slot::new(7), b"k");
         assert!(!table.clean(1, 0));
     }
 
@@ -229,7 +229,9 @@ mod tests {
         let mut table = WatchTable::default();
         let bytes_max = 100 * (KEY_BYTES + 2);
         let mut watch = |watcher| {
-            (0..200u8).filter(|n| table.watch(watcher, (0, 7, &[*n, 0]), None, bytes_max)).count()
+            (0..200u8)
+                .filter(|n| table.watch(watcher, (0, Slot::new(7), &[*n, 0]), None, bytes_max))
+                .count()
         };
         assert_eq!([watch(1), watch(2), watch(3)], [50, 25, 13]);
         assert!(!table.clean(1, 0) && !table.clean(3, 0));
@@ -240,9 +242,9 @@ mod tests {
     #[test]
     fn the_first_deadline_ends_a_watch() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, 7, b"k"), Some(NonZeroU64::new(90)), usize::MAX));
-        assert!(table.watch(1, (0, 7, b"l"), Some(NonZeroU64::new(50)), usize::MAX));
-        assert!(table.watch(1, (0, 7, b"m"), None, usize::MAX));
+        assert!(table.watch(1, (0, Slot::new(7), b"k"), Some(NonZeroU64::new(90)), usize::MAX));
+        assert!(table.watch(1, (0, Slot::new(7), b"l"), Some(NonZeroU64::new(50)), usize::MAX));
+        assert!(table.watch(1, (0, Slot::new(7), b"m"), None, usize::MAX));
         assert!(table.clean(1, 49) && !table.clean(1, 50));
     }
 }

@@ -100,8 +100,10 @@ impl HttpNode {
 #[test]
 fn the_slot_of_a_key_depends_on_the_selected_database() {
     let http = HttpNode::start(&["--colocate-databases=3"]);
-    let slots =
-        [(0, velodrome_ring::slot(b"k")), (3, velodrome_ring::colocation::database_slot(3))];
+    let slots = [
+        (0, velodrome_ring::slot(b"k")),
+        (3, velodrome_ring::colocation::database_slot(3).number()),
+    ];
     for (db, slot) in slots {
         let set = http.request("POST", &format!("/cache/k?db={db}"), r#"{"value": 1}"#);
         assert_eq!(set.status, 201, "{}", set.body);

@@ -10,13 +10,13 @@ use crate::sources::{collect_sources, imports, read_modules};
 /// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
 /// The server may use all of them, and none may use it.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    ("bench", "atomics engine net protocol ring tls"),
+    ("bench", "atomics engine ids net protocol ring tls"),
     ("client", "launcher"),
     ("engine", "collections ids sample"),
     ("engine/collections", "sample"),
     ("net", ""),
-    ("protocol", ""),
-    ("ring", ""),
+    ("protocol", "ids"),
+    ("ring", "ids"),
     ("ring/ids", ""),
     ("server/crates/acl", "commands config protocol ring"),
     (
@@ -24,22 +24,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "acl commands config control engine metrics monitoring net process protocol ring storage tls tuning",
     ),
     ("server/crates/git-commit", ""),
-    ("server/crates/commands", "collections engine protocol ring"),
+    ("server/crates/commands", "collections engine ids protocol ring"),
     ("server/crates/config", "engine protocol ring tuning"),
-    ("server/crates/control", "acl config process protocol ring tls"),
+    ("server/crates/control", "acl config ids process protocol ring tls"),
     (
         "server/crates/http",
-        "acl collections commands config control engine metrics monitoring process protocol ring storage tls",
+        "acl collections commands config control engine ids metrics monitoring process protocol ring storage tls",
     ),
     ("server/crates/scripts", "protocol"),
-    ("server/crates/search", "collections commands engine protocol ring sample"),
-    ("server/crates/metrics", "acl engine protocol"),
+    ("server/crates/search", "collections commands engine ids protocol ring sample"),
+    ("server/crates/metrics", "acl engine ids protocol"),
     ("server/crates/monitoring", "config engine metrics process protocol ring"),
     ("server/crates/process", "config engine tuning"),
-    ("server/crates/storage", "engine process"),
-    ("server/crates/atomics", ""),
+    ("server/crates/storage", "engine ids process"),
+    ("server/crates/atomics", "ids"),
     ("server/crates/tls", "config"),
-    ("server/crates/transactions", "acl collections commands engine protocol ring scripts"),
+    ("server/crates/transactions", "acl collections commands engine ids protocol ring scripts"),
     ("tests/launcher", "net sample"),
     ("tests/sample", ""),
     ("tuning", ""),
@@ -197,8 +197,9 @@ fn slots_come_from_the_routes() {
         let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
         let mut paths =
             code.split("velodrome_ring::").skip(1).filter_map(|it| it.split([';', '(']).next());
-        paths.any(|path| path.split(['{', ' ', ',', '}']).any(|name| name == "slot"))
-            && !file.iter().any(|part| part == "simulation")
+        paths.any(|path| {
+            path.split(['{', ' ', ',', '}']).any(|name| matches!(name, "slot" | "key_slot"))
+        }) && !file.iter().any(|part| part == "simulation")
             && !shown.iter().chain(&["node/dataset.rs"]).any(|it| file.ends_with(it))
     });
     assert!(files.is_empty(), "{files:#?} must use Routes::slots");

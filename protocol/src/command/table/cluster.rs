@@ -1,5 +1,7 @@
 //! CLUSTER and related commands.
 
+use velodrome_ids::Slot;
+
 use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::spec::Spec;
 use crate::command::tokens::{choice, ends_with_option, integer};
@@ -25,9 +27,9 @@ pub enum ClusterCommand<'a> {
     /// `KEYSLOT key`
     KeySlot { key: &'a [u8] },
     /// `COUNTKEYSINSLOT slot`
-    CountKeysInSlot { slot: u16 },
+    CountKeysInSlot { slot: Slot },
     /// `GETKEYSINSLOT slot count`
-    GetKeysInSlot { slot: u16, count: u64 },
+    GetKeysInSlot { slot: Slot, count: u64 },
     /// `REPLICAS node` and `SLAVES node`
     Replicas { node: &'a [u8] },
     /// `LINKS`
@@ -210,9 +212,6 @@ const CLUSTER: &[Spec] = &[
     .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
-/// The number of hash slots.
-const SLOT_COUNT: i64 = 16384;
-
 fn countkeysinslot(args: Args<'_>) -> Decoded<'_> {
     let slot = slot(args.get(2))?.ok_or(CommandError::Static("ERR Invalid slot"))?;
     Ok(Command::Cluster(ClusterCommand::CountKeysInSlot { slot }))
@@ -227,7 +226,7 @@ fn getkeysinslot(args: Args<'_>) -> Decoded<'_> {
 }
 
 /// Parses a slot number. `None` if it is an integer but out of range.
-pub(super) fn slot(text: &[u8]) -> Result<Option<u16>, CommandError> {
+pub(super) fn slot(text: &[u8]) -> Result<Option<Slot>, CommandError> {
     let number = integer(text)?;
-    Ok((0..SLOT_COUNT).contains(&number).then_some(number as u16))
+    Ok(u16::try_from(number).ok().and_then(Slot::checked))
 }

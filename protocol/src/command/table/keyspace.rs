@@ -1,5 +1,7 @@
 //! Generic commands on keys of any type, and transactions.
 
+use velodrome_ids::Slot;
+
 use crate::command::flags::{
     ADMIN, ALLOW_BUSY, ANYTIME, ASKING, BLOCKING, DENYOOM, FAST, Flags, READONLY, SKIP_SLOWLOG,
     WRITE,
@@ -31,7 +33,7 @@ pub struct Scan<'a> {
     /// Only keys of this type.
     pub type_name: Option<&'a [u8]>,
     /// Internal: the cursor's slot. The scan stops at the first slot that another shard owns.
-    pub slot: Option<u16>,
+    pub slot: Option<Slot>,
 }
 
 /// `KEYTREE`

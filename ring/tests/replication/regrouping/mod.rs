@@ -11,6 +11,7 @@ use std::panic::catch_unwind;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::ShardId;
 use velodrome_ring::NodeId;
 
 use self::node::{GROUPS, LogId, Node, State, Write, groups_of};
@@ -193,7 +194,9 @@ impl Cluster {
                 let promise = node.leases.promise(now_ms, from, asked_ms);
                 self.send(to, from, Packet::LeaseGrant(promise));
             }
-            Packet::LeaseGrant(promise) => node.leases.take(now_ms, from.node.0 as u16, promise),
+            Packet::LeaseGrant(promise) => {
+                node.leases.take(now_ms, ShardId::new(from.node.0 as u16), promise)
+            }
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use velodrome_ids::ShardId;
+
 use crate::logs::Logs;
 use crate::replication::{
     Action, Configuration, Leases, Member, Message, Replica, Standing, Version, Weight,
@@ -118,7 +120,9 @@ impl Node {
     /// Whether it would answer a read of a group without asking its replicas.
     pub(super) fn serves_reads(&self, now_ms: u64, log: LogId, group: usize) -> bool {
         let (replica, last) = (&self.replicas[&log], self.last_writes[group]);
-        now_ms < replica.leased_until_ms(|by| self.leases.lasts_until_ms(by.node.0 as u16))
+        now_ms
+            < replica
+                .leased_until_ms(|by| self.leases.lasts_until_ms(ShardId::new(by.node.0 as u16)))
             && (last.epoch() != replica.position().epoch()
                 || replica.commit_index() >= Some(last.seq()))
     }

@@ -14,6 +14,7 @@ use std::ptr;
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
+use velodrome_ids::ShardId;
 
 use crate::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use crate::atomic::{AtomicBool, AtomicUsize, fence};
@@ -51,7 +52,7 @@ type Inbox = Ring<AtomicUsize>;
 #[derive(Debug)]
 pub struct Letter<'a, T> {
     /// The shard that has sent it.
-    pub from: u16,
+    pub from: ShardId,
     /// The number that it shares with those that were sent along with it.
     pub number: u64,
     /// Its content.
@@ -70,13 +71,13 @@ pub enum Body<'a, T> {
 /// One shard's access to the inboxes: it writes to all, and reads its own.
 #[derive(Debug)]
 pub struct Port<T> {
-    id: u16,
+    id: ShardId,
     inboxes: Arc<Inboxes<T>>,
     sends: u64,
     /// The records of the send that is not complete, with their receivers.
-    unnumbered: Vec<(u16, Record)>,
+    unnumbered: Vec<(ShardId, Record)>,
     /// The inboxes whose spare line this shard has used, each with the end of that line.
-    filled: Vec<(u16, u64)>,
+    filled: Vec<(ShardId, u64)>,
     /// Buffers of [`Port::receive`].
     due: Vec<(u64, Record)>,
     bytes: Vec<u8>,
@@ -108,7 +109,7 @@ impl<T> Inboxes<T> {
     /// Whether a batch for a shard's store is in transit. That covers all batches whose numbers
     /// are below one that the caller has drawn.
     #[inline]
-    pub fn has_store_batches(&self, shard: u16) -> bool {
+    pub fn has_store_batches(&self, shard: ShardId) -> bool {
         self.shard(shard).inbox.attached().load(Acquire) > 0
     }
 
@@ -118,14 +119,14 @@ impl<T> Inboxes<T> {
         if record.label < UNNUMBERED {
             return Some(record.label);
         }
-        let sending = self.shard(record.kind as u16).sending.get(&self.counter);
+        let sending = self.shard(ShardId::new(record.kind as u16)).sending.get(&self.counter);
         // A sender labels its records before its next send, so without a label that was this one.
         Some(ring.label(record)).filter(|label| *label < UNNUMBERED).or(sending)
     }
 
     #[inline]
-    fn shard(&self, id: u16) -> &Shard {
-        &self.shards[usize::from(id)]
+    fn shard(&self, id: ShardId) -> &Shard {
+        &self.shards[id.index()]
     }
 }
 
@@ -141,7 +142,7 @@ impl<T> Drop for Inboxes<T> {
 
 impl<T> Port<T> {
     /// The only port of shard `id`.
-    pub fn new(id: u16, inboxes: Arc<Inboxes<T>>) -> Self {
+    pub fn new(id: ShardId, inboxes: Arc<Inboxes<T>>) -> Self {
         assert!(!inboxes.shard(id).has_port.swap(true, Relaxed), "an inbox has one reader");
         let (unnumbered, filled, due, bytes) = Default::default();
         Self { id, inboxes, sends: 0, unnumbered, filled, due, bytes }
@@ -149,7 +150,7 @@ impl<T> Port<T> {
 
     /// The shards to which nothing may be sent now. All others have room for one batch.
     #[inline]
-    pub fn filled(&mut self) -> impl ExactSizeIterator<Item = u16> {
+    pub fn filled(&mut self) -> impl ExactSizeIterator<Item = ShardId> {
         if !self.filled.is_empty() {
             self.filled.retain(|(to, end)| self.inboxes.shard(*to).inbox.head() < *end);
         }
@@ -161,7 +162,7 @@ impl<T> Port<T> {
     #[inline]
     pub fn push(
         &mut self,
-        to: u16,
+        to: ShardId,
         concerns_store: bool,
         bytes: Option<&[u8]>,
         boxed: impl FnOnce() -> Box<T>,
@@ -170,7 +171,8 @@ impl<T> Port<T> {
             self.inboxes.shard(self.id).sending.begin();
         }
         let ring = &self.inboxes.shard(to).inbox;
-        let (label, mut kind) = (UNNUMBERED | u64::from(self.id), u32::from(self.id));
+        let (label, mut kind) =
+            (UNNUMBERED | u64::from(self.id.number()), u32::from(self.id.number()));
         if concerns_store {
             ring.attached().fetch_add(1, Release);
             kind |= CONCERNS_STORE;
@@ -203,7 +205,7 @@ impl<T> Port<T> {
 
     /// Gives the pushed batches their number, and calls `wake` for the receivers that may sleep.
     #[inline]
-    pub fn complete(&mut self, mut wake: impl FnMut(u16)) {
+    pub fn complete(&mut self, mut wake: impl FnMut(ShardId)) {
         if self.unnumbered.is_empty() {
             return;
         }
@@ -264,7 +266,7 @@ impl<T> Port<T> {
         for &(number, record) in &self.due {
             // SAFETY: this is the inbox's only port, which removes the record before it lists any again.
             let body = unsafe { read_body(ring, &record, &mut self.bytes) };
-            take(Letter { from: record.kind as u16, number, body });
+            take(Letter { from: ShardId::new(record.kind as u16), number, body });
         }
         let for_store = self.due.iter().filter(|(_, it)| it.kind & CONCERNS_STORE != 0).count();
         if for_store > 0 {
@@ -302,14 +304,16 @@ mod tests {
 
     fn ports<const N: usize>(lines: usize) -> [Port<u8>; N] {
         let inboxes = Arc::new(Inboxes::new(N, lines));
-        std::array::from_fn(|id| Port::new(id as u16, inboxes.clone()))
+        std::array::from_fn(|id| Port::new(ShardId::from_index(id), inboxes.clone()))
     }
 
     /// Sends one byte to each of these shards, and returns those that must be woken.
     fn send(port: &mut Port<u8>, receivers: &[u16], byte: u8) -> Vec<u16> {
-        receivers.iter().for_each(|to| port.push(*to, true, Some(&[byte]), || Box::new(byte)));
+        for to in receivers {
+            port.push(ShardId::new(*to), true, Some(&[byte]), || Box::new(byte));
+        }
         let mut woken = Vec::new();
-        port.complete(|shard| woken.push(shard));
+        port.complete(|shard| woken.push(shard.number()));
         woken
     }
 
@@ -394,7 +398,7 @@ mod tests {
             let mut first = other.join().unwrap();
             count += receive(&mut second).1.len();
             assert_eq!((count, first.filled().len(), second.filled().len()), (3, 0, 0));
-            assert!(!first.inboxes.has_store_batches(1));
+            assert!(!first.inboxes.has_store_batches(ShardId::new(1)));
         });
     }
 
@@ -402,7 +406,8 @@ mod tests {
     fn boxes_that_were_never_received_are_dropped() {
         loom::model(|| {
             let (shared, inboxes) = (Arc::new(()), Arc::new(Inboxes::new(1, 2)));
-            Port::new(0, inboxes).push(0, false, None, || Box::new(shared.clone()));
+            Port::new(ShardId::FIRST, inboxes)
+                .push(ShardId::FIRST, false, None, || Box::new(shared.clone()));
             assert_eq!(Arc::strong_count(&shared), 1);
         });
     }

@@ -6,6 +6,8 @@ use std::marker::PhantomData;
 use std::ptr;
 use std::sync::Mutex;
 
+use velodrome_ids::ShardId;
+
 use crate::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use crate::atomic::{AtomicBool, AtomicPtr, AtomicU8, fence};
 use crate::{AtomicShardSet, ShardSet};
@@ -117,7 +119,7 @@ impl<T> LoanCell<T> {
 
     /// Registers a shard to be woken when the value is next put into the cell or withheld. Returns
     /// false if it is no longer busy, in which case that may never happen.
-    pub fn wait(&self, shard: u16) -> bool {
+    pub fn wait(&self, shard: ShardId) -> bool {
         self.waiters.insert(shard);
         fence(SeqCst);
         self.availability() == Err(Unavailable::Busy)
@@ -213,9 +215,9 @@ mod tests {
                 let cell = Arc::new(LoanCell::default());
                 cell.lend(Box::new(Value::new(0)));
                 let value = cell.recall().expect("it is not on loan");
-                let waiter = spawn(&cell, |cell| cell.wait(3));
+                let waiter = spawn(&cell, |cell| cell.wait(ShardId::new(3)));
                 let mut woken = if lends { cell.lend(value) } else { cell.withhold() };
-                assert!(!waiter.join().unwrap() || woken.next() == Some(3));
+                assert!(!waiter.join().unwrap() || woken.next() == Some(ShardId::new(3)));
             });
         }
     }

@@ -1,5 +1,7 @@
 //! Sets of a node's shards, as bitmaps.
 
+use velodrome_ids::ShardId;
+
 use crate::atomic::AtomicU64;
 use crate::atomic::Ordering::{Acquire, Relaxed, Release};
 
@@ -19,7 +21,7 @@ impl ShardSet {
     /// # Panics
     /// If it is not below [`ShardSet::CAPACITY`].
     #[inline]
-    pub fn insert(&mut self, shard: u16) {
+    pub fn insert(&mut self, shard: ShardId) {
         let (word, bit) = place_of(shard);
         self.0[word] |= bit;
     }
@@ -33,7 +35,7 @@ impl ShardSet {
     /// Whether it has this shard.
     #[inline]
     #[must_use]
-    pub fn contains(&self, shard: u16) -> bool {
+    pub fn contains(&self, shard: ShardId) -> bool {
         let (word, bit) = place_of(shard);
         self.0[word] & bit != 0
     }
@@ -46,8 +48,8 @@ impl ShardSet {
     }
 }
 
-impl FromIterator<u16> for ShardSet {
-    fn from_iter<I: IntoIterator<Item = u16>>(shards: I) -> Self {
+impl FromIterator<ShardId> for ShardSet {
+    fn from_iter<I: IntoIterator<Item = ShardId>>(shards: I) -> Self {
         let mut set = Self::default();
         shards.into_iter().for_each(|shard| set.insert(shard));
         set
@@ -55,14 +57,14 @@ impl FromIterator<u16> for ShardSet {
 }
 
 impl Iterator for ShardSet {
-    type Item = u16;
+    type Item = ShardId;
 
     #[inline]
-    fn next(&mut self) -> Option<u16> {
+    fn next(&mut self) -> Option<ShardId> {
         let (index, word) = self.0.iter_mut().enumerate().find(|(_, word)| **word != 0)?;
         let shard = index * WORD_BITS + word.trailing_zeros() as usize;
         *word &= *word - 1;
-        Some(shard as u16)
+        Some(ShardId::from_index(shard))
     }
 }
 
@@ -73,7 +75,7 @@ pub struct AtomicShardSet([AtomicU64; WORDS]);
 impl AtomicShardSet {
     /// Adds a shard. The thread that takes it sees what this one has written before.
     #[inline]
-    pub fn insert(&self, shard: u16) {
+    pub fn insert(&self, shard: ShardId) {
         let (word, bit) = place_of(shard);
         self.0[word].fetch_or(bit, Release);
     }
@@ -99,8 +101,8 @@ impl AtomicShardSet {
 }
 
 #[inline]
-fn place_of(shard: u16) -> (usize, u64) {
-    (usize::from(shard) / WORD_BITS, 1 << (usize::from(shard) % WORD_BITS))
+fn place_of(shard: ShardId) -> (usize, u64) {
+    (shard.index() / WORD_BITS, 1 << (shard.index() % WORD_BITS))
 }
 
 #[cfg(test)]
@@ -111,9 +113,9 @@ mod tests {
     fn shards_come_out_once_in_ascending_order() {
         loom::model(|| {
             let set = AtomicShardSet::default();
-            [255, 64, 0, 63, 64].into_iter().for_each(|shard| set.insert(shard));
+            [255, 64, 0, 63, 64].into_iter().for_each(|shard| set.insert(ShardId::new(shard)));
             assert!(!set.is_empty());
-            assert_eq!(set.take().collect::<Vec<_>>(), [0, 63, 64, 255]);
+            assert_eq!(set.take().collect::<Vec<_>>(), [0, 63, 64, 255].map(ShardId::new));
             assert!(set.is_empty() && set.take().is_empty());
         });
     }

@@ -1,5 +1,7 @@
 //! Grace periods: waiting until another shard has finished the turn that it is in.
 
+use velodrome_ids::ShardId;
+
 use crate::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use crate::atomic::{AtomicU64, fence};
 use crate::{AtomicShardSet, ShardSet};
@@ -30,9 +32,14 @@ impl TurnCounter {
     }
 
     /// For each counter that is in a turn: its index and that turn.
-    pub fn current<'a>(all: impl Iterator<Item = &'a Self>) -> impl Iterator<Item = (u16, u64)> {
+    pub fn current<'a>(
+        all: impl Iterator<Item = &'a Self>,
+    ) -> impl Iterator<Item = (ShardId, u64)> {
         fence(SeqCst);
-        (0..).zip(all.map(|it| it.count.load(Acquire))).filter(|(_, count)| count % 2 == 1)
+        (0..)
+            .map(ShardId::new)
+            .zip(all.map(|it| it.count.load(Acquire)))
+            .filter(|(_, count)| count % 2 == 1)
     }
 
     /// Whether a turn has ended.
@@ -41,7 +48,7 @@ impl TurnCounter {
     }
 
     /// Returns false if the turn has ended. Otherwise [`TurnCounter::end`] will return `watcher`.
-    pub fn watch(&self, turn: u64, watcher: u16) -> bool {
+    pub fn watch(&self, turn: u64, watcher: ShardId) -> bool {
         self.watchers.insert(watcher);
         fence(SeqCst);
         !self.has_ended(turn)
@@ -55,6 +62,8 @@ mod tests {
 
     use super::*;
     use crate::atomic::AtomicBool;
+
+    const WATCHER: ShardId = ShardId::new(7);
 
     #[test]
     fn a_turn_sees_an_announcement_or_is_waited_for() {
@@ -72,10 +81,11 @@ mod tests {
             });
             let (is_announced, has_sent) = &*flags;
             is_announced.store(true, Relaxed);
-            let waits = TurnCounter::current([&*turns].into_iter()).any(|it| turns.watch(it.1, 7));
+            let waits =
+                TurnCounter::current([&*turns].into_iter()).any(|it| turns.watch(it.1, WATCHER));
             let has_sent = has_sent.load(Relaxed);
             let (has_seen, mut woken) = shard.join().unwrap();
-            assert!(if waits { woken.next() == Some(7) } else { has_seen || has_sent });
+            assert!(if waits { woken.next() == Some(WATCHER) } else { has_seen || has_sent });
         });
     }
 }

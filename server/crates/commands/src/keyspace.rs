@@ -4,6 +4,7 @@
 
 use velodrome_engine::limits::SCAN_ITEMS_MAX as ENGINE_STEP_ITEMS_MAX;
 use velodrome_engine::{CANDIDATE_UNITS, Cursor, Engine, Item, Search};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{ClusterCommand, Command, Scan};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -79,7 +80,7 @@ fn random_key(
 /// CLUSTER GETKEYSINSLOT: writes up to `count` keys of a slot.
 fn slot_keys(
     engine: &mut Engine<impl CommandEffects>,
-    (db, slot): (u8, u16),
+    (db, slot): (u8, Slot),
     count: u64,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,

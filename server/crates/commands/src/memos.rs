@@ -4,6 +4,7 @@
 //! data, under the item's slot and version. A slot never gives a version to two values.
 
 use velodrome_engine::Version;
+use velodrome_ids::Slot;
 
 const ENTRY_COUNT: usize = 512;
 
@@ -11,7 +12,7 @@ const ENTRY_COUNT: usize = 512;
 #[derive(Debug, Default)]
 pub struct Memos {
     /// Empty until it is needed.
-    entries: Vec<Option<((u16, Version), Memo)>>,
+    entries: Vec<Option<((Slot, Version), Memo)>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -35,17 +36,17 @@ impl Memos {
         self.entries.is_empty()
     }
 
-    pub(crate) fn get(&self, item: (u16, Version)) -> Option<Memo> {
+    pub(crate) fn get(&self, item: (Slot, Version)) -> Option<Memo> {
         let (known, memo) = (*self.entries.get(index_of(item))?)?;
         (known == item).then_some(memo)
     }
 
-    pub(crate) fn insert(&mut self, item: (u16, Version), memo: Memo) {
+    pub(crate) fn insert(&mut self, item: (Slot, Version), memo: Memo) {
         self.entries.resize(ENTRY_COUNT, None);
         self.entries[index_of(item)] = Some((item, memo));
     }
 }
 
-fn index_of((slot, version): (u16, Version)) -> usize {
-    usize::from(slot).wrapping_add(version.0 as usize) % ENTRY_COUNT
+fn index_of((slot, version): (Slot, Version)) -> usize {
+    slot.index().wrapping_add(version.0 as usize) % ENTRY_COUNT
 }

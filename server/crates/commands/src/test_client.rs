@@ -48,7 +48,8 @@ pub(crate) struct TestClient {
 
 impl TestClient {
     pub(crate) fn new() -> Self {
-        let config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), velodrome_ring::slot);
+        let config =
+            Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), velodrome_ring::key_slot);
         let engine = Engine::new(config, IgnoreEffects::default()).expect("the limits are valid");
         let ctx = ExecContext { now_ms: START_MS, databases: 16, ..ExecContext::default() };
         Self { engine, ctx, db: 0, proto: Proto::Resp2 }

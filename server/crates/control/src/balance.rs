@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior};
+use velodrome_ids::GroupId;
 use velodrome_ring::affinity::Affinity;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 use velodrome_ring::limits::CORES_MAX;
@@ -85,7 +86,7 @@ pub(crate) async fn follow_clients(local: &LocalNode, context: &RaftContext) {
         if let Some(node) = affinity.sample(now_ms, primary.member.node, requests.collect()) {
             let name = &cluster.nodes[&node].info.name;
             tracing::info!("node {name} receives most requests: making it the primary");
-            let assignments = (0..GROUP_COUNT as u16).map(|group| (group, node)).collect();
+            let assignments = GroupId::all().map(|group| (group, node)).collect();
             if let Err(error) = context.write(local, Change::Lead(assignments).into()).await {
                 tracing::debug!(%error, "could not move the primary");
             }
@@ -133,7 +134,7 @@ fn assignments(
     cluster: &Cluster,
     before: &LoadSample,
     now: &LoadSample,
-) -> Option<Vec<(u16, NodeId)>> {
+) -> Option<Vec<(GroupId, NodeId)>> {
     // If the cluster changed in between, the two samples may come from different primaries.
     if before.revision != now.revision || now.revision != cluster.revision {
         return None;
@@ -145,6 +146,7 @@ fn assignments(
         let spent_us = now_us.saturating_sub(*before_us).min(took_us * CORES_MAX as u64);
         *cost = spent_us * 1_000_000 / took_us;
     }
-    Some(spread_weighted(&cluster.placement, &per_second, &cluster.weights))
-        .filter(|assignments| !assignments.is_empty())
+    let assignments = spread_weighted(&cluster.placement, &per_second, &cluster.weights);
+    let typed = assignments.iter().map(|&(group, node)| (GroupId::new(group), node));
+    (!assignments.is_empty()).then(|| typed.collect())
 }

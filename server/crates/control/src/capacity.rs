@@ -1,7 +1,8 @@
 //! Checks that the nodes have enough memory for the replicas that a change would give them.
 
+use velodrome_ids::GroupId;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
+use velodrome_ring::cluster::{Change, Cluster};
 
 use super::local::LocalNode;
 use super::metrics;
@@ -35,20 +36,22 @@ fn check_fit(
     change: Change,
     memory_of: impl Fn(NodeId) -> Option<NodeMemory>,
 ) -> Result<(), String> {
-    let groups = || 0..GROUP_COUNT as u16;
     let has_replica = |node, group| cluster.holders(group).any(|member| member.node == node);
     let known: Vec<_> =
         cluster.nodes.keys().filter_map(|it| Some((*it, memory_of(*it)?))).collect();
-    let replicas: usize =
-        known.iter().map(|(node, _)| groups().filter(|it| has_replica(*node, *it)).count()).sum();
+    let replicas: usize = known
+        .iter()
+        .map(|(node, _)| GroupId::all().filter(|it| has_replica(*node, *it)).count())
+        .sum();
     let unevictable_bytes: u64 = known.iter().map(|(_, memory)| memory.unevictable_bytes).sum();
     let group_bytes = unevictable_bytes / replicas.max(1) as u64;
     let mut after = cluster.clone();
     after.apply(change);
     for (node, NodeMemory { unevictable_bytes, usable_bytes }) in known {
         let gains =
-            |it: &u16| after.placement.group_owners(*it).contains(&node) && !has_replica(node, *it);
-        let needed_bytes = unevictable_bytes + group_bytes * groups().filter(gains).count() as u64;
+            |it: &GroupId| after.placement.owners(*it).contains(&node) && !has_replica(node, *it);
+        let needed_bytes =
+            unevictable_bytes + group_bytes * GroupId::all().filter(gains).count() as u64;
         if needed_bytes > usable_bytes.max(unevictable_bytes) {
             let (name, needed, usable) = (
                 &cluster.nodes[&node].info.name,

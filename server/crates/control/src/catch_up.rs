@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use velodrome_ids::ShardId;
 
 use crate::event::{ControlEvent, Receipt};
 use crate::local::{LocalNode, RaftContext};
@@ -44,7 +45,7 @@ pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
         }
         // Each shard must apply settings itself, and an idle one lends its store with the old ones.
         let (open, mut closed) = mpsc::channel(1);
-        for shard in 0..local.shards.count() {
+        for shard in ShardId::all(local.shards.count().into()) {
             let (cluster, receipt) = (cluster.clone(), Receipt { _open: open.clone() });
             local.shards.notify(shard, ControlEvent::Settings { cluster, receipt });
         }

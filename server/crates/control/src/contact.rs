@@ -16,6 +16,7 @@ use std::time::Duration;
 use openraft::Membership;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
+use velodrome_ids::ShardId;
 use velodrome_process::clock::boot_ns;
 
 use super::local::{LocalNode, RaftContext};
@@ -37,7 +38,7 @@ pub(crate) async fn confirm(local: Arc<LocalNode>, context: RaftContext) {
             && let latest = context.machine.latest()
             && latest.is_live(context.member)
         {
-            for shard in 0..local.shards.count() {
+            for shard in ShardId::all(local.shards.count().into()) {
                 local.shards.notify(shard, ControlEvent::Contact { at_ns, seals: latest.seals() });
             }
         }

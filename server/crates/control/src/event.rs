@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use velodrome_acl::users::Edit;
+use velodrome_ids::GroupId;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Cluster, Primaries};
 use velodrome_ring::colocation::Relocated;
@@ -61,7 +62,7 @@ pub struct Receipt {
 #[derive(Debug)]
 pub enum ControlRequest {
     /// Commit these proposals, each for one group. Best-effort: the shard resends them.
-    Propose(Vec<(u16, Proposal)>),
+    Propose(Vec<(GroupId, Proposal)>),
     /// Open the closed databases. Best-effort too.
     Relocated(Relocated),
     /// A link to another node has closed: reopen it.

@@ -100,6 +100,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::ClusterSecrets;
+use velodrome_ids::ShardId;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, Primaries};
@@ -180,7 +181,7 @@ pub trait Shards: Send + Sync {
     fn count(&self) -> u16;
 
     /// Sends an event to a shard. Never blocks.
-    fn notify(&self, shard: u16, event: ControlEvent);
+    fn notify(&self, shard: ShardId, event: ControlEvent);
 
     /// Reports the nodes that are unreachable while there is no leader to mark them down.
     fn set_unreachable(&self, nodes: BTreeSet<NodeId>);
@@ -543,7 +544,7 @@ async fn serve(
                 }
                 local.set_shards_cluster(&cluster);
                 local.adopt_registries(&cluster);
-                for shard in 0..local.shards.count() {
+                for shard in ShardId::all(local.shards.count().into()) {
                     local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
                 }
                 links.sync_members(&cluster);

@@ -11,6 +11,7 @@ use hashbrown::HashMap;
 use socket2::SockRef;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use velodrome_ids::ShardId;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, into_parts, socket_of};
@@ -152,7 +153,7 @@ pub(crate) fn pass_to_shard(local: &LocalNode, peer: Member, link: u16, stream: 
         Ok((socket, session)) => {
             let session = session.map(Box::new);
             let event = ControlEvent::Link { peer, link, socket, session };
-            local.shards.notify(link % local.shards.count(), event);
+            local.shards.notify(ShardId::new(link % local.shards.count()), event);
         }
         Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),
     }

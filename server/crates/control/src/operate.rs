@@ -286,6 +286,7 @@ fn find_node<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, Str
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ids::GroupId;
     use velodrome_ring::cluster::NodeInfo;
     use velodrome_ring::replication::{Proposal, Version};
 
@@ -303,7 +304,7 @@ mod tests {
             Proposal::Report { epoch: 3, copy: next, position: Version::default() },
         ];
         let is_unfinished = proposals.map(|proposal| {
-            assert!(cluster.apply(Change::Groups(vec![(0, proposal)])));
+            assert!(cluster.apply(Change::Groups(vec![(GroupId::FIRST, proposal)])));
             can_hand_over(&cluster, old)
         });
         assert_eq!(is_unfinished, [true, true, false]);

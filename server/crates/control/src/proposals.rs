@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
+use velodrome_ids::GroupId;
 use velodrome_ring::cluster::{Change, Cluster};
 use velodrome_ring::replication::Proposal;
 use velodrome_ring::vitals::ClusterVitals;
@@ -23,7 +24,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Runs until the channel closes.
 pub(crate) async fn commit(
     local: Arc<LocalNode>,
-    mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>,
+    mut proposed: mpsc::Receiver<Vec<(GroupId, Proposal)>>,
 ) {
     let entries = Arc::new(Semaphore::new(ENTRIES_MAX));
     while let Some(mut batch) = proposed.recv().await {
@@ -51,10 +52,10 @@ pub(crate) async fn commit(
 }
 
 /// Keeps the proposals that would change a state, which must be at least as new as the shards'.
-fn retain_effective(batch: &mut Vec<(u16, Proposal)>, cluster: &Cluster) {
+fn retain_effective(batch: &mut Vec<(GroupId, Proposal)>, cluster: &Cluster) {
     let mut configurations = BTreeMap::new();
     batch.retain(|(group, proposal)| {
-        let Some(state) = cluster.groups.get(usize::from(*group)) else { return false };
+        let Some(state) = cluster.groups.get(group.index()) else { return false };
         let next = configurations.entry(*group).or_insert_with(|| state.configuration.clone());
         let before = next.clone();
         next.apply(proposal.clone());
@@ -64,13 +65,13 @@ fn retain_effective(batch: &mut Vec<(u16, Proposal)>, cluster: &Cluster) {
 
 /// Drops the reports of a sick replica in elections that can do without them.
 fn withhold_sick_reports(
-    batch: &mut Vec<(u16, Proposal)>,
+    batch: &mut Vec<(GroupId, Proposal)>,
     cluster: &Cluster,
     vitals: &ClusterVitals,
 ) {
     batch.retain(|(group, proposal)| {
         let Proposal::Report { copy, .. } = *proposal else { return true };
-        let group = &cluster.groups[usize::from(*group)].configuration;
+        let group = &cluster.groups[group.index()].configuration;
         !(vitals.is_sick(copy) && group.wanted.is_none() && vitals.can_spare(cluster, group, copy))
     });
 }
@@ -93,10 +94,10 @@ mod tests {
         let (epoch, position) = (configuration.epoch, Version::default());
         let report = Proposal::Report { epoch, copy: replicas[0], position };
 
-        let mut batch = vec![(0, Proposal::Seal { revision: 1 })];
-        batch.extend(vec![(0, report.clone()); 3]);
+        let mut batch = vec![(GroupId::FIRST, Proposal::Seal { revision: 1 })];
+        batch.extend(vec![(GroupId::FIRST, report.clone()); 3]);
         retain_effective(&mut batch, &cluster);
-        assert_eq!(batch, [(0, report.clone())]);
+        assert_eq!(batch, [(GroupId::FIRST, report.clone())]);
 
         cluster.groups[0].configuration.apply(report);
         retain_effective(&mut batch, &cluster);

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use velodrome_config::version;
+use velodrome_ids::{GroupId, ShardId, Slot};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{
-    Change, Cluster, GROUP_COUNT, Group, NodeState, Primaries, group_of,
-};
+use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Group, NodeState, Primaries};
 use velodrome_ring::colocation::database_slot;
 use velodrome_ring::planner::Progress;
 use velodrome_ring::replication::Configuration;
@@ -149,9 +148,9 @@ pub struct Location {
     /// The key.
     pub key: String,
     /// Its slot.
-    pub slot: u16,
+    pub slot: Slot,
     /// The group of that slot.
-    pub group: u16,
+    pub group: GroupId,
     /// `None` during a failover.
     pub primary: Option<ReplicaLocation>,
     /// All replicas, including the primary.
@@ -167,7 +166,7 @@ pub struct ReplicaLocation {
     /// Its address for Redis clients.
     pub client_address: String,
     /// The core that has the key.
-    pub core: Option<u16>,
+    pub core: Option<ShardId>,
     /// As in [`NodeStatus`].
     pub state: String,
 }
@@ -310,7 +309,7 @@ pub fn locate(cluster: &Cluster, db: u8, key: &[u8]) -> String {
     json(&Location {
         key: String::from_utf8_lossy(key).into_owned(),
         slot,
-        group: group_of(slot),
+        group: slot.group(),
         primary: primary.and_then(|member| location_of(member.node)),
         replicas: copies.iter().filter_map(|replica| location_of(replica.node)).collect(),
     })
@@ -322,8 +321,8 @@ pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
     after.apply(Change::Leave(leaving_node.info.member.node));
     let percent = |groups: usize| format!("{:.1} %", groups as f64 * 100.0 / GROUP_COUNT as f64);
     let gained = |has: &dyn Fn(&[NodeId]) -> bool| {
-        let has_in = |state: &Cluster, group| has(state.placement.group_owners(group));
-        (0..GROUP_COUNT as u16).filter(|&it| has_in(&after, it) && !has_in(cluster, it)).count()
+        let has_in = |state: &Cluster, group| has(state.placement.owners(group));
+        GroupId::all().filter(|&it| has_in(&after, it) && !has_in(cluster, it)).count()
     };
     let gains = cluster.nodes.values().filter_map(|state| {
         let node = state.info.member.node;

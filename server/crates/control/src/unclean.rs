@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use velodrome_ids::GroupId;
 use velodrome_ring::cluster::Cluster;
 
 /// For how long such a failover is reported as recent.
@@ -13,17 +14,17 @@ const RECENT_TIME: Duration = Duration::from_secs(10 * 60);
 #[derive(Debug, Default)]
 pub(crate) struct UncleanFailovers {
     /// By group: the epoch in which the last one was decided, and when.
-    latest: BTreeMap<u16, (u32, Instant)>,
+    latest: BTreeMap<GroupId, (u32, Instant)>,
     count: u64,
 }
 
 impl UncleanFailovers {
     /// Records those of these groups. Returns how many are new: the planner repeats a change until it
     /// is committed.
-    pub(crate) fn record(&mut self, cluster: &Cluster, groups: &[u16]) -> u64 {
+    pub(crate) fn record(&mut self, cluster: &Cluster, groups: &[GroupId]) -> u64 {
         let before = self.count;
         for &group in groups {
-            let epoch = cluster.groups[usize::from(group)].configuration.epoch;
+            let epoch = cluster.groups[group.index()].configuration.epoch;
             let known = self.latest.insert(group, (epoch, Instant::now()));
             self.count += u64::from(known.is_none_or(|(known, _)| known != epoch));
         }

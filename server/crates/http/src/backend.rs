@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crossbeam_utils::CachePadded;
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
+use velodrome_ids::ShardId;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::http_clients::HttpClients;
@@ -26,7 +27,7 @@ pub trait Backend: Send + Sync {
     ///
     /// # Errors
     /// Fails if the shard's queue is full.
-    fn connect(&self, shard: u16, socket: OwnedFd) -> io::Result<()>;
+    fn connect(&self, shard: ShardId, socket: OwnedFd) -> io::Result<()>;
 
     /// The node's identifier on the ring.
     fn id(&self) -> NodeId;

@@ -16,6 +16,7 @@ use utoipa_axum::routes;
 use velodrome_acl::user::User;
 use velodrome_config::{ClientCertificates, parse_peers};
 use velodrome_control::status::{Location, MAJORITY_LOSS, NodeStatus, ReplicaLocation, Status};
+use velodrome_ids::ShardId;
 use velodrome_monitoring::cluster_stats::{ClusterStats, StatsCounters};
 use velodrome_monitoring::failovers::Failover;
 use velodrome_monitoring::observation::{ClusterHealth, Persistence};
@@ -233,7 +234,7 @@ struct Replica {
 impl From<ReplicaLocation> for Replica {
     fn from(location: ReplicaLocation) -> Self {
         let ReplicaLocation { node, client_address: address, core, state } = location;
-        Self { node, core, address, state }
+        Self { node, core: core.map(ShardId::number), address, state }
     }
 }
 
@@ -249,9 +250,9 @@ async fn locate(app: AppState, PathParams(key): PathParams) -> Result<Json<KeyLo
     Ok(Json(KeyLocation {
         node_url: url_of_primary(&app, key.as_bytes()),
         all_nodes: urls.collect(),
-        slot: location.slot,
-        group: location.group,
-        point: ring_position(slot_point(location.slot)),
+        slot: location.slot.number(),
+        group: location.group.number(),
+        point: ring_position(slot_point(location.slot.number())),
         primary: location.primary.map(Replica::from),
         replicas: location.replicas.into_iter().map(Replica::from).collect(),
         key,
@@ -552,7 +553,7 @@ async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
     });
     let cores = cluster.groups.iter().map(|group| {
         let primary = group.configuration.primary;
-        primary.and_then(|primary| group.core(primary.node)).unwrap_or(0)
+        primary.and_then(|primary| group.core(primary.node)).map_or(0, ShardId::number)
     });
     Ok(Json(Topology {
         clustered: app.config.is_clustered(),

@@ -353,7 +353,7 @@ async fn describe(
         // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
         encoding: text(Some(format)),
-        slot: app.cluster().colocation.slots(app.gateway.caller()?.db).of(name),
+        slot: app.cluster().colocation.slots(app.gateway.caller()?.db).of(name).number(),
         version: text(Some(version)),
         key,
     }))

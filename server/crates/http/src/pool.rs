@@ -19,6 +19,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::ReadHalf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
+use velodrome_ids::ShardId;
 use velodrome_protocol::resp::{ReplyParser, encode_command};
 
 use crate::backend::Backend;
@@ -267,7 +268,7 @@ impl Pool {
         let mut ping = Commands::default();
         ping.push(&[b"PING"]);
         let pings = async {
-            for shard in 0..self.backend.shard_count() as u16 {
+            for shard in ShardId::all(self.backend.shard_count()) {
                 self.open(shard)?.call(&ping).await?;
             }
             io::Result::Ok(())
@@ -283,14 +284,14 @@ impl Pool {
     /// Opens a connection to the next shard in round-robin order.
     fn open_next(&self) -> Result<Connection, Problem> {
         let shard = self.next.fetch_add(1, Ordering::Relaxed) % self.backend.shard_count() as u16;
-        self.open(shard).map_err(|error| {
+        self.open(ShardId::new(shard)).map_err(|error| {
             Problem::unavailable(format!(
                 "The command has not run, for lack of a connection: {error}"
             ))
         })
     }
 
-    fn open(&self, shard: u16) -> io::Result<Connection> {
+    fn open(&self, shard: ShardId) -> io::Result<Connection> {
         let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
         self.backend.connect(shard, OwnedFd::from(theirs))?;

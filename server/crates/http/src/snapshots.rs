@@ -325,7 +325,7 @@ async fn read_items(
             client_flags: if kind.is_some() { 0 } else { *flags as u32 },
             tag: kind.map_or(0, Kind::tag),
         };
-        let slot = velodrome_ring::slot(key);
+        let slot = velodrome_ring::key_slot(key);
         aof::push_effect(&Effect { slot, db, version: Version(0), change }, records);
     }
     Ok(())
@@ -361,7 +361,7 @@ async fn read_packed(
         let (value, expires_at_ms) =
             (ValueRef::Inline(&value), expiry.as_count().and_then(NonZeroU64::new));
         let change = Change::Written { key, value, expires_at_ms, client_flags: 0, tag };
-        let slot = velodrome_ring::slot(key);
+        let slot = velodrome_ring::key_slot(key);
         aof::push_effect(&Effect { slot, db, version: Version(0), change }, records);
     }
     Ok(())

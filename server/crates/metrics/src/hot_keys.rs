@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use velodrome_ids::Slot;
 use velodrome_protocol::command::HotKeySession;
 use velodrome_protocol::resp::{Args, Encoded, Encoder, parse_i64};
 
@@ -33,7 +34,7 @@ pub struct Moment {
 pub struct HotKeyTracker {
     session: HotKeySession,
     /// Empty for all.
-    slots: BTreeSet<u16>,
+    slots: BTreeSet<Slot>,
     start: Moment,
     end: Option<Moment>,
     commands: u64,
@@ -44,7 +45,10 @@ pub struct HotKeyTracker {
 impl HotKeyTracker {
     /// Starts a session on these slots, or on all if there are none.
     pub fn new(session: HotKeySession, slots: Args<'_>, start: Moment) -> Self {
-        let slots = slots.iter().filter_map(|slot| u16::try_from(parse_i64(slot)?).ok()).collect();
+        let slots = slots
+            .iter()
+            .filter_map(|slot| Slot::checked(parse_i64(slot)?.try_into().ok()?))
+            .collect();
         Self { session, slots, start, end: None, commands: 0, total: [0; 2], keys: BTreeMap::new() }
     }
 
@@ -54,7 +58,7 @@ impl HotKeyTracker {
     }
 
     /// Counts a command, whose keys come with their slots and share its cost.
-    pub fn record(&mut self, keys: &[(&[u8], u16)], cost: Cost) {
+    pub fn record(&mut self, keys: &[(&[u8], Slot)], cost: Cost) {
         add(&mut self.total, cost);
         self.commands += 1;
         if !self.commands.is_multiple_of(self.session.sample_ratio) {
@@ -99,7 +103,7 @@ impl HotKeyTracker {
             duration_ms,
         ];
         let summed = [self.total[0], self.total[1], cpu_ms(0), cpu_ms(1)];
-        let slots: Vec<u64> = self.slots.iter().map(|slot| (*slot).into()).collect();
+        let slots: Vec<u64> = self.slots.iter().map(|slot| slot.number().into()).collect();
         let keys = costliest(&self.keys, REPORTED_KEYS_MAX);
         out.array(3 + keys.len());
         for numbers in [&common[..], &summed, &slots] {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use velodrome_commands::Failure;
+use velodrome_ids::Slot;
 use velodrome_protocol::resp::Proto;
 
 use crate::document::Document;
@@ -43,7 +44,7 @@ pub(crate) struct Hits {
 
 #[derive(Debug)]
 struct Hit {
-    slot: u16,
+    slot: Slot,
     /// From its [`Ranking`].
     distance: f32,
     order: Vec<u8>,
@@ -53,7 +54,7 @@ struct Hit {
 
 /// A document that has passed a test of several steps.
 struct Match {
-    slot: u16,
+    slot: Slot,
     key: Box<[u8]>,
     ranking: Option<Ranking>,
     document: Document<'static>,
@@ -176,7 +177,7 @@ impl Hits {
     /// Counts a match. Returns its rank if it is among the best so far, and needs its fields.
     fn offer(
         &mut self,
-        slot: u16,
+        slot: Slot,
         key: &[u8],
         ranking: Option<Ranking>,
         work: &mut Work,
@@ -267,7 +268,11 @@ impl Hits {
     }
 
     /// Moves hits into it, and their slots and keys into `used`. Returns whether it is complete.
-    pub(crate) fn write_step(&mut self, part: &mut Part, used: &mut Vec<(u16, Box<[u8]>)>) -> bool {
+    pub(crate) fn write_step(
+        &mut self,
+        part: &mut Part,
+        used: &mut Vec<(Slot, Box<[u8]>)>,
+    ) -> bool {
         let work = &mut Work::default();
         while part.catch_up(work) {
             let Some(((rank, key), hit)) = self.best.pop_first() else { return true };

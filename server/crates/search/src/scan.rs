@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use velodrome_commands::{Failure, ZeroCopyValue};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::SearchCommand;
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 
@@ -46,7 +47,7 @@ pub struct Scan {
     /// The part of a query, from the end of its walk on.
     part: Option<Part>,
     has_local_coordinator: bool,
-    used: Vec<(u16, Box<[u8]>)>,
+    used: Vec<(Slot, Box<[u8]>)>,
 }
 
 #[derive(Debug)]
@@ -75,7 +76,7 @@ pub enum Progress {
     /// It needs another step.
     Paused,
     /// It needs another step once this slot has no uncommitted changes.
-    Blocked(u16),
+    Blocked(Slot),
 }
 
 impl Scan {
@@ -191,7 +192,7 @@ impl Scan {
     }
 
     /// Takes the keys that count as used so far, with their slots.
-    pub fn take_used(&mut self) -> impl Iterator<Item = (u16, Box<[u8]>)> {
+    pub fn take_used(&mut self) -> impl Iterator<Item = (Slot, Box<[u8]>)> {
         self.used.drain(..)
     }
 

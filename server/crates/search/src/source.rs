@@ -2,6 +2,7 @@
 
 use velodrome_commands::ExecContext;
 use velodrome_engine::{Effects, Engine, Item};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::document::Document;
 use crate::schema::Schema;
@@ -15,7 +16,7 @@ const KEPT_EXCESS_SHARE: u64 = 4;
 pub struct Source<'a> {
     items: &'a dyn Items,
     pub(crate) ctx: &'a ExecContext,
-    is_uncommitted: &'a dyn Fn(u16) -> bool,
+    is_uncommitted: &'a dyn Fn(Slot) -> bool,
     /// There is memory for the indexes to grow, or it can be freed.
     pub(crate) may_grow: bool,
     /// The same for their lists of keys, without which queries fail.
@@ -26,15 +27,15 @@ pub struct Source<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Obstacle {
     /// A transaction may have changed this slot, and has not ended.
-    Uncommitted(u16),
+    Uncommitted(Slot),
     NoMemory,
 }
 
 /// An engine without the type of its consumers, so that this crate is compiled once.
 trait Items {
-    fn item(&self, slot: u16, key: &[u8], now_ms: u64) -> Option<Item<'_>>;
-    fn list(&self, slot: u16, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64>;
-    fn is_replica(&self, slot: u16) -> bool;
+    fn item(&self, slot: Slot, key: &[u8], now_ms: u64) -> Option<Item<'_>>;
+    fn list(&self, slot: Slot, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64>;
+    fn is_replica(&self, slot: Slot) -> bool;
     fn seed(&self) -> u64;
 }
 
@@ -43,7 +44,7 @@ impl<'a> Source<'a> {
     pub fn new(
         engine: &'a Engine<impl Effects>,
         ctx: &'a ExecContext,
-        is_uncommitted: &'a dyn Fn(u16) -> bool,
+        is_uncommitted: &'a dyn Fn(Slot) -> bool,
     ) -> Self {
         // During CLIENT PAUSE nothing may be evicted.
         let has_memory = !engine.is_full() && !engine.is_expiry_paused();
@@ -62,18 +63,18 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub(crate) fn check_committed(&self, slot: u16) -> Result<(), Obstacle> {
+    pub(crate) fn check_committed(&self, slot: Slot) -> Result<(), Obstacle> {
         if (self.is_uncommitted)(slot) { Err(Obstacle::Uncommitted(slot)) } else { Ok(()) }
     }
 
     /// A key's document, unless that has expired.
-    pub(crate) fn live(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Item<'a>> {
+    pub(crate) fn live(&self, schema: &Schema, slot: Slot, key: &[u8]) -> Option<Item<'a>> {
         self.items.item(slot, key, self.ctx.now_ms).filter(|item| item.tag == schema.tag())
     }
 
     /// A key's document, expired or not. A primary with an earlier clock may still extend its TTL,
     /// which indexes do not follow.
-    pub(crate) fn stored(&self, schema: &Schema, slot: u16, key: &[u8]) -> Option<Item<'a>> {
+    pub(crate) fn stored(&self, schema: &Schema, slot: Slot, key: &[u8]) -> Option<Item<'a>> {
         self.items.item(slot, key, 0).filter(|item| item.tag == schema.tag())
     }
 
@@ -81,14 +82,14 @@ impl<'a> Source<'a> {
     /// start. Returns where to continue.
     pub(crate) fn list(
         &self,
-        (slot, from): (u16, u64),
+        (slot, from): (Slot, u64),
         visit: &mut dyn FnMut(&[u8], u8),
     ) -> Option<u64> {
         self.items.list(slot, from, visit)
     }
 
     /// Whether another shard answers for a slot.
-    pub(crate) fn is_replica(&self, slot: u16) -> bool {
+    pub(crate) fn is_replica(&self, slot: Slot) -> bool {
         self.items.is_replica(slot)
     }
 
@@ -99,19 +100,19 @@ impl<'a> Source<'a> {
 }
 
 impl<E: Effects> Items for Engine<E> {
-    fn item(&self, slot: u16, key: &[u8], now_ms: u64) -> Option<Item<'_>> {
+    fn item(&self, slot: Slot, key: &[u8], now_ms: u64) -> Option<Item<'_>> {
         self.peek(&self.hasher().key(0, slot, key), now_ms)
     }
 
-    fn list(&self, slot: u16, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64> {
-        self.export_range(slot..slot + 1, from, usize::MAX, 0, &mut |key, item| {
+    fn list(&self, slot: Slot, from: u64, visit: &mut dyn FnMut(&[u8], u8)) -> Option<u64> {
+        self.export_range(SlotRange::with_len(slot, 1), from, usize::MAX, 0, &mut |key, item| {
             if key.db == 0 {
                 visit(key.bytes, item.tag);
             }
         })
     }
 
-    fn is_replica(&self, slot: u16) -> bool {
+    fn is_replica(&self, slot: Slot) -> bool {
         Engine::is_replica(self, slot)
     }
 

@@ -8,9 +8,8 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader, FrameRead};
-use velodrome_engine::{
-    Change, Config, DatabaseMap, Effect, Engine, Item, Key, KeyHasher, Policy, SLOT_COUNT,
-};
+use velodrome_engine::{Change, Config, DatabaseMap, Effect, Engine, Item, Key, KeyHasher, Policy};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::limits::{CHANGED_ITEMS_BYTES_MAX, READ_BYTES};
 
@@ -20,7 +19,7 @@ pub struct SnapshotItems {
     /// The databases of the stores, at the end of the file.
     databases: DatabaseMap,
     /// By slot and store.
-    slots: HashMap<(u16, u8), SlotChanges>,
+    slots: HashMap<(Slot, u8), SlotChanges>,
     /// The number of the next effect in the file.
     next_effect: u64,
     /// The keys that are edited, and where their export continues once the file is read.
@@ -77,8 +76,7 @@ impl SnapshotItems {
                 return Ok(None);
             };
             let mut visit = |key: &Key<'_>, item: &Item<'_>| add(&item.written(key));
-            self.export_from =
-                engine.export_stores(0..SLOT_COUNT as u16, from, READ_BYTES, &mut visit);
+            self.export_from = engine.export_stores(SlotRange::ALL, from, READ_BYTES, &mut visit);
             return Ok(Some(items));
         };
         for effect in aof::effects(records, |_| {}) {
@@ -121,7 +119,8 @@ impl SlotChanges {
 
 /// An engine that never evicts. It gets no flushes, so its keys may share one slot.
 fn new_engine() -> io::Result<Box<Engine<()>>> {
-    let mut config = Config::for_memory(CHANGED_ITEMS_BYTES_MAX, KeyHasher::new([0, 0]), |_| 0);
+    let mut config =
+        Config::for_memory(CHANGED_ITEMS_BYTES_MAX, KeyHasher::new([0, 0]), |_| Slot::FIRST);
     (config.policy, config.limits.value_len_max) = (Policy::NoEviction, usize::MAX);
     Engine::new(config, ()).map(Box::new).map_err(io::Error::other)
 }

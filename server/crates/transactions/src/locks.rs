@@ -14,6 +14,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use smallvec::SmallVec;
 use velodrome_engine::SLOT_COUNT;
+use velodrome_ids::Slot;
 
 use crate::{KeyFilter, Position};
 
@@ -54,7 +55,7 @@ impl Mode {
 #[derive(Clone, Debug, Default)]
 pub struct LockSet {
     /// Sorted, with one entry per slot.
-    slots: SmallVec<(u16, Mode), INLINE_SLOTS_MAX>,
+    slots: SmallVec<(Slot, Mode), INLINE_SLOTS_MAX>,
     whole: Option<Mode>,
     filter: Option<Arc<KeyFilter>>,
 }
@@ -62,7 +63,7 @@ pub struct LockSet {
 impl LockSet {
     /// A lock on one slot.
     #[must_use]
-    pub fn one(slot: u16, mode: Mode) -> Self {
+    pub fn one(slot: Slot, mode: Mode) -> Self {
         let mut set = Self::default();
         set.slots.push((masked(slot), mode));
         set
@@ -88,7 +89,7 @@ impl LockSet {
 
     /// Adds a slot, or strengthens its mode.
     #[inline]
-    pub fn add(&mut self, slot: u16, mode: Mode) {
+    pub fn add(&mut self, slot: Slot, mode: Mode) {
         match self.search(slot) {
             Ok(index) => self.slots[index].1 = self.slots[index].1.max(mode),
             Err(index) => self.slots.insert(index, (masked(slot), mode)),
@@ -110,14 +111,14 @@ impl LockSet {
 
     /// Whether the set permits an access to `slot` in `mode`.
     #[must_use]
-    pub fn covers(&self, slot: u16, mode: Mode) -> bool {
+    pub fn covers(&self, slot: Slot, mode: Mode) -> bool {
         self.whole >= Some(mode) || self.search(slot).is_ok_and(|index| self.slots[index].1 >= mode)
     }
 
     /// The individual slots, in ascending order.
     #[must_use]
     #[inline]
-    pub fn slots(&self) -> &[(u16, Mode)] {
+    pub fn slots(&self) -> &[(Slot, Mode)] {
         &self.slots
     }
 
@@ -139,7 +140,7 @@ impl LockSet {
         self.slots.is_empty() && self.whole.is_none()
     }
 
-    fn search(&self, slot: u16) -> Result<usize, usize> {
+    fn search(&self, slot: Slot) -> Result<usize, usize> {
         self.slots.binary_search_by_key(&masked(slot), |(slot, _)| *slot)
     }
 
@@ -154,8 +155,8 @@ impl LockSet {
     }
 }
 
-impl FromIterator<(u16, Mode)> for LockSet {
-    fn from_iter<I: IntoIterator<Item = (u16, Mode)>>(slots: I) -> Self {
+impl FromIterator<(Slot, Mode)> for LockSet {
+    fn from_iter<I: IntoIterator<Item = (Slot, Mode)>>(slots: I) -> Self {
         let slots = slots.into_iter().map(|(slot, mode)| (masked(slot), mode)).collect();
         let mut set = Self { slots, ..Self::default() };
         set.sort_and_deduplicate();
@@ -218,13 +219,13 @@ impl<W> Locks<W> {
     /// Stamps an access that takes no lock. `at` must be the newest position, or that of the
     /// request that has just been granted this slot.
     #[inline]
-    pub fn record(&mut self, slot: u16, mode: Mode, at: Position) {
+    pub fn record(&mut self, slot: Slot, mode: Mode, at: Position) {
         self.stamps.recorded[stamp_index(slot, mode)] = at.to_bits();
     }
 
     /// Prefetches what [`Locks::record`] will write.
     #[inline]
-    pub fn prefetch(&self, slot: u16) {
+    pub fn prefetch(&self, slot: Slot) {
         velodrome_engine::prefetch(&self.stamps.recorded[stamp_index(slot, Mode::Shared)]);
     }
 
@@ -234,8 +235,8 @@ impl<W> Locks<W> {
     }
 
     /// Notes that a key or field of the slot was removed as expired at `now_ms`.
-    pub fn record_expiry(&mut self, slot: u16, now_ms: u64) {
-        let expired_ms = &mut self.stamps.expired_ms[usize::from(masked(slot))];
+    pub fn record_expiry(&mut self, slot: Slot, now_ms: u64) {
+        let expired_ms = &mut self.stamps.expired_ms[masked(slot).index()];
         *expired_ms = now_ms.max(*expired_ms);
         self.stamps.any_expired_ms = now_ms.max(self.stamps.any_expired_ms);
     }
@@ -259,8 +260,7 @@ impl<W> Locks<W> {
     /// while a request waits, so it must be checked again when the locks are granted.
     #[must_use]
     pub fn has_expired_since(&self, wanted: &LockSet, now_ms: u64) -> bool {
-        let is_later =
-            |&(slot, _): &(u16, Mode)| self.stamps.expired_ms[usize::from(slot)] > now_ms;
+        let is_later = |&(slot, _): &(Slot, Mode)| self.stamps.expired_ms[slot.index()] > now_ms;
         match wanted.whole {
             Some(_) => self.stamps.any_expired_ms > now_ms,
             None => wanted.slots.iter().any(is_later),
@@ -316,7 +316,7 @@ impl<W> Locks<W> {
             // Only commands that have passed the request can have left later stamps.
             let is_passable = wanted.whole == Some(Mode::Shared) || wanted.filter.is_some();
             if blocker.is_none() && wanted.whole.is_some() && is_passable {
-                (0..SLOT_COUNT as u16).for_each(|slot| self.stamps.preserve(slot, at));
+                Slot::all().for_each(|slot| self.stamps.preserve(slot, at));
             }
             if let Some(work) = self.grant_or_park(at, blocker) {
                 return Some((at, work));
@@ -327,7 +327,7 @@ impl<W> Locks<W> {
 
     /// Whether any owner has been granted a lock on the slot or the whole shard.
     #[must_use]
-    pub fn is_held(&self, slot: u16) -> bool {
+    pub fn is_held(&self, slot: Slot) -> bool {
         let on_slot = self.queues.slots.get(&masked(slot)).map_or(0, |queue| queue.holders);
         on_slot + self.queues.whole.holders > 0
     }
@@ -384,7 +384,7 @@ impl<W> Owner<W> {
 /// All requests, granted or waiting, by what they lock.
 #[derive(Debug, Default)]
 struct Queues {
-    slots: HashMap<u16, Queue>,
+    slots: HashMap<Slot, Queue>,
     whole: Queue,
     /// Intention locks: the requests for any individual slot, which whole-shard requests wait for.
     intentions: Queue,
@@ -553,7 +553,7 @@ impl Stamps {
 
     /// Saves the slot's recorded stamps that are later than `at`, because the request at `at` may
     /// overwrite them when it runs.
-    fn preserve(&mut self, slot: u16, at: Position) {
+    fn preserve(&mut self, slot: Slot, at: Position) {
         for index in Mode::ALL.map(|mode| stamp_index(slot, mode)) {
             if lead(self.recorded[index], at) > lead(self.raised[index], at) {
                 self.raised[index] = self.recorded[index];
@@ -562,7 +562,7 @@ impl Stamps {
     }
 
     /// Whether the slot was accessed in this mode at a position after `at`.
-    fn is_after(&self, slot: u16, mode: Mode, at: Position) -> bool {
+    fn is_after(&self, slot: Slot, mode: Mode, at: Position) -> bool {
         let index = stamp_index(slot, mode);
         // Twice the bound: a stamp that `raise` kept as later must seem later to every transaction
         // before that one.
@@ -579,14 +579,14 @@ fn lead(stamp: u64, at: Position) -> u64 {
 }
 
 #[inline]
-fn stamp_index(slot: u16, mode: Mode) -> usize {
-    2 * usize::from(masked(slot)) + mode as usize
+fn stamp_index(slot: Slot, mode: Mode) -> usize {
+    2 * masked(slot).index() + mode as usize
 }
 
 /// Brings a slot into range, since another node may name any number.
 #[inline]
-fn masked(slot: u16) -> u16 {
-    slot % SLOT_COUNT as u16
+fn masked(slot: Slot) -> Slot {
+    Slot::from_low_bits(slot.number().into())
 }
 
 /// A table whose pages cost nothing until they are written.
@@ -613,58 +613,75 @@ mod tests {
 
     #[test]
     fn a_set_keeps_the_strongest_mode_of_each_slot() {
-        let slots = [(9, Shared), (3, Shared), (9, Exclusive), (16_384 + 3, Shared)];
+        let slots = [
+            (Slot::new(9), Shared),
+            (Slot::new(3), Shared),
+            (Slot::new(9), Exclusive),
+            (Slot::new(16_384 + 3), Shared),
+        ];
         let mut set: LockSet = slots.into_iter().collect();
-        assert_eq!(set.slots(), [(3, Shared), (9, Exclusive)]);
-        assert!(set.covers(9, Shared) && !set.covers(3, Exclusive) && !set.covers(4, Shared));
-        set.merge(&(5..10).map(|slot| (slot, Shared)).collect());
+        assert_eq!(set.slots(), [(Slot::new(3), Shared), (Slot::new(9), Exclusive)]);
+        assert!(
+            set.covers(Slot::new(9), Shared)
+                && !set.covers(Slot::new(3), Exclusive)
+                && !set.covers(Slot::new(4), Shared)
+        );
+        set.merge(&(5..10).map(|slot| (Slot::new(slot), Shared)).collect());
         set.merge(&LockSet::whole(Shared));
         assert_eq!(set.slots().len(), 6);
-        assert!(set.covers(9, Exclusive) && set.covers(4, Shared) && !set.covers(4, Exclusive));
+        assert!(
+            set.covers(Slot::new(9), Exclusive)
+                && set.covers(Slot::new(4), Shared)
+                && !set.covers(Slot::new(4), Exclusive)
+        );
     }
 
     #[test]
     fn a_filter_spares_commands_until_its_owner_asks_for_more() {
-        let filtered = LockSet::one(1, Exclusive).with_filter(Some(Arc::new(filter_of(&["k"]))));
-        let (mut locks, wanted) = (Locks::default(), LockSet::one(1, Shared));
+        let filtered =
+            LockSet::one(Slot::new(1), Exclusive).with_filter(Some(Arc::new(filter_of(&["k"]))));
+        let (mut locks, wanted) = (Locks::default(), LockSet::one(Slot::new(1), Shared));
         assert_eq!(locks.acquire(at(1), filtered.clone(), ()), Some(()));
         assert_eq!(locks.acquire(at(2), filtered, ()), None);
         assert!(locks.admits(&wanted, |_| true) && !locks.admits(&wanted, |_| false));
-        assert_eq!(locks.acquire(at(1), LockSet::one(2, Shared), ()), Some(()));
+        assert_eq!(locks.acquire(at(1), LockSet::one(Slot::new(2), Shared), ()), Some(()));
         assert!(!locks.admits(&wanted, |_| true));
     }
 
     #[test]
     fn a_granted_command_does_not_hide_a_later_read() {
-        for reader in [[(1, Shared), (2, Shared)].into_iter().collect(), LockSet::whole(Shared)] {
+        for reader in [
+            [(Slot::new(1), Shared), (Slot::new(2), Shared)].into_iter().collect(),
+            LockSet::whole(Shared),
+        ] {
             let mut locks = Locks::default();
-            locks.acquire(at(1), LockSet::one(1, Exclusive), ());
+            locks.acquire(at(1), LockSet::one(Slot::new(1), Exclusive), ());
             assert_eq!(locks.acquire(at(2), reader, ()), None);
-            locks.record(2, Shared, at(4));
+            locks.record(Slot::new(2), Shared, at(4));
             locks.release(at(1));
             assert_eq!(locks.next_granted(), Some((at(2), ())));
-            locks.record(2, Shared, at(2));
-            assert!(locks.is_late(&LockSet::one(2, Exclusive), at(3), 0, at(4)));
+            locks.record(Slot::new(2), Shared, at(2));
+            assert!(locks.is_late(&LockSet::one(Slot::new(2), Exclusive), at(3), 0, at(4)));
         }
     }
 
     #[test]
     fn an_expiry_after_the_transactions_clock_makes_it_late() {
         let mut locks = Locks::<()>::default();
-        locks.record_expiry(7, 100);
-        locks.record_expiry(7, 50);
-        for wanted in [LockSet::one(7, Shared), LockSet::whole(Shared)] {
+        locks.record_expiry(Slot::new(7), 100);
+        locks.record_expiry(Slot::new(7), 50);
+        for wanted in [LockSet::one(Slot::new(7), Shared), LockSet::whole(Shared)] {
             assert!(locks.is_late(&wanted, at(1), 99, at(1)));
             assert!(!locks.is_late(&wanted, at(1), 100, at(1)));
         }
-        assert!(!locks.is_late(&LockSet::one(8, Shared), at(1), 99, at(1)));
+        assert!(!locks.is_late(&LockSet::one(Slot::new(8), Shared), at(1), 99, at(1)));
     }
 
     #[test]
     fn a_release_examines_only_the_next_waiter_of_a_hot_slot() {
         let mut locks = Locks::default();
         for number in 0..10_000 {
-            locks.acquire(at(number), LockSet::one(1, Exclusive), number);
+            locks.acquire(at(number), LockSet::one(Slot::new(1), Exclusive), number);
         }
         for number in 1..10_000 {
             locks.release(at(number - 1));
@@ -683,7 +700,7 @@ mod tests {
 
     fn conflict(a: &LockSet, b: &LockSet) -> bool {
         // No set names the last slot, so only whole-shard locks meet there.
-        (0..=MODEL_SLOTS).any(|slot| {
+        (0..=MODEL_SLOTS).map(Slot::new).any(|slot| {
             a.covers(slot, Exclusive) && b.covers(slot, Shared)
                 || a.covers(slot, Shared) && b.covers(slot, Exclusive)
         })
@@ -732,7 +749,7 @@ mod tests {
             assert_eq!(locks.waiting(), self.waiting.len());
             assert_eq!(locks.is_idle(), self.held.is_empty() && self.waiting.is_empty());
             assert!(!locks.is_idle() || locks.queues.slots.is_empty());
-            for slot in 0..=MODEL_SLOTS {
+            for slot in (0..=MODEL_SLOTS).map(Slot::new) {
                 let is_held = self.held.iter().any(|(_, set)| set.covers(slot, Shared));
                 assert_eq!(locks.is_held(slot), is_held);
             }
@@ -745,7 +762,7 @@ mod tests {
             set = LockSet::whole(Mode::of(rng.random()));
         }
         for _ in 0..rng.random_range(usize::from(set.is_empty())..3) {
-            set.add(rng.random_range(0..MODEL_SLOTS), Mode::of(rng.random()));
+            set.add(Slot::new(rng.random_range(0..MODEL_SLOTS)), Mode::of(rng.random()));
         }
         set
     }

@@ -18,6 +18,7 @@ use velodrome_engine::{
     DATABASES_MAX, Engine, EngineError, Item, Key, LargeValue, SavedItem, SavedValues, Splices,
     ValueRef, Version, is_string_tag,
 };
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, MemcachedCommand, Route};
 
 /// Up to this many keys are searched linearly.
@@ -50,7 +51,7 @@ pub struct Undo {
 #[derive(Debug)]
 struct Entry {
     db: u8,
-    slot: u16,
+    slot: Slot,
     key: Range<usize>,
     before: Before,
 }
@@ -391,7 +392,8 @@ mod tests {
     use rand::seq::IndexedRandom;
     use rand::{RngExt, SeedableRng};
     use velodrome_commands::{ExecContext, MemcachedStats};
-    use velodrome_engine::{Codec, Compression, Config, Effect, Effects, KeyHasher, SLOT_COUNT};
+    use velodrome_engine::{Codec, Compression, Config, Effect, Effects, KeyHasher};
+    use velodrome_ids::SlotRange;
     use velodrome_protocol::resp::{Encoder, Proto};
 
     use super::*;
@@ -404,7 +406,7 @@ mod tests {
         fn emit(&mut self, _: &Effect<'_>) {}
 
         /// Reads save nothing, so they must not remove expired keys during a transaction.
-        fn may_expire(&mut self, _: u16, _: u64) -> bool {
+        fn may_expire(&mut self, _: Slot, _: u64) -> bool {
             false
         }
     }
@@ -431,7 +433,8 @@ mod tests {
     impl Shard {
         /// A shard with a key of every storage form.
         fn new() -> Self {
-            let config = Config::for_memory(64 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
+            let config =
+                Config::for_memory(64 << 20, KeyHasher::new([1, 2]), velodrome_ring::key_slot);
             let engine = Engine::new(config, NoEffects::default()).expect("the limits are valid");
             let mut shard = Self { engine, undo: Undo::default(), now_ms: 1_800_000_000_000 };
             let members: String = (0..2000).map(|number| format!(" member{number}")).collect();
@@ -479,7 +482,7 @@ mod tests {
                 let value = item.value.as_bytes().into_owned();
                 contents.insert((key.db, key.bytes.to_vec()), (header, value));
             };
-            let rest = self.engine.export_range(0..SLOT_COUNT as u16, 0, usize::MAX, 0, &mut visit);
+            let rest = self.engine.export_range(SlotRange::ALL, 0, usize::MAX, 0, &mut visit);
             assert_eq!(rest, None);
             contents
         }

@@ -34,6 +34,7 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use velodrome_atomics::ShardSet;
 use velodrome_config::FsyncPolicy;
+use velodrome_ids::ShardId;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
@@ -301,26 +302,26 @@ impl Aof {
     }
 
     /// Has a shard woken once a submission is so durable.
-    pub(crate) fn wake_at(&self, shard: u16, durability: Durability, submission: u64) {
+    pub(crate) fn wake_at(&self, shard: ShardId, durability: Durability, submission: u64) {
         self.progress.wake_at(shard, durability, submission);
         if durability == Durability::Synced {
             self.request_sync(submission);
         }
     }
 
-    pub(crate) fn cancel_wake(&self, shard: u16) {
+    pub(crate) fn cancel_wake(&self, shard: ShardId) {
         self.progress.cancel_wake(shard);
     }
 
     /// Whether a shard waits for a submission.
     #[inline]
-    pub(crate) fn is_awaited_by(&self, shard: u16) -> bool {
+    pub(crate) fn is_awaited_by(&self, shard: ShardId) -> bool {
         self.progress.is_awaited_by(shard)
     }
 
     /// Whether such a wait is over, or may never be.
     #[inline]
-    pub(crate) fn is_due(&self, shard: u16) -> bool {
+    pub(crate) fn is_due(&self, shard: ShardId) -> bool {
         self.is_awaited_by(shard) && (self.progress.has_served(shard) || self.is_unwritable())
     }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use crossbeam_utils::CachePadded;
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::mail::mailbox::Mailboxes;
 
@@ -43,24 +44,24 @@ impl Progress {
         self.reached[durability as usize].load(SeqCst)
     }
 
-    pub(super) fn wake_at(&self, shard: u16, durability: Durability, submission: u64) {
-        self.awaited[usize::from(shard)][durability as usize].fetch_min(submission, SeqCst);
+    pub(super) fn wake_at(&self, shard: ShardId, durability: Durability, submission: u64) {
+        self.awaited[shard.index()][durability as usize].fetch_min(submission, SeqCst);
     }
 
-    pub(crate) fn cancel_wake(&self, shard: u16) {
-        let awaited = self.awaited[usize::from(shard)].iter();
+    pub(crate) fn cancel_wake(&self, shard: ShardId) {
+        let awaited = self.awaited[shard.index()].iter();
         awaited.filter(|it| it.load(SeqCst) != NONE).for_each(|it| it.store(NONE, SeqCst));
     }
 
     #[inline]
-    pub(crate) fn is_awaited_by(&self, shard: u16) -> bool {
-        self.awaited[usize::from(shard)].iter().any(|it| it.load(SeqCst) != NONE)
+    pub(crate) fn is_awaited_by(&self, shard: ShardId) -> bool {
+        self.awaited[shard.index()].iter().any(|it| it.load(SeqCst) != NONE)
     }
 
     /// Whether something that a shard waits for has been reached.
     #[inline]
-    pub(super) fn has_served(&self, shard: u16) -> bool {
-        let mut pairs = self.awaited[usize::from(shard)].iter().zip(&*self.reached);
+    pub(super) fn has_served(&self, shard: ShardId) -> bool {
+        let mut pairs = self.awaited[shard.index()].iter().zip(&*self.reached);
         pairs.any(|(awaited, reached)| awaited.load(SeqCst) <= reached.load(SeqCst))
     }
 
@@ -69,7 +70,10 @@ impl Progress {
     pub(super) fn advance(&self, durability: Durability, submission: u64) -> ShardSet {
         let before = self.reached[durability as usize].fetch_max(submission, SeqCst);
         let awaited = self.awaited.iter().map(|it| it[durability as usize].load(SeqCst));
-        let served = (0..).zip(awaited).filter(|(_, it)| (before + 1..=submission).contains(it));
+        let served = (0..)
+            .map(ShardId::new)
+            .zip(awaited)
+            .filter(|(_, it)| (before + 1..=submission).contains(it));
         served.map(|(shard, _)| shard).collect()
     }
 

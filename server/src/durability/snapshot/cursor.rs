@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use velodrome_engine::{LargeValue, SLOT_COUNT, export_slot};
+use velodrome_engine::{LargeValue, export_slot};
+use velodrome_ids::Slot;
 use velodrome_transactions::Position;
 
 use super::feed::OpenSnapshot;
@@ -29,9 +30,10 @@ impl SnapshotCursor {
     }
 
     /// The first slot of which no item has been exported. Its items will include its changes.
-    pub(crate) fn unreached_slot(&self) -> u16 {
-        let after = |next: u64| next.checked_sub(1).map_or(0, |last| export_slot(last) + 1);
-        self.next.map_or(SLOT_COUNT as u16, after)
+    pub(crate) fn unreached_slot(&self) -> Slot {
+        let after =
+            |next: u64| next.checked_sub(1).map_or(Slot::FIRST, |last| export_slot(last).next());
+        self.next.map_or(Slot::END, after)
     }
 }
 
@@ -42,7 +44,7 @@ pub(crate) struct SavedString {
     pub(crate) string: Arc<LargeValue>,
     /// The references to it without that of the snapshot thread.
     pub(crate) other_references: usize,
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     /// The position of the lock, once that is held.
     pub(crate) lock: Option<Position>,
     pub(crate) until_ms: u64,

@@ -32,6 +32,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 use velodrome_config::Config;
+use velodrome_ids::ShardId;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_storage::disk::Disk;
@@ -81,7 +82,7 @@ pub(crate) struct Snapshots {
     is_unwritable: AtomicBool,
     write_timer: WriteTimer,
     /// Clients waiting for the snapshot to finish, with their shards.
-    waiting: Mutex<Vec<(u16, Ticket)>>,
+    waiting: Mutex<Vec<(ShardId, Ticket)>>,
     /// Notified with that mutex when a snapshot has ended.
     has_ended: Condvar,
     pub(crate) last: LastSnapshot,
@@ -217,7 +218,7 @@ impl Snapshots {
     /// SAVE: requests a snapshot, and a reply to `ticket` on this shard when it is done.
     pub(crate) fn request_with_reply(
         &self,
-        shard: u16,
+        shard: ShardId,
         ticket: Ticket,
     ) -> Result<(), AlreadyRunning> {
         let mut waiting = self.waiting.lock();
@@ -307,7 +308,10 @@ impl Snapshots {
         for (shard, ticket) in waiting {
             let reply = ShardEvent::Reply { ticket, outcome: outcome.clone() };
             if self.mailboxes.notify(shard, reply).is_err() {
-                tracing::error!(shard, "cannot reply to SAVE: the shard's event queue is full");
+                tracing::error!(
+                    shard = shard.number(),
+                    "cannot reply to SAVE: the shard's event queue is full"
+                );
             }
         }
     }

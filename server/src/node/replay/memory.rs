@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use crossbeam_utils::CachePadded;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_engine::{ExpiredRun, Limits};
+use velodrome_ids::ShardId;
 
 use crate::limits::REPLAY_SLACK_SHARE;
 use crate::shard::consumers::Engine;
@@ -60,8 +61,8 @@ impl NodeUsage {
         }
     }
 
-    pub(super) fn publish(&self, shard: u16, engine: &Engine) {
-        let own = &self.shards[usize::from(shard)];
+    pub(super) fn publish(&self, shard: ShardId, engine: &Engine) {
+        let own = &self.shards[shard.index()];
         own.used_bytes.store(engine.limit_for_usage(), Relaxed);
         own.needed_bytes.store(engine.limit_for_items(), Relaxed);
         own.items.store(engine.stats().items, Relaxed);
@@ -69,7 +70,7 @@ impl NodeUsage {
 
     /// Publishes a shard's usage, and gives it the memory that the others leave. Returns whether it may
     /// exceed that, because the machine has more.
-    pub(super) fn adjust_limit(&self, shard: u16, engine: &mut Engine, now_ms: u64) -> bool {
+    pub(super) fn adjust_limit(&self, shard: ShardId, engine: &mut Engine, now_ms: u64) -> bool {
         self.publish(shard, engine);
         let others_bytes = self.used_bytes() - engine.limit_for_usage();
         let left_bytes = self.limit_bytes.saturating_sub(others_bytes);
@@ -160,8 +161,8 @@ impl ExpiryPlanner {
 
 /// A shard's part of a `limit`, of which each gets at least `minimum`. If the limit covers all `needs`, the
 /// shards get equal parts of the rest. Otherwise each lacks the same share. The parts add up to the limit.
-pub(super) fn quota(limit: u64, minimum: u64, needs: &[u64], shard: u16) -> u64 {
-    let (shard, shards) = (usize::from(shard), needs.len() as u64);
+pub(super) fn quota(limit: u64, minimum: u64, needs: &[u64], shard: ShardId) -> u64 {
+    let (shard, shards) = (shard.index(), needs.len() as u64);
     let available = limit.saturating_sub(shards * minimum);
     let needed_before = |end: usize| needs[..end].iter().map(|it| it.saturating_sub(minimum)).sum();
     let needed: u64 = needed_before(needs.len());
@@ -180,7 +181,9 @@ mod tests {
 
     #[test]
     fn quotas_follow_the_needs_and_add_up_to_the_limit() {
-        let quotas = |limit, needs: [u64; 3]| [0, 1, 2].map(|shard| quota(limit, 2, &needs, shard));
+        let quotas = |limit, needs: [u64; 3]| {
+            [0, 1, 2].map(ShardId::new).map(|shard| quota(limit, 2, &needs, shard))
+        };
         assert_eq!(quotas(100, [0, 0, 0]), [33, 33, 34]);
         assert_eq!(quotas(100, [90, 0, 2]), [92, 4, 4]);
         assert_eq!(quotas(100, [96, 1, 0]), [96, 2, 2]);

@@ -17,11 +17,10 @@ use std::sync::mpsc::RecvTimeoutError;
 
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_engine::{
-    Cause, Change, DatabaseMap, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version,
-    aof,
+    Cause, Change, DatabaseMap, Effect, EngineError, Key, KeyHasher, Limits, Version, aof,
 };
+use velodrome_ids::{GroupId, LogId, ShardId, Slot, SlotRange};
 use velodrome_process::failure::{DAMAGED, Failure, TOO_SMALL};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_storage::recovery::FrameChunk;
 
 pub(crate) use self::memory::NodeUsage;
@@ -31,7 +30,6 @@ use crate::cluster::ledger::Record;
 use crate::durability::positions::{LoggedPosition, LoggedPositions};
 use crate::durability::records::Records;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, LOADING_POLL_INTERVAL};
-use crate::mail::groups::SHARED_LOG;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 
@@ -43,8 +41,8 @@ const ITEM_OVERHEAD_BYTES: usize = 32;
 /// Replays one shard's part of the data, chunk by chunk.
 pub(crate) struct Replay {
     input: ReplayInput,
-    shard: u16,
-    owns_slot: Box<dyn Fn(u16) -> bool>,
+    shard: ShardId,
+    owns_slot: Box<dyn Fn(Slot) -> bool>,
     /// The machine has memory for more data.
     may_grow: bool,
     unreviewed_bytes: usize,
@@ -59,7 +57,7 @@ impl Replay {
         engine: &mut Engine,
         env: &Env,
         input: ReplayInput,
-        owns_slot: Box<dyn Fn(u16) -> bool>,
+        owns_slot: Box<dyn Fn(Slot) -> bool>,
         has_aof: bool,
     ) -> Self {
         let consumers = engine.effects_mut();
@@ -146,10 +144,10 @@ impl Replay {
         batch: &mut Vec<Effect<'_>>,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let owns_group =
-            |group: u16| group == SHARED_LOG || (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
+        let owns_group = |group: GroupId| (self.owns_slot)(group.first_slot());
+        let owns_log = |log: LogId| log.group().is_none_or(owns_group);
         for bytes in metadata.drain(..) {
-            self.positions.extend(LoggedPosition::read(bytes).filter(|it| owns_group(it.0)));
+            self.positions.extend(LoggedPosition::read(bytes).filter(|it| owns_log(it.0)));
             if let Some(record) = Record::read(bytes).filter(|it| owns_group(it.group())) {
                 engine.effects_mut().ledger.apply(record);
             }
@@ -220,7 +218,7 @@ impl Replay {
         let limits = Limits { memory_bytes_max, items_max, ..*engine.limits() };
         engine.set_limits(limits).map_err(|error| error.to_string())?;
         // A replica waits for its primaries to evict.
-        if !engine.is_replica(0) {
+        if !engine.is_replica(Slot::FIRST) {
             evict_excess(engine, now_ms).map_err(|error| limits_exceeded(&error))?;
         }
         log_evictions(engine, now_ms);
@@ -267,7 +265,7 @@ fn evict_excess(engine: &mut Engine, now_ms: u64) -> Result<(), EngineError> {
 fn has_live_items(engine: &Engine, now_ms: u64) -> bool {
     let (mut from, mut found) = (Some(0), false);
     while let Some(at) = from.filter(|_| !found) {
-        from = engine.export_range(0..SLOT_COUNT as u16, at, 1, now_ms, &mut |_, _| found = true);
+        from = engine.export_range(SlotRange::ALL, at, 1, now_ms, &mut |_, _| found = true);
     }
     found
 }

@@ -1,7 +1,6 @@
 //! Sends replicas some of the reads, so that a failover keeps the cache warm. They may be lost.
 
 use velodrome_engine::Access;
-use velodrome_ring::group_of;
 
 use crate::mail::batch::Message;
 use crate::shard::env::Env;
@@ -20,10 +19,11 @@ impl Store {
         let routes = env.routes.clone();
         let Some(cluster) = &routes.cluster else { return };
         let all = self.engine.take_accesses(self.replication.effects, env.ctx.now_ms);
-        for accesses in all.chunk_by(|one, other| group_of(one.slot()) == group_of(other.slot())) {
+        for accesses in all.chunk_by(|one, other| one.slot().group() == other.slot().group()) {
             let (slot, words) = (accesses[0].slot(), accesses.iter().map(|it| it.0));
             let replicas = cluster.group(slot).configuration.copies.iter();
-            for to in replicas.filter_map(|it| routes.replica_address(group_of(slot), *it)) {
+            for to in replicas.filter_map(|it| routes.replica_address(slot.group().own_log(), *it))
+            {
                 if let Some(Message::Accesses(earlier)) = env.mail.outbox[to].last_message_mut() {
                     earlier.extend(words.clone());
                 } else if env.reaches(to) {

@@ -1,11 +1,9 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
-use std::ops::Range;
-
 use velodrome_config::Consistency;
+use velodrome_ids::{GroupId, Slot, SlotRange};
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use velodrome_transactions::Mode;
 
@@ -77,8 +75,9 @@ impl Store {
             let may_be_old = consistency == Some(Consistency::One);
             let is_whole = matches!(request.ticket, Ticket::Reply { .. });
             // A lease comes soon, or another primary. A part of a command cannot wait, so the replicas are asked.
-            let is_sure =
-                |slot| !is_whole || consistency.is_some() || self.is_leased(env, group_of(slot));
+            let is_sure = |slot: Slot| {
+                !is_whole || consistency.is_some() || self.is_leased(env, slot.group())
+            };
             let serves = |slot| {
                 self.serves(env, slot) && is_sure(slot)
                     || may_be_old && self.serves_from_replica(env, &request.caller, slot)
@@ -97,7 +96,7 @@ impl Store {
         }
         slots
             .iter()
-            .try_for_each(|slot| self.may_write_group(env, spec, group_of(*slot), &request.caller))
+            .try_for_each(|slot| self.may_write_group(env, spec, slot.group(), &request.caller))
     }
 
     /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
@@ -105,7 +104,7 @@ impl Store {
         &mut self,
         env: &mut Env,
         spec: &Spec,
-        group: u16,
+        group: GroupId,
         caller: &Caller,
     ) -> Result<(), Unavailable> {
         self.may_change_group(env, group, env.level_of(caller))?;
@@ -121,10 +120,10 @@ impl Store {
         &mut self,
         env: &mut Env,
         caller: &Caller,
-        slot: u16,
+        slot: Slot,
         mode: Mode,
     ) -> bool {
-        let group = group_of(slot);
+        let group = slot.group();
         self.serves(env, slot)
             && match mode {
                 Mode::Shared => self.is_leased(env, group),
@@ -138,14 +137,14 @@ impl Store {
     /// Whether the routes lead to this store for a slot. Always true on a standalone node, whose
     /// shards never disagree on routes.
     #[inline]
-    pub(crate) fn owns(&self, env: &Env, slot: u16) -> bool {
+    pub(crate) fn owns(&self, env: &Env, slot: Slot) -> bool {
         env.routes.cluster.is_none() || env.routes.shard_of(slot) == self.id
     }
 
     /// Whether this store owns a slot, no prepared change to it is in doubt, and no unclean failover
     /// may have given it to another node.
     #[inline]
-    pub(super) fn serves(&self, env: &Env, slot: u16) -> bool {
+    pub(super) fn serves(&self, env: &Env, slot: Slot) -> bool {
         self.owns(env, slot) && !self.ledger().is_in_doubt(slot) && !env.is_cut_off()
     }
 
@@ -155,14 +154,14 @@ impl Store {
         &self,
         env: &Env,
         caller: &Caller,
-        slots: Range<u16>,
+        slots: SlotRange,
         groups: &mut Groups,
     ) -> Result<(), Unavailable> {
-        for slot in slots.filter(|slot| self.is_replicated() && self.owns(env, *slot)) {
+        for slot in slots.iter().filter(|slot| self.is_replicated() && self.owns(env, *slot)) {
             if !self.serves(env, slot) {
                 return Err(Unavailable::Retry);
             }
-            if groups.last() != Some(&group_of(slot)) {
+            if groups.last() != Some(&slot.group()) {
                 self.note_reads(env, caller, &[slot], groups);
             }
         }
@@ -171,7 +170,7 @@ impl Store {
 
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
-    pub(crate) fn serves_from_replica(&self, env: &Env, caller: &Caller, slot: u16) -> bool {
+    pub(crate) fn serves_from_replica(&self, env: &Env, caller: &Caller, slot: Slot) -> bool {
         let may_stand_in = env.reads_nearest(caller) || !env.reaches(env.routes.shard_of(slot));
         may_stand_in && self.replica_of(env, slot) == Some(self.id)
     }
@@ -180,7 +179,7 @@ impl Store {
     pub(super) fn may_change_group(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         level: Level,
     ) -> Result<(), Unavailable> {
         if let Some(decided) = self.participants().active().and_then(|it| it.decision(group)) {
@@ -196,7 +195,7 @@ impl Store {
     fn may_start_changing(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;

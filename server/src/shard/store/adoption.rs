@@ -1,13 +1,12 @@
 //! Adopts cluster states: the groups that this store has, their logs, and its role in them.
 
+use velodrome_ids::{GroupId, LogId};
 use velodrome_ring::cluster::core_in_order;
 use velodrome_ring::replication::{Member, RESEND_MS, Replica, SEAL_MS_MAX, Standing};
 
-use crate::cluster::replication::slots_of;
 use crate::durability::positions::{in_separate_log, recovered_in};
 use crate::log::round::Report;
 use crate::log::updates::Update;
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::Change;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -25,14 +24,14 @@ impl Store {
             self.begin_incarnation(env, update);
         }
         let leases = std::mem::take(&mut self.replication.leases);
-        for (group, state) in (0..).zip(&cluster.groups) {
+        for (group, state) in GroupId::all().zip(&cluster.groups) {
             let is_assigned = state.core(me.node) == Some(env.id);
-            if !self.replication.hosted.contains(group.into()) {
+            if !self.replication.hosted.contains(group) {
                 if !is_assigned {
                     continue;
                 }
                 self.add_replica(env, group, Standing::default());
-                self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
+                self.engine.set_replica(group.slots(), true, env.ctx.now_ms);
             }
             self.step(env, group, |replica, _, actions| {
                 replica.configure(&state.configuration, &leases, actions);
@@ -101,9 +100,9 @@ impl Store {
         let consumers = self.engine.effects_mut();
         (consumers.is_recording, consumers.replicates) = (true, true);
         let recovered = recovered_in(cluster, &std::mem::take(&mut self.replication.recovered));
-        let log = recovered.get(&SHARED_LOG).copied().unwrap_or_default();
-        for (group, state) in (0..).zip(&cluster.groups) {
-            match recovered.get(&group).filter(|_| state.core(me.node) == Some(env.id)) {
+        let log = recovered.get(&LogId::SHARED).copied().unwrap_or_default();
+        for (group, state) in GroupId::all().zip(&cluster.groups) {
+            match recovered.get(&group.own_log()).filter(|_| state.core(me.node) == Some(env.id)) {
                 Some(at) if cluster.shares_log() => self.add_replica(env, group, *at),
                 Some(at) => self.add_replica(env, group, in_separate_log(*at, log)),
                 None => self.clear_group(env, group),
@@ -120,7 +119,7 @@ impl Store {
         self.records_changes = true;
     }
 
-    fn add_replica(&mut self, env: &Env, group: u16, position: Standing) {
+    fn add_replica(&mut self, env: &Env, group: GroupId, position: Standing) {
         let replica = new_replica(env, self.replication.me.expect("it has begun"), position);
         self.replication.set_replica(group, Some(replica));
     }
@@ -134,7 +133,7 @@ impl Store {
             self.step(env, group, |replica, _, actions| {
                 replica.configure(&sealed, &Default::default(), actions);
             });
-            if cluster.groups[usize::from(group)].core(me.node) == Some(self.id) {
+            if cluster.groups[group.index()].core(me.node) == Some(self.id) {
                 report.groups.push((group, self.replication.replication_position(group)));
             }
         }
@@ -144,14 +143,14 @@ impl Store {
 
     /// Takes on the groups that a state with a shared log assigns to this store.
     fn adopt_groups(&mut self, env: &mut Env, update: &Update, report: &mut Report) {
-        for (group, state) in (0..).zip(&update.cluster.groups) {
+        for (group, state) in GroupId::all().zip(&update.cluster.groups) {
             let is_assigned = state.core(update.me.node) == Some(self.id);
-            if is_assigned == self.replication.hosted.contains(group.into()) {
+            if is_assigned == self.replication.hosted.contains(group) {
                 continue;
             }
             if is_assigned {
                 self.replication.hosted.add(group);
-                self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
+                self.engine.set_replica(group.slots(), true, env.ctx.now_ms);
             } else {
                 self.replication.hosted.remove(group);
                 self.clear_group(env, group);
@@ -164,8 +163,8 @@ impl Store {
     fn end_adoption(&mut self, env: &Env, Update { cluster, .. }: &Update) {
         self.replication.leases.configure(cluster.seals());
         // With expiry in any group, the replicas of all would never be at the primary's position.
-        let is_draining = |group: u16| {
-            let configuration = &cluster.groups[usize::from(group)].configuration;
+        let is_draining = |group: GroupId| {
+            let configuration = &cluster.groups[group.index()].configuration;
             configuration.regrouping_primary().is_some()
                 || cluster.shares_log() && configuration.wanted.is_some()
         };

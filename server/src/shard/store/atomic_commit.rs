@@ -1,6 +1,6 @@
 //! This shard's part in atomic commits: writes its groups' commit records, and answers for them.
 
-use velodrome_ring::cluster::group_of;
+use velodrome_ids::GroupId;
 
 use crate::cluster::ledger::{Record, State, Status};
 use crate::limits::SETTLED_MS_MAX;
@@ -22,7 +22,7 @@ impl Store {
     ) -> Option<GroupSet> {
         let locks = &participant.journal().locks;
         let led = locks.whole_mode().into_iter().flat_map(|_| self.replication.primary_epochs());
-        let locked = locks.slots().iter().map(|(slot, _)| group_of(*slot));
+        let locked = locks.slots().iter().map(|(slot, _)| slot.group());
         let groups: GroupSet = locked.chain(led.map(|(group, _)| group)).collect();
         let is_in_doubt = match locks.whole_mode() {
             Some(_) => groups.iter().any(|group| self.ledger().has_doubt(group)),
@@ -39,10 +39,8 @@ impl Store {
     /// Replicates a participant's changes as prepared records. It keeps its locks.
     pub(crate) fn prepare(&mut self, env: &mut Env, participant: &mut Participant, commit: Commit) {
         let journal = participant.journal();
-        let mut changes: Vec<_> = journal
-            .effects()
-            .map(|(entry, effect)| (group_of(effect.slot), &entry.change))
-            .collect();
+        let mut changes: Vec<_> =
+            journal.effects().map(|(entry, effect)| (effect.slot.group(), &entry.change)).collect();
         changes.sort_by_key(|(group, _)| *group);
         self.log_changes(env);
         for group in journal.changed_groups().iter() {
@@ -66,7 +64,13 @@ impl Store {
     }
 
     /// Applies or discards what a group has prepared for a participant that is gone.
-    pub(crate) fn settle_record(&mut self, env: &mut Env, group: u16, id: CommitId, commits: bool) {
+    pub(crate) fn settle_record(
+        &mut self,
+        env: &mut Env,
+        group: GroupId,
+        id: CommitId,
+        commits: bool,
+    ) {
         let prepared = self.ledger().get(group, id).filter(|it| it.state() == State::Prepared);
         let Some(record) = prepared.cloned() else { return };
         self.log_changes(env);
@@ -79,7 +83,7 @@ impl Store {
         self.update_doubt(group);
     }
 
-    fn redo(&mut self, env: &Env, group: u16, record: &Record) {
+    fn redo(&mut self, env: &Env, group: GroupId, record: &Record) {
         let events_len = self.engine.effects().events.pending.len();
         for effect in record.effects() {
             if let Err(error) = self.engine.without_limits(|it| it.apply(&effect, env.ctx.now_ms)) {

@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_control::ControlRequest;
 use velodrome_engine::{EngineError, Item, Key};
-use velodrome_ring::replication::{Action, Message as ReplicationMessage, Replica, Version};
+use velodrome_ids::{GroupId, LogId};
+use velodrome_ring::replication::{
+    Action, Member, Message as ReplicationMessage, Replica, Version,
+};
 
-use crate::cluster::replication::slots_of;
 use crate::durability::aof::Durability;
 use crate::limits::RANGE_BYTES_MAX;
-use crate::mail::groups::SHARED_LOG;
-use crate::mail::replication::Change;
+use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -38,7 +39,7 @@ impl Store {
     pub(crate) fn step(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) {
         if self.act(env, group, update) {
@@ -50,7 +51,7 @@ impl Store {
     pub(super) fn act(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) -> bool {
         let mut actions = std::mem::take(&mut self.replication.actions);
@@ -72,7 +73,7 @@ impl Store {
                     if is_range { Version::default() } else { replication_position.position };
                 self.replication.replica_mut(group).into_iter().for_each(|it| it.rewind(kept));
                 self.replication.unlogged_positions.add(group);
-                tracing::error!(group, refused = %error, "a replicated write failed: the group resynchronises");
+                tracing::error!(group = group.number(), refused = %error, "a replicated write failed: the group resynchronises");
                 break;
             }
         }
@@ -87,21 +88,16 @@ impl Store {
     pub(super) fn carry_out(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         action: Action<Change>,
     ) -> Result<(), EngineError> {
         let now_ms = env.ctx.now_ms;
         match action {
-            Action::Send(to, message @ ReplicationMessage::Ack { .. })
-                if let Some(durability) = self.wait_of_ack(env, group) =>
-            {
-                env.log.defer_ack(durability, to, (group, message));
-            }
-            Action::Send(to, message) => self.replication.send(env, to, (group, message)),
+            Action::Send(to, message) => self.send_or_defer(env, to, (group.own_log(), message)),
             Action::SendRange { to, epoch, seq, after } => {
                 let (items, until) = self.export_group(group, after);
                 let range = ReplicationMessage::Range { epoch, seq, after, until, items };
-                self.replication.send(env, to, (group, range));
+                self.replication.send(env, to, (group.own_log(), range));
             }
             Action::Apply(_, change) => {
                 for effect in change.effects() {
@@ -116,7 +112,7 @@ impl Store {
             Action::Replace { after, until, items } => {
                 self.repeat(env, group, |engine| {
                     let items = items.iter().flat_map(|(_, change)| change.effects());
-                    engine.replace_range(slots_of(group), after, until, items, now_ms)
+                    engine.replace_range(group.slots(), after, until, items, now_ms)
                 })?;
                 if until.is_none() {
                     self.engine.effects_mut().clear_records(group);
@@ -135,17 +131,30 @@ impl Store {
         Ok(())
     }
 
+    /// Sends a replica's message. An acknowledgement may first wait for the append-only log.
+    #[inline]
+    pub(super) fn send_or_defer(&mut self, env: &mut Env, to: Member, message: GroupMessage) {
+        if let (log, ReplicationMessage::Ack { .. }) = message
+            && let Some(durability) = self.wait_of_ack(env, log)
+        {
+            env.log.defer_ack(durability, to, message);
+        } else {
+            self.replication.send(env, to, message);
+        }
+    }
+
     /// What an acknowledgement waits for, because the primary relies on it. A round of the shared log
     /// is submitted as it ends, and usually written by then.
-    fn wait_of_ack(&self, env: &Env, log: u16) -> Option<Durability> {
-        self.promise()
-            .filter(|it| !(*it == Durability::Written && log == SHARED_LOG && env.log.is_written()))
+    fn wait_of_ack(&self, env: &Env, log: LogId) -> Option<Durability> {
+        self.promise().filter(|it| {
+            !(*it == Durability::Written && log == LogId::SHARED && env.log.is_written())
+        })
     }
 
     /// A message's worth of a group's items, and where the rest begins. The last has its records too.
     pub(super) fn export_group(
         &self,
-        group: u16,
+        group: GroupId,
         from: u64,
     ) -> (Vec<(Version, Change)>, Option<u64>) {
         let (mut items, mut scratch) = (Vec::new(), Vec::new());
@@ -153,17 +162,17 @@ impl Store {
             items.push((Version::default(), Change::of(&item.written(key), &mut scratch)));
         };
         // With expired items, whose TTL a running transaction may still extend.
-        let until = self.engine.export_range(slots_of(group), from, RANGE_BYTES_MAX, 0, &mut add);
+        let until = self.engine.export_range(group.slots(), from, RANGE_BYTES_MAX, 0, &mut add);
         let records = self.ledger().of_group(group).filter(|_| until.is_none());
         items.extend(records.map(|record| (Version::default(), record.encoded())));
         (items, until)
     }
 
-    pub(super) fn clear_group(&mut self, env: &mut Env, group: u16) {
+    pub(super) fn clear_group(&mut self, env: &mut Env, group: GroupId) {
         self.engine.effects_mut().clear_records(group);
         self.update_doubt(group);
         self.engine.effects_mut().applying_group = Some(group);
-        slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
+        group.slots().iter().for_each(|slot| self.engine.drop_slot(slot));
         self.engine.effects_mut().readers.replica_dropped();
         self.engine.effects_mut().applying_group = None;
         self.count_changes(env);
@@ -175,7 +184,7 @@ impl Store {
     pub(super) fn repeat(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         change: impl Fn(&mut Engine) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         self.engine.effects_mut().applying_group = Some(group);
@@ -186,15 +195,15 @@ impl Store {
     }
 
     /// Follows a promotion or a demotion in a group.
-    pub(super) fn set_role(&mut self, env: &mut Env, group: u16, is_primary: bool) {
+    pub(super) fn set_role(&mut self, env: &mut Env, group: GroupId, is_primary: bool) {
         self.participants().void_locks(group);
         self.update_doubt(group);
-        self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
+        self.engine.set_replica(group.slots(), !is_primary, env.ctx.now_ms);
         if is_primary {
-            self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
+            self.engine.bump_versions(group.slots(), env.ctx.now_ms);
             // The slots' numbers may be of another log. The shared log starts them at 0.
             let last = self.replication.replication_position(group).position.seq();
-            slots_of(group).for_each(|slot| env.log.last_entry(slot).store(last, Relaxed));
+            group.slots().iter().for_each(|slot| env.log.last_entry(slot).store(last, Relaxed));
             self.replication.promoted_ms = env.ctx.now_ms;
         } else {
             // Roll back uncommitted transactions, which the other replicas will never receive.
@@ -202,7 +211,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn is_primary(&self, group: u16) -> bool {
+    pub(crate) fn is_primary(&self, group: GroupId) -> bool {
         self.replication.primary_epoch(group).is_some()
     }
 }

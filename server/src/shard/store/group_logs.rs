@@ -4,7 +4,7 @@
 
 use smallvec::SmallVec;
 use velodrome_engine::{Effect, Key};
-use velodrome_ring::GROUP_COUNT;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_ring::replication::{
     Action, BEAT_MS, Member, Message as ReplicationMessage, Replica,
 };
@@ -24,22 +24,23 @@ impl Store {
         from: Member,
         messages: Vec<GroupMessage>,
     ) {
-        let mut primaries = SmallVec::<u16, 8>::new();
+        let mut primaries = SmallVec::<ShardId, 8>::new();
         let mut messages = messages.into_iter();
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
-            for (group, message) in messages.by_ref().take(count) {
+            for (log, message) in messages.by_ref().take(count) {
+                let Some(group) = log.group() else { continue };
                 if self.ignores(group, &message) {
                     continue;
                 }
                 if !matches!(message, ReplicationMessage::Ack { .. })
-                    && let Some(primary) = env.routes.replica_address(group, from)
+                    && let Some(primary) = env.routes.replica_address(log, from)
                     && !primaries.contains(&primary)
                 {
                     primaries.push(primary);
                 }
-                if let Some((group, message)) =
-                    self.replication.put_in_order(env.ctx.now_ms, from, (group, message))
+                if let Some((_, message)) =
+                    self.replication.put_in_order(env.ctx.now_ms, from, (log, message))
                 {
                     self.receive_message(env, from, group, message);
                 }
@@ -53,8 +54,8 @@ impl Store {
 
     /// Handles the early messages that are due.
     pub(super) fn drain_window(&mut self, env: &mut Env) {
-        while let Some((from, (group, message))) = self.replication.take_due_message(env.ctx.now_ms)
-        {
+        while let Some((from, (log, message))) = self.replication.take_due_message(env.ctx.now_ms) {
+            let group = log.group().expect("only the messages of groups are put in order");
             self.receive_message(env, from, group, message);
         }
     }
@@ -72,7 +73,7 @@ impl Store {
             count += 1;
         }
         keys.iter().for_each(|key| self.engine.prefetch_version(key.slot));
-        prefetch_replicas(messages[..count].iter().map(|(group, _)| (&self.replication, *group)));
+        prefetch_replicas(messages[..count].iter().map(|(log, _)| (&self.replication, *log)));
         self.engine.prefetch(keys.iter());
         count
     }
@@ -81,7 +82,7 @@ impl Store {
         &mut self,
         env: &mut Env,
         from: Member,
-        group: u16,
+        group: GroupId,
         mut message: ReplicationMessage<Change>,
     ) {
         if message.resynchronises() {
@@ -127,14 +128,14 @@ impl Store {
 
     /// A replica that cannot write falls silent with the first change that it misses. If it answered
     /// heartbeats, its primary would send the whole backlog again and again.
-    fn ignores(&mut self, group: u16, message: &ReplicationMessage<Change>) -> bool {
-        if usize::from(group) >= GROUP_COUNT || matches!(message, ReplicationMessage::Ack { .. }) {
+    fn ignores(&mut self, group: GroupId, message: &ReplicationMessage<Change>) -> bool {
+        if matches!(message, ReplicationMessage::Ack { .. }) {
             return false;
         }
         if self.aof_backpressure == Backpressure::Reject && message.has_changes() {
             self.replication.stalled.add(group);
         }
-        self.replication.stalled.contains(group.into())
+        self.replication.stalled.contains(group)
     }
 
     /// Lets some of those groups go on, so that their backlogs do not arrive all at once.

@@ -1,6 +1,7 @@
 //! What the threads that use a store one after the other must know of each other.
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 use velodrome_transactions::Position;
 
 use crate::limits::MAINTENANCE_STEPS_PER_LOAN_MAX;
@@ -127,7 +128,7 @@ impl Store {
     }
 
     /// Has a shard woken when a lock is next released.
-    pub(crate) fn watch_locks(&mut self, shard: u16) {
+    pub(crate) fn watch_locks(&mut self, shard: ShardId) {
         self.handover.lock_watchers.insert(shard);
     }
 

@@ -7,7 +7,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use velodrome_ring::cluster::{Cluster, group_of};
+use velodrome_ids::{GroupId, ShardId, Slot};
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Promise;
 
 use crate::cluster::replication::{Groups, ReadStatus};
@@ -21,10 +22,10 @@ impl Store {
     /// Whether this shard's values in a slot are the latest and cannot be lost: it has the lease, and
     /// a quorum has the slot's last entry. Always true on a standalone node.
     #[inline]
-    pub(crate) fn is_settled(&self, env: &Env, slot: u16) -> bool {
+    pub(crate) fn is_settled(&self, env: &Env, slot: Slot) -> bool {
         !self.is_replicated() || {
             let ReadStatus { leased_until_ms, confirmed } =
-                self.replication.read_status(env, group_of(slot));
+                self.replication.read_status(env, slot.group());
             env.ctx.now_ms < leased_until_ms
                 && !env.is_cut_off()
                 && confirmed.is_some_and(|it| {
@@ -35,13 +36,13 @@ impl Store {
     }
 
     /// For how long reads have seen a slot at its current version. It must be settled and unlocked.
-    pub(crate) fn age_ns(&mut self, revision: u64, slot: u16, now_ns: u64) -> u64 {
+    pub(crate) fn age_ns(&mut self, revision: u64, slot: Slot, now_ns: u64) -> u64 {
         self.slot_ages.age_ns(revision, slot, self.engine.slot_version(slot), now_ns)
     }
 
     /// Whether this shard has a lease on a group, so that no other can currently be its primary.
     #[inline]
-    pub(crate) fn is_leased(&self, env: &Env, group: u16) -> bool {
+    pub(crate) fn is_leased(&self, env: &Env, group: GroupId) -> bool {
         env.ctx.now_ms < self.replication.read_status(env, group).leased_until_ms
     }
 
@@ -50,13 +51,13 @@ impl Store {
         &self,
         env: &Env,
         caller: &Caller,
-        slots: &[u16],
+        slots: &[Slot],
         groups: &mut Groups,
     ) {
         for &slot in slots {
             let is_final = caller.consistency.is_none() && self.is_settled(env, slot);
-            if !is_final && !groups.contains(&group_of(slot)) {
-                groups.push(group_of(slot));
+            if !is_final && !groups.contains(&slot.group()) {
+                groups.push(slot.group());
             }
         }
     }
@@ -78,7 +79,7 @@ impl Store {
     }
 
     /// Grants a read lease to the primary at `from`.
-    pub(crate) fn grant_lease(&mut self, env: &mut Env, from: u16, requested_ms: u64) {
+    pub(crate) fn grant_lease(&mut self, env: &mut Env, from: ShardId, requested_ms: u64) {
         let Some(to) = env.routes.peer(from).map(|peer| peer.member) else { return };
         let mut promise = self.replication.leases.promise(env.ctx.now_ms, to, requested_ms);
         if self.id == SENDER {
@@ -90,8 +91,8 @@ impl Store {
     }
 
     /// Records a lease: the shard at `from` will not help elect another primary until it expires.
-    pub(crate) fn take_lease(&mut self, env: &mut Env, from: u16, promise: Promise) {
-        let sender = env.routes.peer(from).filter(|it| from == it.addresses.start + SENDER);
+    pub(crate) fn take_lease(&mut self, env: &mut Env, from: ShardId, promise: Promise) {
+        let sender = env.routes.peer(from).filter(|it| from == it.addresses.address_of(SENDER));
         if let Some(member) = sender.map(|it| it.member).filter(|_| self.id == SENDER) {
             env.with_log(|log| log.take_lease((member, from), promise));
         }
@@ -100,7 +101,7 @@ impl Store {
     }
 
     /// Stops or resumes slots after their group's records or its role have changed.
-    pub(super) fn update_doubt(&mut self, group: u16) {
+    pub(super) fn update_doubt(&mut self, group: GroupId) {
         let is_primary = self.is_primary(group) && !Bug::ServingInDoubt.is_planted();
         self.replication.has_resumed |=
             self.engine.effects_mut().ledger.update_doubt(group, is_primary);

@@ -2,6 +2,7 @@
 
 use velodrome_commands::{ExecContext, hash_key, wait_conditions};
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, Topic};
 
 use crate::mail::batch::{BlockRequest, Caller, Message};
@@ -24,7 +25,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn send_unblock(&mut self, env: &mut Env, to: u16, client: u64) {
+    pub(crate) fn send_unblock(&mut self, env: &mut Env, to: ShardId, client: u64) {
         if to == env.id {
             self.unblocked(env, to, client);
         } else if env.routes.is_local(to) || env.has_link(to) {
@@ -43,7 +44,7 @@ impl Store {
     }
 
     /// Registers a client of another node.
-    pub(crate) fn add_remote_waiter(&mut self, shard: u16, request: BlockRequest) {
+    pub(crate) fn add_remote_waiter(&mut self, shard: ShardId, request: BlockRequest) {
         let BlockRequest { conn, client, db, keys, .. } = request;
         let queues = keys.into_iter().map(|(key, it)| ((db, key.0[..].into()), it)).collect();
         let waiter = Waiter::Remote(RemoteWaiter { shard, conn, client });
@@ -52,7 +53,7 @@ impl Store {
     }
 
     /// A client of the node of `shard` is no longer blocked.
-    pub(crate) fn unblocked(&mut self, env: &Env, shard: u16, client: u64) {
+    pub(crate) fn unblocked(&mut self, env: &Env, shard: ShardId, client: u64) {
         let is_local = env.routes.is_local(shard);
         let id =
             if is_local { WaiterId::Local { client } } else { WaiterId::Remote { shard, client } };
@@ -175,7 +176,7 @@ impl Store {
     pub(crate) fn listen(
         &mut self,
         env: &mut Env,
-        shard: u16,
+        shard: ShardId,
         prefixes: Vec<SharedBytes>,
         is_late: bool,
     ) {

@@ -1,5 +1,6 @@
 //! A participant's locks, and the commit or rollback of its changes.
 
+use velodrome_ids::{GroupId, Slot};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_transactions::{LockSet, Mode};
 
@@ -23,20 +24,20 @@ impl Store {
 
     /// Whether a command at the newest position may use a slot without waiting.
     #[inline]
-    pub(crate) fn is_unlocked(&self, slot: u16, mode: Mode) -> bool {
+    pub(crate) fn is_unlocked(&self, slot: Slot, mode: Mode) -> bool {
         let locks = &self.engine.effects().transactions.locks;
         locks.is_idle() || self.has_no_conflict(slot, mode)
     }
 
     #[cold]
-    fn has_no_conflict(&self, slot: u16, mode: Mode) -> bool {
+    fn has_no_conflict(&self, slot: Slot, mode: Mode) -> bool {
         self.engine.effects().transactions.locks.admits(&LockSet::one(slot, mode), |_| false)
     }
 
     /// Prefetches the stamp of a slot and, for a write, its version. The kernel's work between two
     /// turns evicts these tables, which would cost a tenth of a pipelined command's time.
     #[inline]
-    pub(crate) fn prefetch_slot(&self, slot: u16, writes: bool) {
+    pub(crate) fn prefetch_slot(&self, slot: Slot, writes: bool) {
         self.engine.effects().transactions.locks.prefetch(slot);
         if writes {
             self.engine.prefetch_version(slot);
@@ -81,7 +82,7 @@ impl Store {
 
     /// Queues up for a slot with uncommitted changes, which a busy slot may always have when a turn ends.
     /// Returns false if the waiter must look again in the next turn instead.
-    pub(crate) fn await_commit(&mut self, env: &mut Env, slot: u16, waiter: LockWaiter) -> bool {
+    pub(crate) fn await_commit(&mut self, env: &mut Env, slot: Slot, waiter: LockWaiter) -> bool {
         if env.has_undelivered() {
             return false;
         }
@@ -99,7 +100,7 @@ impl Store {
         let now_ms = fixed_ms.filter(|_| !Bug::RunningClock.is_planted()).unwrap_or(env.ctx.now_ms);
         let watch = &self.engine.effects().watch;
         // A prepared change may be to a watched key.
-        let is_in_doubt = |(slot, _): &(u16, Mode)| self.ledger().is_in_doubt(*slot);
+        let is_in_doubt = |(slot, _): &(Slot, Mode)| self.ledger().is_in_doubt(*slot);
         let watch_ok = step.watcher.is_none_or(|watcher| {
             watch.clean(watcher, now_ms) && !step.locks.slots().iter().any(is_in_doubt)
         });
@@ -201,7 +202,7 @@ impl Store {
     }
 
     /// Undoes the transactions that have changed a group of which this shard is no longer the primary.
-    pub(super) fn abort_changes_to(&mut self, env: &mut Env, group: u16) {
+    pub(super) fn abort_changes_to(&mut self, env: &mut Env, group: GroupId) {
         let has_changed = |_, it: &Participant| it.journal().decision(group) == Some(Ok(()));
         for id in self.participants().ids(has_changed) {
             let mut participant = self.participants().take(id).expect("it was just listed");

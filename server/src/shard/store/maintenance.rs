@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_commands::memcached_expiry_time;
 use velodrome_engine::Progress;
+use velodrome_ids::ShardId;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::memcached::Expiry;
 use velodrome_protocol::resp::Args;
@@ -84,7 +85,7 @@ impl Store {
         self.engine.on_clock_step(step_ms);
         if step_ms.unsigned_abs() >= WALL_STEP_MS_SNAPSHOT {
             tracing::info!(
-                shard = env.id,
+                shard = env.id.number(),
                 ahead_ms = wall_offset_ms,
                 "system clock stepped; TTLs are unchanged"
             );
@@ -118,7 +119,7 @@ impl Store {
         if !self.engine.kept_databases().contains(db) {
             return Ok(());
         }
-        if self.id == 0 && env.ctx.now_ms >= self.next_flush_warning_ms {
+        if self.id == ShardId::FIRST && env.ctx.now_ms >= self.next_flush_warning_ms {
             self.next_flush_warning_ms = env.ctx.now_ms + 60_000;
             tracing::warn!(
                 "memcached's flush_all was refused, because database {db} is kept: move the kept data to \
@@ -131,7 +132,7 @@ impl Store {
     /// Whether the published memory usage is current. A shard without clients still expires and
     /// frees items, and other shards request its memory only if they can see that it has some.
     pub(crate) fn is_published(&self, env: &Env) -> bool {
-        let published = &env.node_state.gauges[usize::from(env.id)];
+        let published = &env.node_state.gauges[env.id.index()];
         published.accounted_bytes.load(Ordering::Relaxed) == self.engine.accounted_bytes()
             && published.items.load(Ordering::Relaxed) == self.engine.stats().items
     }

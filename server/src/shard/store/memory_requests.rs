@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_engine::{Effects, EvictionEstimate, Limits, Policy};
+use velodrome_ids::ShardId;
 use velodrome_metrics::gauges::Snapshot;
 
 use crate::limits::{
@@ -37,7 +38,7 @@ pub(crate) struct MemoryRequests {
     /// No new request before this time, because the last one got nothing.
     backoff_until_ms: u64,
     /// The requesting shard, and the bytes promised to it.
-    promised: Option<(u16, u64)>,
+    promised: Option<(ShardId, u64)>,
     /// The value of what this shard would evict next, and when that was estimated.
     eviction_estimate: Option<EvictionEstimate>,
     estimated_ms: u64,
@@ -305,7 +306,7 @@ impl Store {
     /// Frees memory for a requesting shard if the items here are less valuable than its own.
     /// Returns whether they are and it still needs memory.
     #[cold]
-    fn help(&mut self, env: &mut Env, requester: u16, wire: &impl Wire) -> bool {
+    fn help(&mut self, env: &mut Env, requester: ShardId, wire: &impl Wire) -> bool {
         let memory = &self.engine.effects().memory;
         let (step_bytes, mut min_bytes) = (memory.step_bytes(), memory.min_bytes());
         // Busy collections are evicted only for a write that would otherwise be rejected.
@@ -448,7 +449,7 @@ impl Store {
             let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + evictable_bytes as u64;
             free.min(it.quota_bytes.saturating_sub(min_bytes))
         };
-        let others = env.other_shards().map(|it| env.node_state.gauges[usize::from(it)].snapshot());
+        let others = env.other_shards().map(|it| env.node_state.gauges[it.index()].snapshot());
         others.map(reclaimable_bytes).sum::<u64>() >= bytes
     }
 }

@@ -48,6 +48,8 @@ mod wait;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use velodrome_ids::ShardId;
+
 use crate::cluster::ledger::Ledger;
 use crate::durability::aof::{Aof, Backpressure};
 use crate::durability::snapshot::cursor::SnapshotCursor;
@@ -65,7 +67,7 @@ use crate::shard::store::wait::FsyncWaits;
 /// A shard's data, with its locks, its memory quota, its replicas and its files.
 pub(crate) struct Store {
     /// The shard that owns it.
-    id: u16,
+    id: ShardId,
     handover: Handover,
     engine: Engine,
     /// When a delayed memcached `flush_all` is due.
@@ -164,7 +166,7 @@ impl Store {
     }
 
     #[inline]
-    pub(crate) fn id(&self) -> u16 {
+    pub(crate) fn id(&self) -> ShardId {
         self.id
     }
 

@@ -1,15 +1,13 @@
 //! Runs the operations of transactions against the engine.
 
-use std::ops::Range;
-
 use velodrome_commands::{self as commands, ExecContext, Failure, Operation};
 use velodrome_config::Consistency;
 use velodrome_engine::{Cursor, Effects, SLOT_COUNT, Stats};
+use velodrome_ids::{GroupId, ShardId, Slot, SlotRange};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::cluster::group_of;
 
-use crate::cluster::replication::{Unavailable, slots_of};
+use crate::cluster::replication::Unavailable;
 use crate::limits::{
     OVERDRAFT_BYTES_MIN, OVERDRAFT_SHARE, SWEEP_STEPS_PER_TURN_MAX, UNCOMMITTED_BYTES_MAX,
     VALUE_BYTES_PER_OP_MAX,
@@ -42,7 +40,7 @@ const TREE_TOO_LARGE: &str =
 pub(crate) enum Stop {
     Paused,
     /// It goes on once this slot has no uncommitted changes.
-    Blocked(u16),
+    Blocked(Slot),
     /// Its reply follows under its ticket.
     Deferred,
     Unavailable(Unavailable),
@@ -181,7 +179,7 @@ impl Store {
         spec: Option<&Spec>,
         writes: bool,
     ) -> Result<(), Unavailable> {
-        let (group, level) = (group_of(request.slot), env.level_of(&request.caller));
+        let (group, level) = (request.slot.group(), env.level_of(&request.caller));
         match spec {
             _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
             _ if !writes => self.serves(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
@@ -255,7 +253,7 @@ impl Store {
         scan: &Scan<'_>,
         ctx: &ExecContext,
         out: &mut Encoder<'_>,
-    ) -> Range<u16> {
+    ) -> SlotRange {
         let cursor = Cursor(scan.cursor & CURSOR_MASK);
         let end = env.routes.end_of_run(cursor.slot().min(SLOT_COUNT - 1));
         let slots = slots_matching(scan.pattern, env.routes.slots(caller.db));
@@ -263,16 +261,19 @@ impl Store {
         let next = page.scan(&mut self.engine, scan, (from, end.min(slots.end)), caller.db, ctx);
         let next = next.unwrap_or(Cursor::at(end));
         page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, scan.slot.is_some(), out);
-        from.slot().min(end) as u16..end.min(next.slot() + 1) as u16
+        SlotRange::new(
+            Slot::from_index(from.slot().min(end)),
+            Slot::from_index(end.min(next.slot() + 1)),
+        )
     }
 
     /// Answers whether this shard is the primary of exactly these groups, in these epochs.
     pub(crate) fn check_primary(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         request: &Request,
-        epochs: &[(u16, u32)],
+        epochs: &[(GroupId, u32)],
     ) -> Result<OpResult, Stop> {
         if !self.replication.primary_epochs().eq(epochs.iter().copied())
             || epochs.iter().any(|(group, _)| self.ledger().has_doubt(*group))
@@ -287,7 +288,8 @@ impl Store {
         let groups = epochs.iter().map(|(group, _)| *group);
         let needs_all = request.caller.consistency == Some(Consistency::All);
         let doubtful = |it: &Self, env: &Env| {
-            let is_settled = |group| slots_of(group).all(|slot| it.is_settled(env, slot));
+            let is_settled =
+                |group: GroupId| group.slots().iter().all(|slot| it.is_settled(env, slot));
             groups.filter(|group| needs_all || !is_settled(*group)).collect()
         };
         let receipt = self.replicate_request(env, &request.caller, doubtful);
@@ -300,7 +302,7 @@ impl Store {
     pub(crate) fn observe<'a>(
         &mut self,
         env: &Env,
-        client_shard: u16,
+        client_shard: ShardId,
         caller: &Caller,
         spec: &'static Spec,
         command: Option<&Command<'_>>,

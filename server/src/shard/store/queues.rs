@@ -62,7 +62,7 @@ impl Store {
                 .for_each(|(_, db, key)| _ = self.engine.effects_mut().queues.remove(*db, key));
         }
         let node_state = &env.node_state;
-        if node_state.gauges[usize::from(env.id)].evicted.load(Relaxed) == 0
+        if node_state.gauges[env.id.index()].evicted.load(Relaxed) == 0
             || node_state.has_warned_of_queues.load(Relaxed)
         {
             return;

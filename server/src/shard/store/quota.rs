@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
+use velodrome_ids::ShardId;
 
 use crate::limits::LIMIT_CHANGES_MAX;
 use crate::mail::batch::{Message, Quota};
@@ -106,7 +107,7 @@ impl Store {
     /// This shard's quota of items if the node's limit were `items`. It is 0 on every shard if
     /// there are fewer items than shards.
     pub(crate) fn item_quota(&self, env: &Env, items: Option<u64>) -> Option<u64> {
-        let (shards, id) = (env.node_state.shard_count() as u64, u64::from(env.id));
+        let (shards, id) = (env.node_state.shard_count() as u64, u64::from(env.id.number()));
         let items = items?;
         if items < shards {
             return Some(0);
@@ -148,7 +149,7 @@ impl Store {
         let Some(items_max) = self.engine.limits().items_max else { return };
         let local_free = items_max.saturating_sub(self.engine.stats().items);
         let free_items = env.other_shards().map(|shard| {
-            let published = env.node_state.gauges[usize::from(shard)].snapshot();
+            let published = env.node_state.gauges[shard.index()].snapshot();
             (published.quota_items.saturating_sub(published.items), shard)
         });
         let Some((donor_free, donor)) = free_items.max() else { return };
@@ -164,7 +165,7 @@ impl Store {
     }
 
     /// Gives another shard what this one can spare.
-    pub(crate) fn grant_quota(&mut self, env: &mut Env, from: u16, requested: Quota) {
+    pub(crate) fn grant_quota(&mut self, env: &mut Env, from: ShardId, requested: Quota) {
         let mut limits = *self.engine.limits();
         let spare = limits.items_max.map_or(0, |max| max.saturating_sub(self.engine.stats().items));
         let items = self.node_limits.rescale(requested).min(spare / 2);
@@ -178,7 +179,7 @@ impl Store {
 
     /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
     /// shard has not seen yet.
-    pub(crate) fn take_quota(&mut self, env: &mut Env, from: u16, granted: Quota) {
+    pub(crate) fn take_quota(&mut self, env: &mut Env, from: ShardId, granted: Quota) {
         if self.node_limits.is_behind(granted) {
             return env.send(from, Message::QuotaGrant(granted));
         }

@@ -22,10 +22,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect, Policy};
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
-use crate::cluster::replication::{Unavailable, slots_of};
+use crate::cluster::replication::Unavailable;
 use crate::durability::aof::Backpressure;
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
@@ -59,7 +60,7 @@ impl Store {
     pub(super) fn admits_changes<'a>(
         &mut self,
         env: &Env,
-        group: u16,
+        group: GroupId,
         changes: impl Iterator<Item = &'a Change> + Clone,
         range: Option<(u64, Option<u64>)>,
     ) -> bool {
@@ -76,7 +77,7 @@ impl Store {
         let fits = match range {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
             Some((after, until)) => {
-                let replaced = self.engine.range_bytes(slots_of(group), after, until, written);
+                let replaced = self.engine.range_bytes(group.slots(), after, until, written);
                 let in_flight =
                     if self.is_replica_of(env, group) { self.in_flight_bytes(env) } else { 0 };
                 let overdraft = self.overdraft() / 2 + in_flight;
@@ -105,13 +106,15 @@ impl Store {
     }
 
     /// A learner gets less, because no primary stops writes for it.
-    fn is_replica_of(&self, env: &Env, group: u16) -> bool {
-        env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
-            it.groups[usize::from(group)].configuration.copies.contains(&me)
-        })
+    fn is_replica_of(&self, env: &Env, group: GroupId) -> bool {
+        env.routes
+            .cluster
+            .as_ref()
+            .zip(self.replication.me)
+            .is_some_and(|(it, me)| it.groups[group.index()].configuration.copies.contains(&me))
     }
 
-    fn capacity_for_writes(&self, env: &Env, group: u16, overdraft: u64) -> u64 {
+    fn capacity_for_writes(&self, env: &Env, group: GroupId, overdraft: u64) -> u64 {
         let allowed_bytes = self.replication.shortages.overdraft_from_bytes + overdraft;
         let growth = if self.is_replica_of(env, group) {
             allowed_bytes.saturating_sub(self.engine.stored_bytes())
@@ -126,7 +129,7 @@ impl Store {
         let Some(cluster) = &env.routes.cluster else { return };
 
         let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
-        let configuration_of = |group: u16| &cluster.groups[usize::from(group)].configuration;
+        let configuration_of = |group: GroupId| &cluster.groups[group.index()].configuration;
         let groups = led.map(|(group, _)| configuration_of(group));
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
@@ -157,7 +160,9 @@ impl Store {
         };
         // Replicas have the keys of this node's other shards too, and nothing would evict those.
         let is_pinned = self.can_reject_writes() && env.routes.are_together();
-        let others = (0..).zip(node.gauges.iter()).filter(|it| is_pinned && it.0 != self.id);
+        let others = ShardId::all(node.shard_count())
+            .zip(node.gauges.iter())
+            .filter(|it| is_pinned && it.0 != self.id);
         let taken = others.map(|(_, gauges)| gauges.accounted_bytes.load(Relaxed)).sum();
         self.replicable_bytes_max = limit.saturating_sub(taken).max(REPLICA_OVERDRAFT_BYTES_MIN);
     }
@@ -197,7 +202,7 @@ impl Store {
         if self.is_short_replica() {
             let groups = self.replication.hosted.iter();
             let mut primaries: Vec<_> =
-                groups.map(|it| env.routes.shard_of(slots_of(it).start)).collect();
+                groups.map(|it| env.routes.shard_of(it.slots().start)).collect();
             primaries.sort_unstable();
             primaries.dedup();
             primaries.retain(|address| env.has_link(*address));
@@ -211,7 +216,7 @@ impl Store {
     }
 
     /// Reports to the primaries at these addresses if this replica is low on memory.
-    pub(super) fn report_shortage(&mut self, env: &mut Env, primaries: &[u16]) {
+    pub(super) fn report_shortage(&mut self, env: &mut Env, primaries: &[ShardId]) {
         let bytes = self.lacking_bytes();
         for &address in primaries.iter().filter(|_| bytes > 0) {
             self.replication.shortages.notify(address);
@@ -270,7 +275,7 @@ impl Store {
 
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
     /// primary may evict for it.
-    pub(crate) fn replica_is_short(&mut self, env: &Env, from: u16, shortfall_bytes: u64) {
+    pub(crate) fn replica_is_short(&mut self, env: &Env, from: ShardId, shortfall_bytes: u64) {
         let now_ms = env.ctx.now_ms;
         let lag = || {
             let peer = env.routes.peer(from);
@@ -295,7 +300,7 @@ impl Store {
         &mut self,
         env: &Env,
         db: u8,
-        group: u16,
+        group: GroupId,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
         if self.replication.shortages.reports(now_ms).next().is_none() {
@@ -307,9 +312,11 @@ impl Store {
         let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts && !has_begun) else {
             return Ok(());
         };
-        let members = &cluster.groups[usize::from(group)].configuration.copies;
+        let members = &cluster.groups[group.index()].configuration.copies;
         let is_replica = |address| {
-            members.iter().any(|it| env.routes.replica_address(group, *it) == Some(address))
+            members
+                .iter()
+                .any(|it| env.routes.replica_address(group.own_log(), *it) == Some(address))
         };
         let reports =
             self.replication.shortages.reports(now_ms).filter(|it| is_replica(it.address));

@@ -9,10 +9,9 @@
 //!                └──► reply, deferred until the Replica has its quorum ─► client
 //! ```
 
-use velodrome_ring::cluster::group_of;
+use velodrome_ids::{LogId, ShardId, Slot};
 use velodrome_ring::replication::Member;
 
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::GroupMessage;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -50,12 +49,12 @@ impl Store {
     pub(crate) fn receive_replication(
         &mut self,
         env: &mut Env,
-        address: u16,
+        address: ShardId,
         mut messages: Vec<GroupMessage>,
     ) {
         let Some(from) = env.routes.peer(address).map(|peer| peer.member) else { return };
-        if messages.iter().any(|(group, _)| *group == SHARED_LOG) {
-            let of_log = messages.extract_if(.., |(group, _)| *group == SHARED_LOG);
+        if messages.iter().any(|(log, _)| *log == LogId::SHARED) {
+            let of_log = messages.extract_if(.., |(log, _)| *log == LogId::SHARED);
             let has_to_send = env.with_log(|log| {
                 of_log.for_each(|(_, message)| log.receive(from, message));
                 log.has_to_send()
@@ -68,14 +67,16 @@ impl Store {
     }
 
     /// A reachable shard that has a replica of a slot. Local shards are preferred.
-    pub(crate) fn replica_of(&self, env: &Env, slot: u16) -> Option<u16> {
+    pub(crate) fn replica_of(&self, env: &Env, slot: Slot) -> Option<ShardId> {
         let cluster = env.routes.cluster.as_ref()?;
-        let addresses = cluster.holders(group_of(slot)).filter_map(|replica| {
+        let addresses = cluster.holders(slot.group()).filter_map(|replica| {
             let core = cluster.group(slot).core(replica.node)?;
             if Some(replica) == self.replication.me {
                 return Some(core);
             }
-            env.routes.replica_address(group_of(slot), replica).filter(|it| env.reaches(*it))
+            env.routes
+                .replica_address(slot.group().own_log(), replica)
+                .filter(|it| env.reaches(*it))
         });
         addresses.min()
     }

@@ -4,8 +4,8 @@
 
 use smallvec::SmallVec;
 use velodrome_commands::ZeroCopyValue;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_protocol::command::Command;
-use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
 use crate::cluster::replication::Groups;
@@ -44,7 +44,7 @@ pub(crate) enum Confirms {
 /// The groups that a request has changed, each once.
 fn asked_groups(changes: &[RecordedChange]) -> Groups {
     let asked = changes.iter().filter(|(.., is_asked)| *is_asked);
-    let mut groups: Groups = asked.map(|(slot, ..)| group_of(*slot)).collect();
+    let mut groups: Groups = asked.map(|(slot, ..)| slot.group()).collect();
     groups.sort_unstable();
     groups.dedup();
     groups
@@ -57,7 +57,7 @@ impl Store {
         &self,
         env: &Env,
         caller: &Caller,
-        (confirms, groups): (Confirms, impl IntoIterator<Item = u16>),
+        (confirms, groups): (Confirms, impl IntoIterator<Item = GroupId>),
         has_logged: bool,
     ) -> Receipt {
         let level = match (confirms, env.level_of(caller)) {
@@ -82,7 +82,7 @@ impl Store {
     pub(crate) fn finish(
         &mut self,
         env: &mut Env,
-        to: u16,
+        to: ShardId,
         request: &Request,
         command: &Command<'_>,
         start: usize,
@@ -123,7 +123,7 @@ impl Store {
         &mut self,
         env: &mut Env,
         receipt: &Receipt,
-        to: u16,
+        to: ShardId,
         request: &Request,
         start: usize,
         tail: Option<ZeroCopyValue>,

@@ -3,15 +3,15 @@
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
 use velodrome_engine::{export_position, export_slot};
-use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+use velodrome_ids::{GroupId, LogId};
+use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Action, Version, Weight};
 
-use crate::cluster::replication::{RangeRequest, slots_of};
+use crate::cluster::replication::RangeRequest;
 use crate::durability::aof::Backpressure;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, RANGE_BYTES_MAX, RANGE_GROUPS_MAX};
 use crate::log::handle::SENDER;
 use crate::log::round::{Report, Task};
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::{Change, PartAt};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -53,7 +53,7 @@ impl Store {
                 if let Err(error) =
                     self.carry_out(env, group, Action::Replace { after, until, items })
                 {
-                    tracing::error!(group, refused = %error, "cannot store a primary's items");
+                    tracing::error!(group = group.number(), refused = %error, "cannot store a primary's items");
                     report.failed.add(group);
                     report.has_lost_data = true;
                 }
@@ -66,7 +66,7 @@ impl Store {
         &mut self,
         env: &mut Env,
         entry: &Change,
-        parts: &[(u16, PartAt)],
+        parts: &[(GroupId, PartAt)],
         report: &mut Report,
     ) {
         let now_ms = env.ctx.now_ms;
@@ -86,9 +86,9 @@ impl Store {
             keys.iter().for_each(|key| self.engine.prefetch_version(key.slot));
             self.engine.prefetch(keys.iter());
             for effect in &effects {
-                let group = group_of(effect.slot);
+                let group = effect.slot.group();
                 if let Err(error) = self.repeat(env, group, |engine| engine.apply(effect, now_ms)) {
-                    tracing::error!(group, refused = %error, "cannot store a replicated write");
+                    tracing::error!(group = group.number(), refused = %error, "cannot store a replicated write");
                     report.failed.add(group);
                 }
             }
@@ -99,7 +99,7 @@ impl Store {
     #[inline]
     pub(crate) fn send_log_ranges(&mut self, env: &mut Env) {
         for request in self.replication.take_range_requests() {
-            if self.participants().has_changed(group_of(export_slot(request.from))) {
+            if self.participants().has_changed(export_slot(request.from).group()) {
                 self.watch_locks(self.id);
                 self.replication.request_range(request);
             } else {
@@ -113,15 +113,15 @@ impl Store {
         let (mut all, mut bytes, mut until) = (Vec::new(), 0, Some(request.from));
         for _ in 0..RANGE_GROUPS_MAX {
             let Some(from) = until.filter(|_| bytes < RANGE_BYTES_MAX) else { break };
-            let group = group_of(export_slot(from));
+            let group = export_slot(from).group();
             if !self.is_primary(group) || self.participants().has_changed(group) {
                 break;
             }
             let (items, rest) = self.export_group(group, from);
             bytes += items.iter().map(|(_, item)| item.bytes()).sum::<usize>();
-            all.extend(items.into_iter().map(|(_, item)| (Version(group.into()), item)));
-            let is_last = usize::from(group) + 1 == GROUP_COUNT;
-            until = rest.or((!is_last).then(|| export_position(slots_of(group).end)));
+            all.extend(items.into_iter().map(|(_, item)| (Version(group.number().into()), item)));
+            let is_last = group.index() + 1 == GROUP_COUNT;
+            until = rest.or((!is_last).then(|| export_position(group.slots().end)));
         }
         self.add_to_entry(env);
         env.log.send_range(env.ctx.now_ms, (request, until), all);
@@ -135,7 +135,7 @@ impl Store {
         let is_disk_behind = self.aof_backpressure != Backpressure::Admit;
         let Some(output) = env.log.end_turn(env.ctx.now_ms, is_disk_behind) else { return };
         for (to, message) in output.messages {
-            self.carry_out(env, SHARED_LOG, Action::Send(to, message)).expect("it stores nothing");
+            self.send_or_defer(env, to, (LogId::SHARED, message));
         }
         if self.promise().is_some() {
             // Or else acknowledgements would wait for the disk to take later rounds too.

@@ -4,13 +4,14 @@
 
 use hashbrown::HashMap;
 use velodrome_engine::Version;
+use velodrome_ids::Slot;
 
 /// For each slot that was read, its latest version and when a read first saw that.
 #[derive(Debug, Default)]
 pub(crate) struct SlotAges {
     /// Versions are comparable only within one revision of the cluster state.
     revision: u64,
-    slots: HashMap<u16, (Version, u64)>,
+    slots: HashMap<Slot, (Version, u64)>,
 }
 
 impl SlotAges {
@@ -19,7 +20,7 @@ impl SlotAges {
     pub(crate) fn age_ns(
         &mut self,
         revision: u64,
-        slot: u16,
+        slot: Slot,
         version: Version,
         now_ns: u64,
     ) -> u64 {
@@ -50,7 +51,7 @@ mod tests {
             (2, 7, 6, 200),
         ];
         let ages = reads.map(|(revision, slot, version, now_ns)| {
-            slot_ages.age_ns(revision, slot, Version(version), now_ns)
+            slot_ages.age_ns(revision, Slot::new(slot), Version(version), now_ns)
         });
         assert_eq!(ages, [0, 30, 0, 0, 20, 0]);
     }

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use velodrome_engine::{DatabaseMap, SLOT_COUNT, ValueRef, export_position, export_slot};
+use velodrome_engine::{DatabaseMap, ValueRef, export_position, export_slot};
+use velodrome_ids::{Slot, SlotRange};
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::durability::records::Records;
@@ -97,7 +98,7 @@ impl Store {
             }
             return Some(1);
         }
-        let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);
+        let slots = SlotRange::new(Slot::FIRST, uncommitted.unwrap_or(Slot::END));
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
         let databases = &self.engine.effects().databases;
         // Earlier releases can read a snapshot that needs no map.
@@ -128,7 +129,7 @@ impl Store {
         env.log.save_items(env.ctx.now_ms, feed.chunk(snapshot.id, items, is_last));
         self.update_recording();
         if is_last && Bug::ShortRecording.is_planted() {
-            self.engine.effects_mut().unrecorded_slot = Some(0);
+            self.engine.effects_mut().unrecorded_slot = Some(Slot::FIRST);
         }
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;

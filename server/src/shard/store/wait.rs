@@ -4,9 +4,8 @@
 //! before they acknowledge, `WAITAOF` then asks each of those for an fsync, and counts the answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
-use velodrome_ring::cluster::GROUP_COUNT;
+use velodrome_ids::{GroupId, LogId, ShardId, ShardRange};
 use velodrome_ring::replication::{Level, Member, Outcome};
 
 use crate::durability::aof::Durability;
@@ -14,7 +13,6 @@ use crate::limits::{LINK_HEARTBEAT_MS, RETRY_WAIT_MS_MAX};
 use crate::log::waiters::Condition;
 use crate::mail::batch::{Message, Request};
 use crate::mail::deferred::{Counted, DeferredReply};
-use crate::mail::groups::SHARED_LOG;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::transaction::wait::Wait;
@@ -37,7 +35,7 @@ struct FsyncWait {
 impl Store {
     /// WAIT and WAITAOF: answers once all that this shard has written so far is where it must be, or
     /// when time is up. Later writes do not count.
-    pub(crate) fn wait(&mut self, env: &mut Env, to: u16, request: &Request, wait: Wait) {
+    pub(crate) fn wait(&mut self, env: &mut Env, to: ShardId, request: &Request, wait: Wait) {
         let (replicas, until_ms) =
             (usize::try_from(wait.replicas).unwrap_or(0), wait.until_ms(env.ctx.now_ms));
         let number = self.deferred_replies.defer(self.id, DeferredReply::new(to, request));
@@ -109,15 +107,15 @@ impl Store {
     }
 
     /// As a replica, answers core `core` of the node at `from` once all changes so far are durable.
-    pub(crate) fn fsync_for(&mut self, env: &mut Env, from: u16, (core, id): (u16, u64)) {
-        let to = env.routes.peer(from).and_then(|it| it.addresses.clone().nth(core.into()));
+    pub(crate) fn fsync_for(&mut self, env: &mut Env, from: ShardId, (core, id): (ShardId, u64)) {
+        let to = env.routes.peer(from).and_then(|it| it.addresses.checked_address_of(core));
         if let Some(to) = to.filter(|_| self.aof.is_some()) {
             env.log.defer_fsynced(env.ctx.now_ms + RETRY_WAIT_MS_MAX, to, id);
         }
     }
 
     /// Takes that answer.
-    pub(crate) fn take_fsynced(&mut self, env: &mut Env, from: u16, id: u64) {
+    pub(crate) fn take_fsynced(&mut self, env: &mut Env, from: ShardId, id: u64) {
         let Some(mut wait) = self.fsync_waits.all.remove(&id) else { return };
         wait.synced.extend(env.routes.peer(from).map(|peer| peer.member));
         self.advance_fsync_wait(env, id, wait, false);
@@ -142,8 +140,9 @@ impl Store {
         let FsyncWait { counted, asked, synced, .. } = &mut wait;
         let (mut have_all, mut count, mut wanted) =
             (BTreeMap::new(), None, counted.replicas_wanted);
-        let shared = counted.shared_position.map(|it| (SHARED_LOG, it));
-        for (log, position) in counted.positions.iter().copied().chain(shared) {
+        let own = counted.positions.iter().map(|&(group, position)| (group.own_log(), position));
+        let shared = counted.shared_position.map(|it| (LogId::SHARED, it));
+        for (log, position) in own.chain(shared) {
             let reached = self
                 .replication
                 .with_replica((&mut env.log, env.ctx.now_ms), log, |it| {
@@ -197,8 +196,8 @@ impl Store {
     }
 
     /// Ends the `WAIT` commands of these shards' clients, which may have no time limit.
-    pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: &Range<u16>) {
-        self.fsync_waits.all.retain(|_, it| !shards.contains(&it.reply.to));
+    pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: ShardRange) {
+        self.fsync_waits.all.retain(|_, it| !shards.contains(it.reply.to));
         let ids = self.deferred_replies.waits_of(shards);
         if ids.is_empty() {
             return;
@@ -207,7 +206,7 @@ impl Store {
             env.log.cancel_counts(self.id, ids.clone());
         }
         let is_cancelled = |id| ids.binary_search(&id).is_ok();
-        for group in 0..GROUP_COUNT as u16 {
+        for group in GroupId::all() {
             self.step(env, group, |replica, _, actions| replica.cancel(is_cancelled, actions));
         }
     }

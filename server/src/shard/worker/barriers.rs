@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use velodrome_ids::ShardId;
 use velodrome_protocol::resp::Proto;
 
 use crate::limits::BARRIER_MS_MAX;
@@ -23,7 +24,7 @@ pub(super) struct Barriers {
 struct Barrier {
     id: u64,
     /// The shards that have not passed it.
-    awaited: Vec<u16>,
+    awaited: Vec<ShardId>,
     until_ms: u64,
     reply: HeldReply,
 }
@@ -31,7 +32,7 @@ struct Barrier {
 /// An encoded reply, and where it belongs.
 #[derive(Debug)]
 pub(crate) struct HeldReply {
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) ticket: Ticket,
     pub(crate) bytes: Vec<u8>,
     /// It confirms BCAST prefixes, so a shard that is late must flush the clients' caches.
@@ -46,7 +47,7 @@ impl HeldReply {
 
 impl Worker {
     /// Sends a reply once these shards have caught up. One without a link is awaited in vain.
-    pub(crate) fn reply_after(&mut self, env: &mut Env, awaited: Vec<u16>, reply: HeldReply) {
+    pub(crate) fn reply_after(&mut self, env: &mut Env, awaited: Vec<ShardId>, reply: HeldReply) {
         if awaited.is_empty() {
             return reply.send(env);
         }
@@ -61,7 +62,7 @@ impl Worker {
     }
 
     /// Takes a [`Message::BarrierPassed`].
-    pub(crate) fn pass_barrier(&mut self, env: &mut Env, from: u16, id: u64) {
+    pub(crate) fn pass_barrier(&mut self, env: &mut Env, from: ShardId, id: u64) {
         let pending = &mut self.barriers.pending;
         let Ok(at) = pending.binary_search_by_key(&id, |it| it.id) else { return };
         pending[at].awaited.retain(|shard| *shard != from);

@@ -1,10 +1,10 @@
 //! The clients of a shard: connecting, pausing, resuming and listing them.
 
-use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{SendFlags, send};
 use socket2::{SockAddr, SockRef};
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
@@ -218,10 +218,10 @@ impl Worker {
 pub(crate) fn shard_for(
     node_state: &NodeState,
     receiving_cpu: impl FnOnce() -> Option<usize>,
-) -> u16 {
-    let count = |shard: &u16| node_state.connections.of(*shard);
+) -> ShardId {
+    let count = |shard: &ShardId| node_state.connections.of(*shard);
     let shards = shards_for_clients(node_state);
-    let least_loaded = shards.clone().min_by_key(count).expect("a node has shards");
+    let least_loaded = shards.iter().min_by_key(count).expect("a node has shards");
     if node_state.polling_cpus.is_empty() {
         return least_loaded;
     }
@@ -230,18 +230,18 @@ pub(crate) fn shard_for(
     let count_max =
         count(&least_loaded) + count(&least_loaded) / 4 + CPU_AFFINITY_SLACK_CONNECTIONS;
     same_cpu
-        .map(|shard| shard as u16)
-        .filter(|shard| shards.contains(shard))
+        .map(ShardId::from_index)
+        .filter(|shard| shards.contains(*shard))
         .filter(|shard| count(shard) < count_max)
         .unwrap_or(least_loaded)
 }
 
 /// Every replicated write waits for the turns of the shared log's sender, which clients would prolong.
-fn shards_for_clients(node_state: &NodeState) -> Range<u16> {
-    const { assert!(SENDER == 0) };
+fn shards_for_clients(node_state: &NodeState) -> ShardRange {
+    const { assert!(SENDER.index() == 0) };
     let count = node_state.connection_shards;
     let spares_sender = count >= SPARED_SENDER_SHARDS_MIN && node_state.log.is_primary();
-    u16::from(spares_sender)..count as u16
+    ShardRange::new(ShardId::new(spares_sender.into()), ShardId::from_index(count))
 }
 
 /// The CPU on which the kernel has received the last packet of a socket.
@@ -297,7 +297,7 @@ mod tests {
         for number in 0..1000 {
             node_state.connections.add(shard_for(&node_state, || Some(receiving_cpu(number))), 1);
         }
-        [0, 1, 2].map(|shard| node_state.connections.of(shard))
+        [0, 1, 2].map(|shard| node_state.connections.of(ShardId::new(shard)))
     }
 
     #[test]
@@ -307,7 +307,10 @@ mod tests {
         for _ in 0..10 {
             node_state.connections.add(shard_for(&node_state, || Some(3)), 1);
         }
-        assert_eq!([0, 1, 2, 3].map(|shard| node_state.connections.of(shard)), [5, 5, 0, 0]);
+        assert_eq!(
+            [0, 1, 2, 3].map(|shard| node_state.connections.of(ShardId::new(shard))),
+            [5, 5, 0, 0]
+        );
     }
 
     #[test]

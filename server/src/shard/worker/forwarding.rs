@@ -10,10 +10,10 @@
 //! own, so the next shard keeps its order in the same way, even if that is this one again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
 use hashbrown::HashMap;
 use velodrome_commands::{self as commands, ZeroCopyValue};
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
@@ -36,7 +36,7 @@ use crate::transaction::relocation::is_displaced;
 const BATCH_CONN_INDEX: u32 = u32::MAX - 1;
 /// The slot of the queue for a connection's requests whose keys are changing slots. Its later requests
 /// join that queue too, and all leave it one by one.
-const ANY_SLOT: u16 = u16::MAX;
+const ANY_SLOT: Slot = Slot::new(u16::MAX);
 
 /// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
@@ -56,9 +56,9 @@ pub(crate) struct Forwarding {
 /// The requests of one connection for one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueKey {
-    from: u16,
+    from: ShardId,
     conn: ConnId,
-    slot: u16,
+    slot: Slot,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ struct WaitingRequest {
 struct SentRequest {
     queue: QueueKey,
     retry: WaitingRequest,
-    to: u16,
+    to: ShardId,
     /// It is a CLIENT TRACKING read whose invalidations would go to this shard, not to the client's.
     /// The client's cache must then be flushed after the reply.
     needs_flush: bool,
@@ -99,7 +99,7 @@ pub(crate) fn is_forwarded(conn: ConnId) -> bool {
 }
 
 impl QueueKey {
-    fn of(from: u16, request: &Request) -> Self {
+    fn of(from: ShardId, request: &Request) -> Self {
         Self { from, conn: request.reply_place().0, slot: request.slot }
     }
 }
@@ -119,13 +119,13 @@ impl WaitingRequest {
 impl Forwarding {
     /// Whether a request from shard `from` must queue behind earlier ones of its connection.
     #[inline]
-    pub(crate) fn must_queue(&self, from: u16, request: &Request) -> bool {
+    pub(crate) fn must_queue(&self, from: ShardId, request: &Request) -> bool {
         !self.queues.is_empty()
             && self.queue_of(from, request).is_some()
             && !Bug::OvertakenRetry.is_planted()
     }
 
-    fn queue_of(&self, from: u16, request: &Request) -> Option<QueueKey> {
+    fn queue_of(&self, from: ShardId, request: &Request) -> Option<QueueKey> {
         let key = QueueKey::of(from, request);
         [key, QueueKey { slot: ANY_SLOT, ..key }]
             .into_iter()
@@ -138,19 +138,25 @@ impl Forwarding {
 
     /// Whether a connection of shard `from` has a queue for any slot.
     #[inline]
-    pub(crate) fn has_queue(&self, from: u16, conn: ConnId) -> bool {
+    pub(crate) fn has_queue(&self, from: ShardId, conn: ConnId) -> bool {
         let key = |slot| QueueKey { from, conn, slot };
-        !self.queues.is_empty() && self.queues.range(key(0)..=key(u16::MAX)).next().is_some()
+        !self.queues.is_empty()
+            && self.queues.range(key(Slot::FIRST)..=key(ANY_SLOT)).next().is_some()
     }
 
     /// Makes later requests queue behind this one, until [`Worker::end_transaction_of`].
-    pub(crate) fn begin_transaction_of(&mut self, from: u16, request: &Request) {
+    pub(crate) fn begin_transaction_of(&mut self, from: ShardId, request: &Request) {
         self.queues.entry(QueueKey::of(from, request)).or_default().running += 1;
     }
 
     /// Returns the shard that gets the invalidations for a request that this shard, `me`, now serves.
     /// For one of its own retries, that is the original sender, which then needs no flush.
-    pub(crate) fn take_reader(&mut self, me: u16, mut from: u16, request: &Request) -> u16 {
+    pub(crate) fn take_reader(
+        &mut self,
+        me: ShardId,
+        mut from: ShardId,
+        request: &Request,
+    ) -> ShardId {
         let mut ticket = request.ticket;
         while from == me
             && let Ticket::Reply { conn, reply_index } = ticket
@@ -176,7 +182,7 @@ impl Worker {
     pub(crate) fn queue_retry(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
@@ -264,7 +270,7 @@ impl Worker {
     fn forward_request(
         &mut self,
         env: &mut Env,
-        (to, conn): (u16, ConnId),
+        (to, conn): (ShardId, ConnId),
         queue: QueueKey,
         retry: WaitingRequest,
     ) -> u32 {
@@ -302,7 +308,7 @@ impl Worker {
     pub(crate) fn end_transaction_of(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         request: &Request,
         reply: &[u8],
     ) {
@@ -328,7 +334,7 @@ impl Worker {
     fn end_forwarding(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         ticket: Ticket,
         reply: &[u8],
         tail: Option<ZeroCopyValue>,
@@ -341,21 +347,21 @@ impl Worker {
 
     /// Repeats or fails the requests that were forwarded to shards that are now unreachable. Those that
     /// have come from them are dropped: they must not run after their clients have received an error.
-    pub(crate) fn lose_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
+    pub(crate) fn lose_forwarded(&mut self, env: &mut Env, addresses: ShardRange) {
         self.forwarding.queues.retain(|key, queue| {
-            if addresses.contains(&key.from) {
+            if addresses.contains(key.from) {
                 self.forwarding.waiting_count -= std::mem::take(&mut queue.waiting).len();
             }
             queue.running > 0 || !queue.waiting.is_empty()
         });
-        let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
+        let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(sent.to));
         let mut lost: Vec<(u32, SentRequest)> = all.collect();
         // Newest first: a read is repeated only if all that follow it in its batch are.
         lost.sort_unstable_by_key(|(id, _)| self.forwarding.next_id.wrapping_sub(*id));
         for (id, SentRequest { queue, retry, .. }) in lost {
             let (request, writes) = (retry.request, retry.writes());
             if !writes
-                && !addresses.contains(&queue.from)
+                && !addresses.contains(queue.from)
                 && let Some(queue) = self.forwarding.queues.get_mut(&queue)
                 && queue.latest_id == id
             {
@@ -373,11 +379,11 @@ impl Worker {
 
     /// Whether a local client's request counts as outstanding on other local shards. Parts of a
     /// split command do not.
-    fn is_awaited(&self, env: &Env, from: u16, ticket: Ticket) -> bool {
+    fn is_awaited(&self, env: &Env, from: ShardId, ticket: Ticket) -> bool {
         from == env.id && matches!(ticket, Ticket::Reply { .. })
     }
 
-    fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request) {
+    fn refuse_retry(&mut self, env: &mut Env, from: ShardId, request: &Request) {
         env.metrics.calls.error(UNSERVED.as_bytes());
         let reply = Reply::of(request.caller.proto, |out| out.error(UNSERVED)).bytes;
         self.end_forwarding(env, from, request.ticket, &reply, None);

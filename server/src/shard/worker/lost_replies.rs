@@ -4,9 +4,8 @@
 //! closed after the earlier replies: that means the same as the error `UNCERTAIN`, and every client
 //! library handles it.
 
-use std::ops::Range;
-
 use velodrome_config::OnUncertain;
+use velodrome_ids::ShardRange;
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::Reply;
 
@@ -61,7 +60,7 @@ pub(crate) fn close_for_lost_result(session: &mut Session, wire: &mut impl Wire)
 
 impl Worker {
     /// Repeats or fails the requests that this shard's clients have sent to these shards.
-    pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: &Range<u16>, wire: &mut impl Wire) {
+    pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: ShardRange, wire: &mut impl Wire) {
         for conn in self.conns(|it| !it.replies().is_empty()) {
             let Some(mut session) = self.take_session(conn) else { continue };
             // A lost write may yet run, so nothing could be ordered against it.
@@ -85,7 +84,7 @@ impl Worker {
         }
     }
 
-    fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: &Range<u16>) {
+    fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: ShardRange) {
         let awaited = session.replies().awaited_from(lost).into_iter().map(|it| it.0).collect();
         let (client, mut repeated) = (session.client(env.id).clone(), Vec::new());
         for (read, args) in session.pipeline().sent_reads.repeatable(&awaited) {

@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 
 use velodrome_acl::audit::first_secret_arg;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
@@ -102,9 +103,9 @@ impl Worker {
     }
 
     /// Asks the other nodes for their commands, and returns the shards that were asked.
-    pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<u16> {
+    pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<ShardId> {
         let firsts = env.routes.members().iter().map(|peer| peer.addresses.start);
-        let shards: Vec<u16> = firsts.filter(|shard| env.has_link(*shard)).collect();
+        let shards: Vec<ShardId> = firsts.filter(|shard| env.has_link(*shard)).collect();
         shards.iter().for_each(|shard| env.send(*shard, Message::Monitoring));
         shards
     }
@@ -137,7 +138,7 @@ impl Worker {
         if self.sessions.monitor_buffer.is_empty() {
             return;
         }
-        let to: Vec<u16> = env.node_state.monitors.nonzero().collect();
+        let to: Vec<ShardId> = env.node_state.monitors.nonzero().collect();
         if to.iter().any(|shard| env.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }
@@ -169,7 +170,7 @@ impl Worker {
     pub(crate) fn receive_monitor_lines(
         &mut self,
         env: &Env,
-        from: u16,
+        from: ShardId,
         lines: &str,
         wire: &mut impl Wire,
     ) {
@@ -180,7 +181,7 @@ impl Worker {
     }
 
     /// Writes the lines of shard `from` to the monitors that see it, and have read most of the earlier ones.
-    fn write_to_monitors(&mut self, env: &Env, from: u16, lines: &str, wire: &mut impl Wire) {
+    fn write_to_monitors(&mut self, env: &Env, from: ShardId, lines: &str, wire: &mut impl Wire) {
         let sees_shard =
             |it: &Session| env.routes.is_local(from) || it.options().scope == Scope::Cluster;
         for session in self.sessions_mut().filter(|it| it.profile().is_monitor && sees_shard(it)) {

@@ -1,6 +1,7 @@
 //! Pub/sub on a shard: subscriptions and PUBLISH.
 
 use hashbrown::HashMap;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
@@ -132,7 +133,7 @@ impl Worker {
         env.node_state.subscribers.sub(env.id, 1);
         let changes = self.take_subscription_changes(env);
         if !changes.is_empty() {
-            env.send(0, Message::SubscriptionsChanged { changes, reply: None });
+            env.send(ShardId::FIRST, Message::SubscriptionsChanged { changes, reply: None });
         }
     }
 
@@ -171,7 +172,7 @@ impl Worker {
     pub(crate) fn take_messages(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         run: &mut MessageRun,
         wire: &mut impl Wire,
     ) -> bool {
@@ -196,7 +197,7 @@ impl Worker {
     pub(crate) fn take_publication(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         mut publication: Publication,
         count: Option<u32>,
         wire: &mut impl Wire,
@@ -235,7 +236,7 @@ impl Worker {
     fn deliver_publication(
         &mut self,
         env: &mut Env,
-        (from, count): (u16, Option<u32>),
+        (from, count): (ShardId, Option<u32>),
         publication: &Publication,
         wire: &mut impl Wire,
     ) {

@@ -4,6 +4,7 @@
 //! anywhere, its script's source precedes it once to each shard of another node. A new script also goes
 //! to all other nodes, because the next connection to the same address may reach any of them.
 
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, ScriptRef};
 
 use crate::mail::batch::Message;
@@ -12,7 +13,7 @@ use crate::shard::worker::Worker;
 
 impl Worker {
     /// Sends the script of a request ahead of it, unless the shard at `to` has it.
-    pub(crate) fn send_script_of(&self, env: &mut Env, to: u16, command: &Command<'_>) {
+    pub(crate) fn send_script_of(&self, env: &mut Env, to: ShardId, command: &Command<'_>) {
         if matches!(command, Command::Eval { script: ScriptRef::Text(_) | ScriptRef::Sha1(_), .. })
             && env.reaches(to)
             && let Some(source) = self.host().take_unsent_source(command, to)

@@ -1,5 +1,7 @@
 //! Shard 0's part in keeping the subscriber counts of all nodes (see `pubsub/counts.rs`).
 
+use velodrome_ids::ShardId;
+
 use crate::mail::batch::{Message, Ticket};
 use crate::pubsub::counts::{CountChange, CountUpdate};
 use crate::shard::env::Env;
@@ -11,14 +13,14 @@ impl Worker {
     pub(crate) fn change_counts(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         changes: Vec<CountChange>,
         reply: Option<(Ticket, Vec<u8>)>,
     ) {
         let (routes, update) = (env.routes.clone(), self.pubsub.node_counts.change(changes));
         let peers = routes.members().iter();
         let peers = peers.filter(|peer| routes.is_up(peer) || env.has_link(peer.addresses.start));
-        let awaited: Vec<u16> = peers.map(|peer| peer.addresses.start).collect();
+        let awaited: Vec<ShardId> = peers.map(|peer| peer.addresses.start).collect();
         for address in &awaited {
             if env.has_link(*address) {
                 env.send(*address, Message::SubscriberCounts(update.clone()));
@@ -31,15 +33,15 @@ impl Worker {
     }
 
     /// Sends all counts to the node at this address, which may have missed updates.
-    pub(crate) fn repeat_counts(&self, env: &mut Env, address: u16) {
+    pub(crate) fn repeat_counts(&self, env: &mut Env, address: ShardId) {
         let first = env.routes.peer(address).map(|peer| peer.addresses.start);
-        if let Some(first) = first.filter(|_| env.id == 0 && env.has_link(address)) {
+        if let Some(first) = first.filter(|_| env.id == ShardId::FIRST && env.has_link(address)) {
             env.send(first, Message::SubscriberCounts(self.pubsub.node_counts.whole()));
         }
     }
 
     /// Answers a [`Message::AskCountsVersion`], behind the updates that lead to that version.
-    pub(crate) fn send_counts_version(&self, env: &mut Env, from: u16, asked_ms: u64) {
+    pub(crate) fn send_counts_version(&self, env: &mut Env, from: ShardId, asked_ms: u64) {
         let version = self.pubsub.node_counts.version();
         let first = env.routes.peer(from).map(|peer| peer.addresses.start);
         if let Some(first) = first.filter(|_| env.has_link(from)) {
@@ -49,7 +51,7 @@ impl Worker {
 }
 
 /// Takes a [`Message::SubscriberCounts`].
-pub(crate) fn take_counts(env: &Env, from: u16, update: CountUpdate) {
+pub(crate) fn take_counts(env: &Env, from: ShardId, update: CountUpdate) {
     let mut remote = env.node_state.remote_subscribers.write();
     remote.retain(|member| env.routes.members().iter().any(|peer| peer.member == member));
     if let Some(peer) = env.routes.peer(from) {
@@ -58,7 +60,7 @@ pub(crate) fn take_counts(env: &Env, from: u16, update: CountUpdate) {
 }
 
 /// Takes a [`Message::CountsVersion`].
-pub(crate) fn take_counts_version(env: &Env, from: u16, asked_ms: u64, version: u64) {
+pub(crate) fn take_counts_version(env: &Env, from: ShardId, asked_ms: u64, version: u64) {
     if let Some(peer) = env.routes.peer(from) {
         let asked_ms = asked_ms.min(env.ctx.now_ms);
         env.node_state.remote_subscribers.write().lease(peer.member, version, asked_ms);

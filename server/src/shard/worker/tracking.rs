@@ -1,9 +1,9 @@
 //! CLIENT TRACKING on a shard: registers reads and prefixes, and delivers invalidations (see
 //! `tracking/`).
 
-use std::ops::Range;
 use std::sync::Arc;
 
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -110,7 +110,7 @@ impl Worker {
     }
 
     /// Sends them again to shards of other nodes, which may have missed changes without them.
-    pub(crate) fn repeat_prefixes(&self, env: &mut Env, shards: impl Iterator<Item = u16>) {
+    pub(crate) fn repeat_prefixes(&self, env: &mut Env, shards: impl Iterator<Item = ShardId>) {
         for shard in shards.filter(|_| !self.tracking.prefixes.is_empty()) {
             if env.has_link(shard) {
                 self.send_prefixes_to(env, shard, true);
@@ -118,7 +118,7 @@ impl Worker {
         }
     }
 
-    fn send_prefixes_to(&self, env: &mut Env, shard: u16, is_late: bool) {
+    fn send_prefixes_to(&self, env: &mut Env, shard: ShardId, is_late: bool) {
         let mut prefixes: Vec<_> =
             self.tracking.prefixes.keys().cloned().map(SharedBytes).collect();
         prefixes.sort_unstable_by(|one, other| one.0.cmp(&other.0));
@@ -197,8 +197,8 @@ impl Worker {
     }
 
     /// Flushes those that clients of this shard keep by redirection to these shards.
-    pub(crate) fn flush_remote_targets(&self, env: &mut Env, shards: &Range<u16>) {
-        let is_there = |to: &u64| address_of_client(*to).is_some_and(|it| shards.contains(&it));
+    pub(crate) fn flush_remote_targets(&self, env: &mut Env, shards: ShardRange) {
+        let is_there = |to: &u64| address_of_client(*to).is_some_and(|it| shards.contains(it));
         for session in self.sessions() {
             if let Some(to) = session.tracking().and_then(|it| it.redirect).filter(is_there) {
                 send_redirected(env, session.id(), to, None);
@@ -229,7 +229,7 @@ impl Worker {
     pub(crate) fn redirected(
         &mut self,
         env: &mut Env,
-        (shard, from, to): (u16, u64, u64),
+        (shard, from, to): (ShardId, u64, u64),
         keys: Option<Vec<SharedBytes>>,
         wire: &mut impl Wire,
     ) {

@@ -1,5 +1,6 @@
 //! Ends the waits of this shard's blocked clients, or lets them try again.
 
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Reply;
@@ -148,7 +149,8 @@ impl Worker {
     /// A link to this node has ended or begun, so it may have forgotten this shard's blocked
     /// clients. They try again at the next tick.
     pub(crate) fn register_waits_again(&mut self, env: &Env, node: Member) {
-        let is_there = |shard: &u16| env.routes.peer(*shard).is_some_and(|it| it.member == node);
+        let is_there =
+            |shard: &ShardId| env.routes.peer(*shard).is_some_and(|it| it.member == node);
         for id in self.transactions.ids(|it| it.blocking.is_some()) {
             let blocking =
                 self.transaction(id).blocking.as_mut().expect("it was selected for that");

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use velodrome_config::FsyncPolicy;
+use velodrome_ids::{Slot, SlotRange};
 use velodrome_net::Event as WireEvent;
-use velodrome_ring::SLOT_COUNT;
-use velodrome_ring::cluster::{core_in_order, group_of};
+use velodrome_ring::cluster::core_in_order;
 use velodrome_storage::recovery::{FrameChunk, recover};
 use velodrome_storage::writer::Writer;
 
@@ -45,8 +45,8 @@ impl DataDir {
                 (true, FsyncPolicy::Always);
             let (id, now_ms) = (shard.env.id, shard.env.ctx.now_ms);
             let engine = shard.store.engine_mut();
-            engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
-            let owns_slot = Box::new(move |slot| core_in_order(group_of(slot), count) == id);
+            engine.set_replica(SlotRange::ALL, true, now_ms);
+            let owns_slot = Box::new(move |slot: Slot| core_in_order(slot.group(), count) == id);
             let input = ReplayInput { events, usage: Arc::clone(&usage) };
             let mut replay = Replay::begin(engine, &shard.env, input, owns_slot, true);
             let step = |_| replay.step(engine, now_ms).expect("the data fitted before the restart");

@@ -2,9 +2,8 @@
 
 use std::panic::catch_unwind;
 
-use velodrome_ring::cluster::group_of;
+use velodrome_ring::key_slot;
 use velodrome_ring::replication::RESEND_MS;
-use velodrome_ring::slot;
 
 use super::shared_log::{isolate, send_in_vain};
 use super::{HistoryClient, SimCluster, Wakeups};
@@ -24,7 +23,7 @@ pub(super) fn cluster(seed: u64) -> (Sim, [String; 2]) {
     sim.serve_only(&tags);
     sim.run_until("cluster formation", Sim::is_fully_replicated);
     sim.advance_time(2 * RESYNC_QUIET_MS);
-    let group = |tag: &String| group_of(slot(tag.as_bytes()));
+    let group = |tag: &String| key_slot(tag.as_bytes()).group();
     let mut tags = tags.into_iter().filter(|tag| sim.primary_of(tag) == 0);
     let first = tags.next().expect("the node has groups");
     let second = tags.find(|tag| group(tag) != group(&first)).expect("it has two");
@@ -101,7 +100,8 @@ fn reads_wait_for_the_writes_that_they_see() {
 #[test]
 fn a_read_waits_for_no_other_slot_of_its_group() {
     let (mut sim, [tag, _]) = cluster(0);
-    let is_neighbour = |key: &String| slot(key.as_bytes()) == slot(tag.as_bytes()) ^ 1;
+    let is_neighbour =
+        |key: &String| key_slot(key.as_bytes()).number() == key_slot(tag.as_bytes()).number() ^ 1;
     let neighbour = (0..1_000_000).map(|it| it.to_string()).find(is_neighbour).unwrap();
     let (writer, reader) = (sim.connect_to(0), sim.connect_to(0));
     sim.request(writer, &format!("SET {neighbour} 1"));

@@ -1,5 +1,6 @@
 //! Tests requests that are forwarded to another node, especially blocking commands.
 
+use velodrome_ids::{ShardId, Slot};
 use velodrome_net::{Chunk, Event as WireEvent};
 use velodrome_protocol::resp::ArgumentBuffer;
 
@@ -81,9 +82,9 @@ fn a_script_may_declare_keys_of_several_shards_of_one_node() {
     let mut sims = (0..).map(SimCluster::<HistoryClient>::formed);
     let mut sim = sims.find(|sim| sim.shard_count > 1).expect("some have two shards");
     let routes = sim.shards_of(0).next().expect("it has shards").env.routes.clone();
-    let [one, other] = [0, 1].map(|shard| {
+    let [one, other] = [0, 1].map(ShardId::new).map(|shard| {
         let mut keys = (0..).map(|number| format!("key:{number}"));
-        keys.find(|key| routes.shard_of(velodrome_ring::slot(key.as_bytes())) == shard)
+        keys.find(|key| routes.shard_of(velodrome_ring::key_slot(key.as_bytes())) == shard)
             .expect("every shard has groups")
     });
     let script = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";
@@ -199,14 +200,14 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
             spec: None,
             reply_index: 9,
             args,
-            slot: 0,
+            slot: Slot::FIRST,
             is_large: false,
         },
     );
     let end = &sim.links[0].ends[1];
     let (at, shard, conn) = (end.member.node.0 as usize - 1, end.shard, end.conn);
     let mut frame = Vec::new();
-    write_frame(&mut frame, shard as u16, 0, |out| batch.write(out));
+    write_frame(&mut frame, ShardId::from_index(shard), ShardId::FIRST, |out| batch.write(out));
     let turn = &mut sim.nodes[at].as_mut().expect("the node is running").shards.turns[shard];
     turn.wire.take(conn, usize::MAX);
     turn.wire.events.push_back(WireEvent::Received { conn, bytes: Chunk::copied(&frame) });

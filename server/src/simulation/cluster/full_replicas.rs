@@ -1,7 +1,6 @@
 //! Tests replicas that have less memory than their primaries.
 
 use velodrome_engine::{Limits, Policy};
-use velodrome_ring::cluster::group_of;
 
 use super::{HistoryClient, SimCluster, TestConn};
 use crate::simulation::seeds::{all_seeds, each_seed};
@@ -49,7 +48,7 @@ fn write(
 fn min_replica_count(sim: &mut SimCluster<HistoryClient>, keys: &[String]) -> usize {
     let all: Vec<_> = (0..sim.nodes.len()).map(|at| sim.items(at)).collect();
     let count = |key: &String| {
-        let item_key = (velodrome_ring::slot(key.as_bytes()), key.clone().into_bytes());
+        let item_key = (velodrome_ring::key_slot(key.as_bytes()), key.clone().into_bytes());
         all.iter().filter(|items| items.contains_key(&item_key)).count()
     };
     keys.iter().map(count).min().expect("some writes were acknowledged")
@@ -96,7 +95,7 @@ fn replica_rejects_what_it_cannot_store_and_catches_up_later() {
         let mut sim = cluster_with_small_node(seed, Policy::NoEviction);
         let client = sim.connect_to(0);
         let is_replica = |sim: &SimCluster<HistoryClient>, tag: &String| {
-            let group = group_of(velodrome_ring::slot(tag.as_bytes()));
+            let group = velodrome_ring::key_slot(tag.as_bytes()).group();
             sim.cluster.holders(group).any(|it| it.node.0 as usize - 1 == SMALL)
         };
         let mut tags = (0..).map(|number| format!("{{{number}}}"));

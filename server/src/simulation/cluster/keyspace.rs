@@ -86,8 +86,8 @@ fn keys_are_not_listed_without_a_lease_and_a_quorum() {
         }
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         sim.advance_time(1_000);
-        let (at, slot) = (sim.primary_of("doubtful"), velodrome_ring::slot(b"doubtful"));
-        let cursor = velodrome_engine::Cursor::at(slot.into()).0;
+        let (at, slot) = (sim.primary_of("doubtful"), velodrome_ring::key_slot(b"doubtful"));
+        let cursor = velodrome_engine::Cursor::at(slot.index()).0;
         let reads = [
             (Scope::Cluster, format!("SCAN {cursor} COUNT 1")),
             (Scope::Cluster, format!("SCAN {cursor} COUNT 1 SLOT {slot}")),

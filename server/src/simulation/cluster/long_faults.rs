@@ -54,7 +54,7 @@ fn cluster<A: Actor>(seed: u64, nodes: usize, is_durable: bool, keys: &[String])
 
 /// The nodes in random order, but for the replicas of a key, which come first with the primary ahead.
 fn replicas_first<A: Actor>(sim: &mut SimCluster<A>, key: &str) -> Vec<usize> {
-    let configuration = &sim.cluster.group(velodrome_ring::slot(key.as_bytes())).configuration;
+    let configuration = &sim.cluster.group(velodrome_ring::key_slot(key.as_bytes())).configuration;
     let mut nodes: Vec<usize> = (0..sim.nodes.len()).collect();
     nodes.shuffle(&mut sim.rng);
     nodes.sort_by_key(|at| {

@@ -40,14 +40,13 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_config::{Consistency, ReadPreference};
 use velodrome_control::{ControlEvent, ControlRequest};
+use velodrome_ids::{GroupId, ShardId, Slot, SlotRange};
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
-use velodrome_ring::cluster::{
-    Change, Cluster, Layout, NodeInfo, Primaries, SLOTS_PER_GROUP, group_of,
-};
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::Planner;
 use velodrome_ring::replication::{Configuration, Member, Version};
-use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use self::data_dir::DataDir;
 use self::raft::{Network, NodeSet, Voters};
@@ -93,7 +92,7 @@ pub(super) struct Node {
 impl Node {
     /// Sends an event of the control thread to every shard.
     fn notify(&mut self, event: impl Fn() -> ControlEvent) {
-        for (shard, turn) in (0..).zip(&mut self.shards.turns) {
+        for (shard, turn) in ShardId::all(self.shards.turns.len()).zip(&mut self.shards.turns) {
             let sent = self.shards.mailboxes.notify(shard, ShardEvent::Control(event()));
             assert!(sent.is_ok(), "the mailbox has capacity");
             turn.wire.events.push_back(WireEvent::Mailbox);
@@ -101,10 +100,11 @@ impl Node {
     }
 
     /// Its position in a group's log.
-    fn position(&self, group: u16) -> Version {
+    fn position(&self, group: GroupId) -> Version {
         let shards = self.shards.turns.iter().map(|turn| &turn.shard);
         let own = shards.map(|it| it.store.replication().replication_position(group).position);
-        let mut log = LogHandle::new(self.shards.turns[0].shard.env.node_state.log.clone(), 0);
+        let mut log =
+            LogHandle::new(self.shards.turns[0].shard.env.node_state.log.clone(), ShardId::FIRST);
         own.chain(log.with(0, |log| log.replica().map(|it| it.position()))).max().unwrap()
     }
 }
@@ -323,7 +323,7 @@ impl<A: Actor> SimCluster<A> {
 
     /// The node that is the primary of a key.
     fn primary_of(&self, key: &str) -> usize {
-        let primary = self.cluster.primary(velodrome_ring::slot(key.as_bytes()));
+        let primary = self.cluster.primary(velodrome_ring::key_slot(key.as_bytes()));
         primary.expect("the key is served").node.0 as usize - 1
     }
 
@@ -392,7 +392,7 @@ impl<A: Actor> SimCluster<A> {
     fn serve_only(&mut self, keys: &[String]) {
         assert!(self.links.is_empty(), "the planner has not run yet");
         self.groups =
-            keys.iter().map(|key| group_of(velodrome_ring::slot(key.as_bytes()))).collect();
+            keys.iter().map(|key| velodrome_ring::key_slot(key.as_bytes()).group()).collect();
         let unserved = self.unserved_routes();
         for at in 0..self.nodes.len() {
             self.shards_of(at).for_each(|shard| shard.env.routes = unserved.clone());
@@ -834,7 +834,7 @@ impl<A: Actor> SimCluster<A> {
         let conn = ConnId::new(self.generation, conn_index);
         let turn = &mut node.shards.turns[shard];
         turn.wire.open(conn);
-        turn.shard.env.node_state.connections.add(shard as u16, 1);
+        turn.shard.env.node_state.connections.add(ShardId::from_index(shard), 1);
         turn.shard.worker.open(&turn.shard.env, conn, client_info, Scope::Cluster);
         let session = turn.shard.worker.session(conn).expect("the connection is open");
         session.options_mut().consistency = self.consistency;
@@ -904,7 +904,7 @@ impl<A: Actor> SimCluster<A> {
     fn can_crash_safely(&self, at: usize) -> bool {
         let Some(node) = &self.nodes[at] else { return false };
         self.groups.iter().all(|number| {
-            let group = &self.cluster.groups[usize::from(number)];
+            let group = &self.cluster.groups[number.index()];
             let (replicas, epoch) = (&group.configuration.copies, group.configuration.epoch);
             let is_intact = |replica: &&Member| {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
@@ -966,7 +966,7 @@ impl<A: Actor> SimCluster<A> {
         for Turn { shard, .. } in
             &self.nodes[at].as_ref().expect("the node is running").shards.turns
         {
-            let (now_ms, slots) = (shard.env.ctx.now_ms, 0..SLOT_COUNT as u16);
+            let (now_ms, slots) = (shard.env.ctx.now_ms, SlotRange::ALL);
             let rest = shard.store.engine().export_range(
                 slots,
                 0,
@@ -983,7 +983,7 @@ impl<A: Actor> SimCluster<A> {
     }
 
     fn configurations(&self) -> impl Iterator<Item = &Configuration> {
-        self.groups.iter().map(|group| &self.cluster.groups[usize::from(group)].configuration)
+        self.groups.iter().map(|group| &self.cluster.groups[group.index()].configuration)
     }
 
     /// Whether every group has a primary and three running replicas.
@@ -1017,12 +1017,12 @@ impl<A: Actor> SimCluster<A> {
         self.groups.iter().for_each(|group| self.check_replicas_of(group));
     }
 
-    fn check_replicas_of(&self, group: u16) {
-        let replicas = &self.cluster.groups[usize::from(group)].configuration.copies;
-        let slots = group * SLOTS_PER_GROUP as u16..(group + 1) * SLOTS_PER_GROUP as u16;
+    fn check_replicas_of(&self, group: GroupId) {
+        let replicas = &self.cluster.groups[group.index()].configuration.copies;
+        let slots = group.slots();
         let items_of = |replica: &Member| {
             let node = self.nodes[replica.node.0 as usize - 1].as_ref();
-            items_in(&node.expect("the node is running").shards.turns, slots.clone())
+            items_in(&node.expect("the node is running").shards.turns, slots)
         };
         let first = items_of(&replicas[0]);
         for replica in &replicas[1..] {
@@ -1032,20 +1032,20 @@ impl<A: Actor> SimCluster<A> {
 }
 
 /// Values by slot and key.
-pub(super) type Items = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
+pub(super) type Items = BTreeMap<(Slot, Vec<u8>), Vec<u8>>;
 
 /// The items of these shards.
 pub(super) fn items(turns: &mut [Turn<SimulatedWire>]) -> Items {
-    items_in(turns, 0..SLOT_COUNT as u16)
+    items_in(turns, SlotRange::ALL)
 }
 
-fn items_in(turns: &[Turn<SimulatedWire>], slots: Range<u16>) -> Items {
+fn items_in(turns: &[Turn<SimulatedWire>], slots: SlotRange) -> Items {
     let mut items = Items::new();
     for Turn { shard, .. } in turns {
         let now_ms = shard.env.ctx.now_ms;
         let mut from = Some(0);
         while let Some(start) = from {
-            let slots = slots.clone();
+            let slots = slots;
             from = shard.store.engine().export_range(
                 slots,
                 start,
@@ -1140,8 +1140,8 @@ fn replies_during_large_write(seed: u64) -> usize {
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     sim.link_read_bytes_max = 4_000;
     let is_on_second_node = |key: &String| {
-        let group = group_of(velodrome_ring::slot(key.as_bytes()));
-        let primary = sim.cluster.groups[usize::from(group)].configuration.primary;
+        let group = velodrome_ring::key_slot(key.as_bytes()).group();
+        let primary = sim.cluster.groups[group.index()].configuration.primary;
         primary.is_some_and(|primary| primary.node == NodeId(2))
     };
     let keys = (0..).map(|key| format!("key:{key}")).filter(is_on_second_node);
@@ -1185,13 +1185,13 @@ fn small_requests_do_not_wait_for_large_values() {
 
 #[test]
 fn malformed_chunks_close_their_link() {
-    let frame = |to: u16, bytes: &[u8]| {
-        let (len, to) = ((bytes.len() as u32).to_le_bytes(), to.to_le_bytes());
+    let frame = |to: ShardId, bytes: &[u8]| {
+        let (len, to) = ((bytes.len() as u32).to_le_bytes(), to.number().to_le_bytes());
         [&len[..], &to, &[0; 2], bytes].concat()
     };
     let malformed = [
         frame(CHUNK, &frame(CHUNK, b"a chunk of a chunk")),
-        frame(CHUNK, &frame(0, b"no parcel")),
+        frame(CHUNK, &frame(ShardId::FIRST, b"no parcel")),
         frame(CHUNK, &[u8::MAX; 8]),
     ];
     let mut sim = SimCluster::<HistoryClient>::with_options(0, false, CHUNK_BYTES);
@@ -1316,12 +1316,12 @@ fn local_replica_serves_reads_while_the_primary_is_paused() {
     let node = sim.nodes[0].as_mut().expect("the node is running");
     let turns = node.shards.turns.iter_mut();
     turns.for_each(|turn| turn.shard.env.config.read_preference = ReadPreference::Nearest);
-    let has_local_replica = |group: u16| {
-        let replicas = &sim.cluster.groups[usize::from(group)].configuration.copies;
+    let has_local_replica = |group: GroupId| {
+        let replicas = &sim.cluster.groups[group.index()].configuration.copies;
         replicas[0].node != NodeId(1) && replicas.iter().any(|replica| replica.node == NodeId(1))
     };
     let mut keys = (0..).map(|key| format!("key:{key}"));
-    let key = keys.find(|key| has_local_replica(group_of(velodrome_ring::slot(key.as_bytes()))));
+    let key = keys.find(|key| has_local_replica(velodrome_ring::key_slot(key.as_bytes()).group()));
     let key = key.expect("there are many keys");
     sim.exchange(1, false, &format!("SET {key} 1\r\n"), "+OK\r\n");
     let replicated_ms = sim.now_ms + 500;

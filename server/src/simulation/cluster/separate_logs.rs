@@ -1,8 +1,8 @@
 //! What transactions and writes cost on the primary of groups that each have their own log.
 
 use velodrome_ring::cluster::{Change, Primaries};
+use velodrome_ring::key_slot;
 use velodrome_ring::replication::BEAT_MS;
-use velodrome_ring::{group_of, slot};
 
 use super::CONTROL_MS;
 use super::shared_log::{COUNT_TWICE, Sim, cluster_with, isolate};
@@ -17,13 +17,13 @@ pub(super) fn with_separate_logs(seed: u64, shards: usize) -> (Sim, usize) {
 
 /// How many commit records a node has for the group of the key `a`.
 fn records(sim: &mut Sim, at: usize) -> usize {
-    sim.shards_of(at).map(|it| it.store.ledger().of_group(group_of(slot(b"a"))).count()).sum()
+    sim.shards_of(at).map(|it| it.store.ledger().of_group(key_slot(b"a").group()).count()).sum()
 }
 
 /// How many changes of that group it has.
 fn changes(sim: &mut Sim, at: usize) -> u64 {
     let replications = sim.shards_of(at).map(|it| it.store.replication());
-    replications.map(|it| it.replication_position(group_of(slot(b"a"))).position.seq()).sum()
+    replications.map(|it| it.replication_position(key_slot(b"a").group()).position.seq()).sum()
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn only_a_group_that_is_not_written_confirms_its_reads_before_the_prepare() {
 fn a_borrower_comes_back_for_coalesced_changes_or_wakes_their_owner() {
     for is_lent_again in [true, false] {
         let (mut sim, primary) = with_separate_logs(0, 4);
-        let owner_id = sim.shards_of(primary).next().unwrap().env.routes.shard_of(slot(b"a"));
+        let owner_id = sim.shards_of(primary).next().unwrap().env.routes.shard_of(key_slot(b"a"));
         let mut clients = (0..20).map(|_| sim.connect_to(primary));
-        let client = clients.find(|it| it.shard != usize::from(owner_id)).unwrap();
+        let client = clients.find(|it| it.shard != owner_id.index()).unwrap();
         let wire = sim.wire_of(client);
         *wire = std::mem::take(wire).with_clock_step(0);
         // A shard's very first pipeline goes by message.
@@ -80,7 +80,7 @@ fn a_borrower_comes_back_for_coalesced_changes_or_wakes_their_owner() {
         });
         sim.send(client, &"INCR a\n".repeat(COALESCE_CHANGES_MIN as usize));
         let turns = &mut sim.nodes[primary].as_mut().unwrap().shards.turns;
-        let [owner, borrower] = turns.get_disjoint_mut([owner_id.into(), client.shard]).unwrap();
+        let [owner, borrower] = turns.get_disjoint_mut([owner_id.index(), client.shard]).unwrap();
 
         owner.lend_store();
         borrower.turn();

@@ -5,8 +5,9 @@ use std::panic::catch_unwind;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use velodrome_config::FsyncPolicy;
+use velodrome_ids::ShardId;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Primaries, group_of};
+use velodrome_ring::cluster::{Change, Primaries};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::{Message, Proposal, Version};
 
@@ -161,7 +162,7 @@ fn only_a_primary_with_many_shards_keeps_clients_off_its_sender() {
         let (mut sim, primary) = cluster(0, shards);
         let first_choice =
             |at: usize| shard_for(&sim.shards_of(at % 3).next().unwrap().env.node_state, || None);
-        assert_eq!([primary, primary + 1].map(first_choice), expected);
+        assert_eq!([primary, primary + 1].map(first_choice), expected.map(ShardId::new));
     }
 }
 
@@ -190,7 +191,7 @@ fn entries_of_borrowers_are_in_the_order_of_their_changes() {
         for _ in 0..30 {
             together::<8>(&mut sim, std::array::from_fn(|at| (clients[at], &*writes[at])));
             sim.advance_time(CONTROL_MS);
-            sim.check_replicas_of(group_of(velodrome_ring::slot(b"a")));
+            sim.check_replicas_of(velodrome_ring::key_slot(b"a").group());
         }
         sim.check_replicas();
     }

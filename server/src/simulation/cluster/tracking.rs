@@ -2,7 +2,6 @@
 
 use velodrome_config::ReadPreference;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::group_of;
 
 use super::order::drop_leases;
 use super::{HistoryClient, SimCluster, TestConn};
@@ -33,8 +32,7 @@ fn replica_reader(sim: &mut Sim, options: &str) -> TestConn {
 /// A key of which the first node has a replica.
 fn replicated_key(sim: &Sim) -> String {
     let is_replicated = |key: &String| {
-        let group =
-            &sim.cluster.groups[usize::from(group_of(velodrome_ring::slot(key.as_bytes())))];
+        let group = &sim.cluster.groups[velodrome_ring::key_slot(key.as_bytes()).group().index()];
         sim.primary_of(key) != 0 && group.core(NodeId(1)).is_some()
     };
     (0..).map(|number| format!("key:{number}")).find(is_replicated).expect("there are many keys")

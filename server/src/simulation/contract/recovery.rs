@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use velodrome_config::FsyncPolicy;
+use velodrome_ids::ShardId;
 use velodrome_storage::recovery::recover;
 use velodrome_storage::writer::Writer;
 
@@ -159,7 +160,9 @@ fn open_aof(node: &mut Node, disk: &SimulatedDisk) -> (Arc<Aof>, AofThreads<Simu
 
 /// Wakes the shards whose waits for the append-only log are over.
 fn wake_served(node: &mut Node, aof: &Aof) {
-    (0..node.shard_count()).filter(|it| aof.is_due(*it as u16)).for_each(|shard| node.wake(shard));
+    (0..node.shard_count())
+        .filter(|it| aof.is_due(ShardId::from_index(*it)))
+        .for_each(|shard| node.wake(shard));
 }
 
 fn are_finished(node: &Node, producers: &[Producer]) -> bool {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use velodrome_ids::ShardId;
 use velodrome_net::{Chunk, ConnId, Event};
 
 use super::instructions::uncounted;
@@ -225,7 +226,10 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     fn wake_others(&mut self) {
         let now_ns = self.now_ns;
-        for (id, cpu) in (0..).zip(&mut self.cpus).filter(|(_, cpu)| cpu.next_ns.is_none()) {
+        for (id, cpu) in ShardId::all(self.cpus.len())
+            .zip(&mut self.cpus)
+            .filter(|(_, cpu)| cpu.next_ns.is_none())
+        {
             let spins_until_ns = match cpu.phase {
                 Phase::Polling { spins_until_ns, .. } if cpu.turn.endpoint().has_work() => {
                     spins_until_ns

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use velodrome_config::FsyncPolicy;
+use velodrome_ids::ShardId;
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_storage::writer::Writer;
 
@@ -108,10 +109,12 @@ impl AofCpu {
 
     /// Writes one frame. Returns the shards whose replies have waited for it.
     pub(super) fn step(&mut self, now_ns: u64, shards: usize) -> Vec<usize> {
-        let were_due: Vec<_> = (0..shards as u16).map(|shard| self.aof.is_due(shard)).collect();
+        let were_due: Vec<_> = ShardId::all(shards).map(|shard| self.aof.is_due(shard)).collect();
         self.thread.work().expect("the disk works");
         self.due_ns = now_ns + AOF_INTERVAL_NS;
-        (0..shards).filter(|shard| self.aof.is_due(*shard as u16) && !were_due[*shard]).collect()
+        (0..shards)
+            .filter(|shard| self.aof.is_due(ShardId::from_index(*shard)) && !were_due[*shard])
+            .collect()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `transaction/atomic_commit.rs` has the protocol.
 
+use velodrome_ids::ShardId;
 use velodrome_protocol::resp::{ArgumentRange, Proto};
 use velodrome_ring::replication::Level;
 
@@ -21,7 +22,7 @@ impl Shard {
     pub(crate) fn accept_commit(
         &mut self,
         at: StorePermit,
-        from: u16,
+        from: ShardId,
         asked: CommitRequest,
         wire: &mut impl Wire,
     ) {

@@ -10,9 +10,9 @@
 use smallvec::SmallVec;
 use velodrome_commands::wait_conditions;
 use velodrome_config::Consistency;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::group_of;
 use velodrome_transactions::Reply;
 
 use crate::cluster::replication::lacks_replica;
@@ -50,7 +50,7 @@ impl Shard {
             self.has_awaited_slots = true;
             let mail = &self.env.mail;
             let has_unordered = mail.outbox.has_local() || !mail.order.are_all_ordered();
-            let is_local = |slot: &u16| self.env.routes.is_local(self.env.routes.shard_of(*slot));
+            let is_local = |slot: &Slot| self.env.routes.is_local(self.env.routes.shard_of(*slot));
             // Another node's shards do not see the announcement, and only wake the client.
             let concerns_node = blocking.announced.iter().any(is_local);
             let turns = self.env.mailboxes.current_turns().filter(|_| concerns_node);
@@ -87,7 +87,7 @@ impl Shard {
     /// false if all have ended.
     pub(super) fn await_announcement(&mut self, id: TransactionId) -> bool {
         let blocking = self.worker.transaction(id).blocking.as_ref().expect("it blocks");
-        let watch = |(shard, turn): &(u16, u64)| {
+        let watch = |(shard, turn): &(ShardId, u64)| {
             self.env.mailboxes.turns_of(*shard).watch(*turn, self.env.id)
         };
         blocking.unaware_turns.iter().any(watch)
@@ -97,7 +97,7 @@ impl Shard {
     pub(super) fn park_blocked(&mut self, id: TransactionId, parked: Parked) {
         let (Caller { client, db, .. }, (_, command)) = (parked.0.caller, parked.0.decode());
         let conditions = wait_conditions(&command);
-        let mut shards: SmallVec<u16, 2> =
+        let mut shards: SmallVec<ShardId, 2> =
             conditions.iter().map(|(key, _)| self.env.routes.shard_of_key(db, key)).collect();
         shards.sort_unstable();
         shards.dedup();
@@ -151,7 +151,7 @@ impl Shard {
     /// Answers a transaction that wants to serve a client of this shard.
     pub(crate) fn claim(
         &mut self,
-        from: u16,
+        from: ShardId,
         id: TransactionId,
         (ticket, is_servable): (Ticket, bool),
         wire: &mut impl Wire,
@@ -198,7 +198,7 @@ impl Shard {
 
 /// Whether a blocked command has the replicas that its level needs beyond those of the pusher's.
 fn can_reach_level(env: &Env, job: &Job) -> bool {
-    let lacks = |key| lacks_replica(&env.routes, group_of(env.routes.slots(job.caller.db).of(key)));
+    let lacks = |key| lacks_replica(&env.routes, env.routes.slots(job.caller.db).of(key).group());
     job.caller.consistency.unwrap_or(env.config.consistency) != Consistency::All
         || !job.may_write()
         || job.command().is_none_or(|(_, command)| !keys_of(&command).any(lacks))

@@ -1,13 +1,13 @@
 //! The coordinator's side of transactions in the event loop: starts their futures, carries out
 //! their actions, and hands them their results.
 
-use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
 use velodrome_commands::{CommandEffects as _, Event, PairLimits};
 use velodrome_control::Operation;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_metrics::merge;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
@@ -184,7 +184,7 @@ impl Shard {
         position
     }
 
-    fn view(&self, client_shard: u16) -> View {
+    fn view(&self, client_shard: ShardId) -> View {
         let links = self.env.links.all.iter().filter(|link| !link.is_full);
         View {
             shard: self.env.id,
@@ -420,11 +420,17 @@ impl Shard {
     }
 
     /// The store of `shard`, if this shard can run a step there itself.
-    fn store_for(&mut self, shard: u16, step: &TransactionStep) -> Option<StorePermit> {
+    fn store_for(&mut self, shard: ShardId, step: &TransactionStep) -> Option<StorePermit> {
         if shard == self.env.id || step.needs_only_store() { self.enter_store(shard) } else { None }
     }
 
-    fn send_ending(&mut self, id: TransactionId, to: u16, ending: Ending, wire: &mut impl Wire) {
+    fn send_ending(
+        &mut self,
+        id: TransactionId,
+        to: ShardId,
+        ending: Ending,
+        wire: &mut impl Wire,
+    ) {
         if let Some(at) = self.enter_store(to) {
             return self.end_participant(at, id, ending, wire);
         }
@@ -437,7 +443,7 @@ impl Shard {
     /// Gives an attempt its position, and runs or sends its first steps.
     fn send_first_steps(
         &mut self,
-        steps: SmallVec<(u16, TransactionStep), 1>,
+        steps: SmallVec<(ShardId, TransactionStep), 1>,
         start: Start,
         wire: &mut impl Wire,
     ) {
@@ -446,7 +452,7 @@ impl Shard {
         let has_only_slots = steps.iter().all(|(_, step)| step.locks.whole_mode().is_none());
         let mut permit = Permit::default();
         let mut enter =
-            |(shard, step): &(u16, _)| self.store_for(*shard, step).map(|it| permit.add(it));
+            |(shard, step): &(ShardId, _)| self.store_for(*shard, step).map(|it| permit.add(it));
         let position = match start {
             Start::At(position) if is_own => enter(&steps[0]).map(|()| position),
             Start::Now | Start::Parked if has_only_slots => {
@@ -471,7 +477,7 @@ impl Shard {
     pub(super) fn send_for(
         &mut self,
         id: TransactionId,
-        mut to: u16,
+        mut to: ShardId,
         message: Message,
         wire: &mut impl Wire,
     ) {
@@ -504,12 +510,12 @@ impl Shard {
         if self.env.routes.is_local(to) || self.env.has_link(to) {
             self.env.send(to, message);
         } else {
-            self.worker.transaction(id).exchange.get().lose(&(to..to + 1));
+            self.worker.transaction(id).exchange.get().lose(ShardRange::with_len(to, 1));
         }
     }
 
     /// Takes what a shard of this node reports of a step.
-    pub(crate) fn take_step_results(&mut self, from: u16, report: StepResults) {
+    pub(crate) fn take_step_results(&mut self, from: ShardId, report: StepResults) {
         if let Some(id) = self.worker.transactions().of_attempt(report.transaction) {
             self.worker.transactions_mut().update(id, |it| it.take_report(from, report));
         }
@@ -528,7 +534,7 @@ impl Shard {
     /// Takes the end of a step on another node.
     pub(crate) fn take_step_end(
         &mut self,
-        from: u16,
+        from: ShardId,
         attempt: TransactionId,
         outcome: Result<GroupSet, Veto>,
     ) {
@@ -538,10 +544,10 @@ impl Shard {
     }
 
     /// Aborts the transactions that involve these shards.
-    pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
+    pub(crate) fn lose_coordinated(&mut self, shards: ShardRange) {
         for id in self.worker.transactions().ids(|it| it.state() != State::Parked) {
             let Transaction { job, exchange, .. } = self.worker.transaction(id);
-            exchange.get().is_abandoned |= shards.contains(&job.client_shard);
+            exchange.get().is_abandoned |= shards.contains(job.client_shard);
             self.worker.transactions_mut().update(id, |it| _ = it.lose(shards));
         }
     }
@@ -826,7 +832,7 @@ impl Shard {
     /// Sends a transaction's reply to the shard that has forwarded its request.
     pub(crate) fn return_reply(
         &mut self,
-        to: u16,
+        to: ShardId,
         request: &Request,
         mut reply: Reply,
         only_reads: bool,

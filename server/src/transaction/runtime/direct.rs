@@ -19,6 +19,7 @@ use velodrome_commands::{
     ZeroCopyValue, hash_key, on_shard, written_database,
 };
 use velodrome_engine::Lookups;
+use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::{Command, Keys, Route, ScriptCommand, Spec, flags};
@@ -68,7 +69,7 @@ pub(crate) struct Origin<'a> {
     pub(crate) caller: Caller,
     pub(crate) client: Option<&'a Arc<Client>>,
     /// The shard that has the client.
-    pub(crate) client_shard: u16,
+    pub(crate) client_shard: ShardId,
     /// Only this shard's store if it has a position in a batch, which a loan would move.
     pub(crate) reach: Reach,
 }
@@ -76,7 +77,7 @@ pub(crate) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// A client of this shard.
     #[inline]
-    pub(crate) fn of(session: &'a mut Session, shard: u16) -> Self {
+    pub(crate) fn of(session: &'a mut Session, shard: ShardId) -> Self {
         let (caller, client) = (session.caller(), Some(session.client(shard)));
         Self { caller, client, client_shard: shard, reach: Reach::Any }
     }
@@ -211,7 +212,7 @@ impl Shard {
             _ => None,
         };
         let slots = self.env.routes.slots(db);
-        let slots: SmallVec<u16, 16> = match declared {
+        let slots: SmallVec<Slot, 16> = match declared {
             Some(keys) => keys.iter().map(|(key, _)| slots.of(key)).collect(),
             None => slots_of(command, slots).collect(),
         };
@@ -382,7 +383,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     }
 
     /// Claims a slot, and returns its store.
-    fn claim(&mut self, slot: u16, mode: Mode) -> Result<StorePermit, Waits> {
+    fn claim(&mut self, slot: Slot, mode: Mode) -> Result<StorePermit, Waits> {
         if self.shard.is_awaited_slot(slot) {
             return Err(Waits);
         }
@@ -393,7 +394,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     }
 
     /// Claims a declared slot.
-    fn lock(&mut self, slot: u16, mode: Mode) {
+    fn lock(&mut self, slot: Slot, mode: Mode) {
         let at = self.permit.store(self.shard.env.routes.shard_of(slot));
         self.participant(at).journal_mut().locks.add(slot, mode);
     }
@@ -414,7 +415,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     /// Runs an operation in a store whose slots it has claimed. `slot` is one of them.
     fn operate<R>(
         &mut self,
-        (owner, slot, writes): (StorePermit, u16, bool),
+        (owner, slot, writes): (StorePermit, Slot, bool),
         spec: Option<&'static Spec>,
         run: impl FnOnce((&mut Env, &mut Store), &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
     ) -> Result<R, Waits> {
@@ -439,7 +440,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         {
             return Err(Waits);
         }
-        let (mut owner, mut last_slot) = (self.shard.own_store(), 0);
+        let (mut owner, mut last_slot) = (self.shard.own_store(), Slot::FIRST);
         for slot in slots_of(&call.command, self.slots()) {
             (owner, last_slot) = (self.claim(slot, mode_of(call.spec))?, slot);
         }
@@ -513,7 +514,7 @@ impl<'s, W: Wire> Direct<'s, W> {
 
     /// Runs a command that names no key, if that takes no message.
     fn run_keyless(&mut self, call: &Call<'_>, out: &mut Encoder<'_>) -> Result<(), Waits> {
-        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        let shards = ShardId::all(self.shard.env.node_state.shard_count());
         match call.command {
             Command::Watch { keys } => self.shard.watch(&self.permit, &self.caller, keys, out),
             _ if admin::run_for_script(self.shard, &call.command, out) => {}
@@ -543,7 +544,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             _ if self.shard.env.routes.is_clustered() => return Err(Waits),
             Command::Publish { topic, channel, text } => {
                 let Shard { env, worker, .. } = &mut *self.shard;
-                let is_elsewhere = |it: u16| it != env.id && worker.host().has_subscribers(it);
+                let is_elsewhere = |it: ShardId| it != env.id && worker.host().has_subscribers(it);
                 if { shards }.any(is_elsewhere)
                     || !self.side_effects.publish(Publication::new(topic, channel, text))
                 {
@@ -569,7 +570,7 @@ impl<'s, W: Wire> Direct<'s, W> {
 
     /// Passes the gate with all slots of the node.
     fn enter_node(&mut self, mode: Mode) -> Result<Permit, Waits> {
-        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        let shards = ShardId::all(self.shard.env.node_state.shard_count());
         self.enter(shards.map(|shard| Access::Whole(shard, mode)), Size::Atomic)
     }
 

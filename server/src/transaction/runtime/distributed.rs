@@ -3,6 +3,8 @@
 //! Their operations are spelt as commands (`remote.rs`). Each step is answered with `StepEnded`.
 //! A step that fails rolls the participant back, and the coordinator restarts or gives up.
 
+use velodrome_ids::ShardId;
+
 use crate::limits::PROBE_AFTER_MS;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
@@ -79,7 +81,7 @@ impl Shard {
     }
 
     /// Answers a participant on another node, if the attempt is over.
-    pub(crate) fn accept_probe(&mut self, from: u16, transaction: TransactionId) {
+    pub(crate) fn accept_probe(&mut self, from: ShardId, transaction: TransactionId) {
         if self.worker.transactions().of_attempt(transaction).is_none() {
             self.env.send(from, Message::Finish { transaction, commits: false });
         }

@@ -1,11 +1,9 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
-use std::ops::Range;
-
 use velodrome_commands::{self as commands, ExecContext, Failure};
+use velodrome_ids::{ShardId, Slot, SlotRange};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::SLOT_COUNT;
 use velodrome_search::Progress as ScanProgress;
 use velodrome_transactions::Reply;
 
@@ -33,7 +31,7 @@ pub(super) enum Progress {
     /// It goes on, or begins, in the next time slice.
     Paused,
     /// It goes on once this slot has no uncommitted changes.
-    Blocked(u16),
+    Blocked(Slot),
     Aborted(Abort),
 }
 
@@ -208,7 +206,7 @@ impl Shard {
                 admin::run_on_every_shard(self, &caller, command, &mut out);
                 self.store.participants().deactivate(participant);
                 participant.journal_mut().changes +=
-                    u64::from(self.env.id == 0 && participant.journal().has_written());
+                    u64::from(self.env.id == ShardId::FIRST && participant.journal().has_written());
                 None
             }
             None if let Command::Search(command) = command => {
@@ -236,7 +234,7 @@ impl Shard {
         if caller.scope != Scope::Cluster
             && matches!(command, Command::DbSize | Command::Keys { .. } | Command::RandomKey)
         {
-            self.note_range_read(participant, &caller, 0..SLOT_COUNT as u16)?;
+            self.note_range_read(participant, &caller, SlotRange::ALL)?;
         }
         let came_in_batch = matches!(step.step.order, Order::Offset(_));
         let is_separate = came_in_batch
@@ -256,7 +254,7 @@ impl Shard {
         &self,
         participant: &mut Participant,
         caller: &Caller,
-        slots: Range<u16>,
+        slots: SlotRange,
     ) -> Result<(), Stop> {
         let noted = self.store.note_range_read(&self.env, caller, slots, &mut participant.doubtful);
         noted.map_err(Stop::Unavailable)
@@ -265,7 +263,7 @@ impl Shard {
     /// Runs a command that concerns this shard as a whole.
     fn run_shard_command(
         &mut self,
-        from: u16,
+        from: ShardId,
         request: &Request,
         command: &Command<'_>,
         (ctx, sweep): (&ExecContext, &mut Option<Box<Sweep>>),

@@ -1,8 +1,7 @@
 //! The participant's side of transactions in the event loop: locks, steps, commit and rollback.
 
-use std::ops::Range;
-
 use velodrome_commands::returns_data;
+use velodrome_ids::ShardRange;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Position;
@@ -379,12 +378,12 @@ impl Shard {
 
     /// Undoes the transactions whose coordinators were on these shards. A last step that has begun
     /// needs nothing more from its coordinator, and runs to its end.
-    pub(crate) fn lose_participants(&mut self, shards: &Range<u16>, wire: &mut impl Wire) {
+    pub(crate) fn lose_participants(&mut self, shards: ShardRange, wire: &mut impl Wire) {
         let is_ending = |it: &Participant| {
             it.steps.front().is_some_and(|step| step.commits && step.next_op > 0)
         };
         for id in
-            self.store.participants().ids(|id, it| shards.contains(&id.shard) && !is_ending(it))
+            self.store.participants().ids(|id, it| shards.contains(id.shard) && !is_ending(it))
         {
             self.end_participant(self.own_store(), id, Ending::RollBack, wire);
         }

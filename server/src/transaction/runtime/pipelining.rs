@@ -12,6 +12,7 @@
 //! In a cluster a failover can still abort it then, so the connection waits for the reply. So it does
 //! while the node has a monitor, which would see later commands before those of the transaction.
 
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, Keys, Spec};
 
@@ -75,7 +76,7 @@ impl Shard {
 
     /// Tells a shard of this node that its client's script has committed, if the reply now waits for an
     /// fsync. Otherwise each script of a pipeline would wait for one of its own.
-    pub(crate) fn report_commit(&mut self, to: u16, request: &Request) {
+    pub(crate) fn report_commit(&mut self, to: ShardId, request: &Request) {
         if self.store.promise() == Some(Durability::Synced) && !self.env.routes.is_clustered() {
             let (conn, reply_index) = request.reply_place();
             self.env.send(to, Message::ScriptCommitted { conn, reply_index });

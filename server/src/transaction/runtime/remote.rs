@@ -6,6 +6,7 @@
 use velodrome_commands::{
     Action, KEPT_FULL, OUT_OF_MEMORY, Operation, Output, PackedRun, may_grow_database,
 };
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
@@ -134,7 +135,7 @@ impl Shard {
 
     fn send_spelt_result(
         &mut self,
-        to: u16,
+        to: ShardId,
         request: &Request,
         result: OpResult,
         receipt: &Receipt,
@@ -196,7 +197,7 @@ pub(super) fn spelt_step(id: TransactionId, batch: TransactionBatch) -> PendingS
     PendingStep { is_spelt: true, needs_admission: true, ..PendingStep::new(step) }
 }
 
-fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard: u16) -> Op {
+fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard: ShardId) -> Op {
     let words = args.get(request.args);
     let on_key = |action| {
         let (db, key) = (request.caller.db, words.get(0).to_vec().into());

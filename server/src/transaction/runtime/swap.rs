@@ -5,7 +5,8 @@
 //! one, as ordinary changes of a transaction.
 
 use velodrome_commands::{Action, ExecContext, NO_DATABASE, Operation, Output};
-use velodrome_engine::{Cursor, Item, SLOT_COUNT};
+use velodrome_engine::{Cursor, Item};
+use velodrome_ids::{Slot, SlotRange};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::SCAN_STEP_ITEMS_MAX;
@@ -65,12 +66,13 @@ impl Store {
     ) -> Option<Box<[u8]>> {
         while swap.keys.is_empty() {
             let has_keys = |slot| dbs.iter().any(|db| self.engine().slot_len(*db, slot) > 0);
-            let next = (swap.next_slot..SLOT_COUNT as u16)
+            let next = SlotRange::new(swap.next_slot, Slot::END)
+                .iter()
                 .find(|slot| self.owns(env, *slot) && has_keys(*slot))?;
-            swap.next_slot = next + 1;
+            swap.next_slot = next.next();
             for db in dbs {
-                let mut cursor = Some(Cursor::at(next.into()));
-                while let Some(from) = cursor.filter(|it| it.slot() == usize::from(next)) {
+                let mut cursor = Some(Cursor::at(next.index()));
+                while let Some(from) = cursor.filter(|it| it.slot() == next.index()) {
                     let mut visit = |key: &[u8], _: &Item<'_>, _| {
                         swap.keys
                             .extend((env.routes.slots(db).of(key) == next).then(|| key.into()));

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 use velodrome_commands::{Engines, hash_key};
 use velodrome_engine::{Key, is_string_tag};
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::Command;
 use velodrome_transactions::{Call, Mode, Reply, Source};
 
@@ -38,7 +39,7 @@ impl Shard {
     }
 
     /// Answers a read, or makes it wait for a store that is busy.
-    pub(crate) fn serve_read(&mut self, from: u16, mut read: Read, wire: &impl Wire) {
+    pub(crate) fn serve_read(&mut self, from: ShardId, mut read: Read, wire: &impl Wire) {
         let mut reply = self.new_reply();
         match self.read(&read, &mut reply, wire) {
             Ok(()) => self.env.budget.add_output(reply.bytes.len()),

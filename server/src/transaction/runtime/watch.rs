@@ -1,5 +1,6 @@
 //! Begins and ends a client's `WATCH` in the stores of its keys.
 
+use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
 
@@ -34,8 +35,8 @@ impl Shard {
     }
 
     /// Removes a client from the shards of its watched keys.
-    pub(crate) fn end_watch(&mut self, watched: &[(u16, u16)], watcher: u64) {
-        let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
+    pub(crate) fn end_watch(&mut self, watched: &[(ShardId, Slot)], watcher: u64) {
+        let mut shards: Vec<ShardId> = watched.iter().map(|(shard, _)| *shard).collect();
         shards.sort_unstable();
         shards.dedup();
         for shard in shards {

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 
 use velodrome_collections::{Kind, Row, steps};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Keys, Sort};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
@@ -43,13 +44,13 @@ struct Strings {
 
 /// Whether SORT may read keys outside `slot`.
 #[must_use]
-pub fn sort_reads_other_slots(sort: &Sort<'_>, slot: u16) -> bool {
+pub fn sort_reads_other_slots(sort: &Sort<'_>, slot: Slot) -> bool {
     // All keys of a pattern have one slot only if its hash tag is the same for all elements.
     let has_slot = |pattern: &[u8]| {
         let end = pattern.iter().position(|byte| *byte == b'}')?;
         let start = pattern[..end].iter().position(|byte| *byte == b'{')?;
         let is_fixed = start + 1 < end && !pattern[..end].contains(&b'*');
-        Some(is_fixed && velodrome_ring::slot(&pattern[..=end]) == slot)
+        Some(is_fixed && velodrome_ring::key_slot(&pattern[..=end]) == slot)
     };
     sort.patterns().any(|pattern| has_slot(pattern) != Some(true))
 }
@@ -373,7 +374,7 @@ mod tests {
             let command = Command::decode(words.args(line.as_bytes()));
             let Ok(Command::Sort { sort, .. }) = command else { panic!("{command:?}") };
             assert_eq!(
-                super::sort_reads_other_slots(&sort, velodrome_ring::slot(b"k")),
+                super::sort_reads_other_slots(&sort, velodrome_ring::key_slot(b"k")),
                 reads_other_slots,
                 "{by}"
             );

@@ -531,7 +531,7 @@ mod tests {
                 client.send(&format!("PFADD h {}", elements.join(" ")));
                 elements.iter().for_each(|element| registers.add(element.as_bytes()));
                 if first % 100 == 0 {
-                    let key = client.engine.hasher().key(0, velodrome_ring::slot(b"h"), b"h");
+                    let key = client.engine.hasher().key(0, velodrome_ring::key_slot(b"h"), b"h");
                     let stored = client
                         .engine
                         .peek(&key, client.ctx.now_ms)

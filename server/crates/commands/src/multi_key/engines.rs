@@ -1,6 +1,7 @@
 //! The engines that one thread can use at the moment.
 
 use velodrome_engine::{Engine, Key};
+use velodrome_ids::Slot;
 
 use crate::CommandEffects;
 
@@ -16,10 +17,10 @@ pub trait Engines {
     fn all(&self) -> impl Iterator<Item = &Engine<Self::Effects>>;
 
     /// The one that has a slot.
-    fn of(&self, slot: u16) -> &Engine<Self::Effects>;
+    fn of(&self, slot: Slot) -> &Engine<Self::Effects>;
 
     /// The one that has a slot.
-    fn of_mut(&mut self, slot: u16) -> &mut Engine<Self::Effects>;
+    fn of_mut(&mut self, slot: Slot) -> &mut Engine<Self::Effects>;
 
     /// Prefetches what commands on these keys will read.
     #[inline]
@@ -41,12 +42,12 @@ impl<L: CommandEffects> Engines for Engine<L> {
     }
 
     #[inline]
-    fn of(&self, _: u16) -> &Self {
+    fn of(&self, _: Slot) -> &Self {
         self
     }
 
     #[inline]
-    fn of_mut(&mut self, _: u16) -> &mut Self {
+    fn of_mut(&mut self, _: Slot) -> &mut Self {
         self
     }
 }

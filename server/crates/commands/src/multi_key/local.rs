@@ -6,6 +6,7 @@
 use velodrome_collections::steps::complete;
 use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
 use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write, is_string_tag};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
 
@@ -221,7 +222,7 @@ fn for_each_key<E: Engines>(
     mut run: impl FnMut(&mut Engine<E::Effects>, &Key<'_>, Option<&[u8]>),
 ) {
     let slots = engines.any().effects().slots(db);
-    let mut batch = [engines.any().hasher().key(db, 0, b""); PREFETCH_BATCH_LEN];
+    let mut batch = [engines.any().hasher().key(db, Slot::FIRST, b""); PREFETCH_BATCH_LEN];
     for first in (0..keys.len()).step_by(PREFETCH_BATCH_LEN) {
         let batch = &mut batch[..PREFETCH_BATCH_LEN.min(keys.len() - first)];
         for (entry, index) in batch.iter_mut().zip(first..) {

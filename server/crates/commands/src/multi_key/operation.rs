@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use velodrome_collections::{Kind, View};
 use velodrome_engine::{Engine, Key, is_string_tag};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Command, End, MoveBatch, StreamId};
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 
@@ -27,7 +28,7 @@ pub struct Operation<'a> {
     /// The key.
     pub key: Cow<'a, [u8]>,
     /// Its slot, while it moves between two.
-    pub slot: Option<u16>,
+    pub slot: Option<Slot>,
     /// What to do with it.
     pub action: Action<'a>,
 }

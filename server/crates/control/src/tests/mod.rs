@@ -18,6 +18,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc::Sender;
 use velodrome_acl::users::{Edit, LatestUsers};
 use velodrome_config::ClusterSecrets;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{
@@ -50,7 +51,7 @@ struct MockShards {
     changed: Condvar,
     requests: OnceLock<Sender<ControlRequest>>,
     /// Groups that report load, and since when.
-    busy: OnceLock<(Vec<u16>, Instant)>,
+    busy: OnceLock<(Vec<GroupId>, Instant)>,
     sickness: Mutex<Option<Sickness>>,
     durability: crate::Durability,
     /// The node has restarted with its keys.
@@ -77,15 +78,17 @@ impl Shards for MockShards {
         2
     }
 
-    fn notify(&self, shard: u16, event: ControlEvent) {
+    fn notify(&self, shard: ShardId, event: ControlEvent) {
         let mut observed = lock(&self.observed);
         match event {
-            ControlEvent::Cluster { cluster, .. } if shard == 0 => observed.cluster = Some(cluster),
+            ControlEvent::Cluster { cluster, .. } if shard == ShardId::FIRST => {
+                observed.cluster = Some(cluster)
+            }
             ControlEvent::Cluster { .. }
             | ControlEvent::Contact { .. }
             | ControlEvent::Settings { .. } => {}
             ControlEvent::Link { peer, link, socket, .. } => {
-                assert_eq!(link % 2, shard);
+                assert_eq!(link % 2, shard.number());
                 observed.links.insert((peer, link), socket);
             }
         }
@@ -120,7 +123,7 @@ impl Shards for MockShards {
         let mut costs_us = vec![0; GROUP_COUNT];
         if let Some((groups, since)) = self.busy.get() {
             let cost_us = since.elapsed().as_micros() as u64 / 10;
-            groups.iter().for_each(|group| costs_us[usize::from(*group)] = cost_us);
+            groups.iter().for_each(|group| costs_us[group.index()] = cost_us);
         }
         costs_us
     }
@@ -170,7 +173,7 @@ impl MockShards {
             let seal = seals.then_some(Proposal::Seal { revision });
             if admits { Some(Proposal::Admit { revision }) } else { seal }
         };
-        let groups = (0..).zip(&cluster.groups);
+        let groups = GroupId::all().zip(&cluster.groups);
         let commands: Vec<_> =
             groups.filter_map(|(group, state)| Some((group, act(&state.configuration)?))).collect();
         if let Some(requests) = self.requests.get().filter(|_| !commands.is_empty()) {
@@ -611,7 +614,7 @@ fn crash_and_rejoin(of_leader: bool) {
 
 /// Whether each group has `count` replicas on current incarnations.
 fn is_fully_replicated(cluster: &Cluster, count: usize) -> bool {
-    (0..cluster.groups.len() as u16).all(|group| cluster.holders(group).count() == count)
+    GroupId::all().all(|group| cluster.holders(group).count() == count)
 }
 
 #[test]
@@ -620,14 +623,13 @@ fn busy_groups_are_spread_over_the_nodes() {
     let cluster =
         nodes[0].wait_cluster("three replicas", |cluster| is_fully_replicated(cluster, 3));
     let busiest = NodeId::of_name("a");
-    let led =
-        (0..GROUP_COUNT as u16).filter(|it| cluster.placement.group_owners(*it)[0] == busiest);
-    let busy: Vec<u16> = led.take(6).collect();
+    let led = GroupId::all().filter(|it| cluster.placement.owners(*it)[0] == busiest);
+    let busy: Vec<GroupId> = led.take(6).collect();
     for node in &nodes {
         node.shards.busy.set((busy.clone(), Instant::now())).expect("it is set once");
     }
     nodes[0].wait_cluster("balanced load", |cluster| {
-        let primary = |group: &u16| cluster.groups[usize::from(*group)].configuration.primary;
+        let primary = |group: &GroupId| cluster.groups[group.index()].configuration.primary;
         let led_by = |node: &NodeId| {
             busy.iter().filter(|it| primary(it).is_some_and(|it| it.node == *node)).count()
         };

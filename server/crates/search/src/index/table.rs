@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use velodrome_engine::SLOT_COUNT;
+use velodrome_ids::Slot;
 
 use super::column::Column;
 use super::pages::Pages;
@@ -38,14 +39,14 @@ pub(crate) struct Index {
     /// A dirty document that maintenance reads in several steps. A change of its key ends that.
     reading: Option<(Number, Task<Contents>)>,
     /// The slot and the position from which existing keys have yet to be listed.
-    unlisted: Option<(u16, u64)>,
+    unlisted: Option<(Slot, u64)>,
     flush: Option<Flush>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Entry {
     pub(crate) key: Box<[u8]>,
-    pub(crate) slot: u16,
+    pub(crate) slot: Slot,
     pub(crate) state: State,
     /// When a field of its hash expires, in Unix milliseconds. That has no effect until later.
     stale_at_ms: u64,
@@ -85,7 +86,7 @@ impl Index {
             dirty: BTreeSet::new(),
             next_dirty: 0,
             reading: None,
-            unlisted: Some((0, 0)),
+            unlisted: Some((Slot::FIRST, 0)),
             flush: None,
         }
     }
@@ -121,14 +122,14 @@ impl Index {
         self.entries.bytes() + self.key_bytes + sets + columns
     }
 
-    pub(super) fn find(&self, slot: u16, key: &[u8]) -> Option<Number> {
+    pub(super) fn find(&self, slot: Slot, key: &[u8]) -> Option<Number> {
         // While its database is being colocated, a key is in two slots.
         let is_match = |entry: &Entry| entry.slot == slot && *entry.key == *key;
         self.keys.candidates(key, 0).find(|number| is_match(&self.entries[*number]))
     }
 
     /// Adds a dirty document for a key that has none.
-    pub(super) fn insert(&mut self, slot: u16, key: &[u8]) {
+    pub(super) fn insert(&mut self, slot: Slot, key: &[u8]) {
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.resize(self.len + 1);
             self.len - 1
@@ -161,16 +162,16 @@ impl Index {
     }
 
     /// Notes that all keys of a slot were removed.
-    pub(super) fn flush(&mut self, slot: u16) {
+    pub(super) fn flush(&mut self, slot: Slot) {
         let flush =
             self.flush.get_or_insert_with(|| Flush { slots: vec![false; SLOT_COUNT], next: 0 });
-        (flush.slots[usize::from(slot)], flush.next) = (true, 0);
+        (flush.slots[slot.index()], flush.next) = (true, 0);
     }
 
     /// Notes that all keys were replaced.
     pub(super) fn rebuild(&mut self) {
         self.flush = Some(Flush { slots: vec![true; SLOT_COUNT], next: 0 });
-        self.unlisted = Some((0, 0));
+        self.unlisted = Some((Slot::FIRST, 0));
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -312,7 +313,7 @@ impl Index {
             }
             let Entry { key, slot, state, .. } = &self.entries[flush.next];
             work.add(CLAUSE_NS);
-            if *state != State::Free && flush.slots[usize::from(*slot)] {
+            if *state != State::Free && flush.slots[slot.index()] {
                 work.add((2 + self.columns.len()) * LOOKUP_NS);
                 let is_committed = source.check_committed(*slot).is_ok();
                 match is_committed && source.stored(&self.schema, *slot, key).is_none() {
@@ -328,10 +329,10 @@ impl Index {
     /// Adds some existing keys of a slot as dirty documents. Returns where to continue.
     fn list(
         &mut self,
-        (slot, from): (u16, u64),
+        (slot, from): (Slot, u64),
         source: &Source<'_>,
         work: &mut Work,
-    ) -> Result<Option<(u16, u64)>, Obstacle> {
+    ) -> Result<Option<(Slot, u64)>, Obstacle> {
         source.check_committed(slot)?;
         let mut outcome = Ok(());
         work.add(CLAUSE_NS);
@@ -345,7 +346,7 @@ impl Index {
                 }
             }
         });
-        let next_slot = (usize::from(slot) + 1 < SLOT_COUNT).then_some((slot + 1, 0));
+        let next_slot = (slot < Slot::LAST).then_some((slot.next(), 0));
         outcome.map(|()| next.map(|position| (slot, position)).or(next_slot))
     }
 }

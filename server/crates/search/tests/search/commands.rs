@@ -1,7 +1,7 @@
 //! The replies to queries, and the errors for what is outside the subset.
 
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::slot;
+use velodrome_ring::key_slot;
 use velodrome_search::Progress;
 
 use crate::shard::{Shard, plain, words};
@@ -287,12 +287,12 @@ fn a_zero_vector_lists_the_documents_at_distance_1() {
 fn a_query_waits_for_an_uncommitted_slot_only_if_that_matters() {
     let mut shard = hashes();
     shard.settle();
-    shard.engine.effects_mut().uncommitted.push(slot(b"d:2"));
+    shard.engine.effects_mut().uncommitted.push(key_slot(b"d:2"));
     assert_eq!(shard.send("FT.SEARCH i @tag:{red} NOCONTENT"), "2 d:1 d:3");
     for (change, query) in [("EXPIRE d:2 9", "@tag:{green}"), ("DEL d:2", "@tag:{red}")] {
         shard.load(&[change]);
         let mut running = shard.begin(words(&format!("FT.SEARCH i {query}"))).unwrap();
-        assert_eq!(shard.step(&mut running), Ok(Progress::Blocked(slot(b"d:2"))), "{change}");
+        assert_eq!(shard.step(&mut running), Ok(Progress::Blocked(key_slot(b"d:2"))), "{change}");
     }
 }
 

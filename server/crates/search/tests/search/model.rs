@@ -3,7 +3,7 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_engine::{Limits, SavedValues};
-use velodrome_ring::slot;
+use velodrome_ring::key_slot;
 use velodrome_sample::sample;
 use velodrome_search::Progress;
 
@@ -128,7 +128,7 @@ impl Test {
 
     /// Changes a key in a transaction, while maintenance and a query run, and undoes that.
     fn roll_back(&mut self, key: &str) {
-        let slot = slot(key.as_bytes());
+        let slot = key_slot(key.as_bytes());
         let hashed = self.shard.engine.hasher().key(self.shard.db, slot, key.as_bytes());
         let mut values = SavedValues::default();
         let saved = self.shard.engine.save_item(&hashed, &mut values);

@@ -3,6 +3,7 @@
 use velodrome_collections::steps::complete;
 use velodrome_commands::{CommandEffects, ExecContext, Failure, MemcachedStats};
 use velodrome_engine::{Config, Effect, Effects, Engine, KeyHasher};
+use velodrome_ids::Slot;
 use velodrome_protocol::command::{Command, SearchCommand};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder, Proto, inline_words};
 use velodrome_ring::indexes::{IndexDefinitions, IndexEdit};
@@ -16,7 +17,7 @@ pub(crate) type Words = Vec<Vec<u8>>;
 pub(crate) struct Consumers {
     pub(crate) indexes: Indexes,
     /// The slots that a transaction has locked.
-    pub(crate) uncommitted: Vec<u16>,
+    pub(crate) uncommitted: Vec<Slot>,
     counts: MemcachedStats,
 }
 
@@ -69,7 +70,8 @@ pub(crate) fn plain(reply: &[u8]) -> String {
 
 impl Shard {
     pub(crate) fn new(memory_bytes: u64) -> Self {
-        let config = Config::for_memory(memory_bytes, KeyHasher::new([1, 2]), velodrome_ring::slot);
+        let config =
+            Config::for_memory(memory_bytes, KeyHasher::new([1, 2]), velodrome_ring::key_slot);
         Self {
             engine: Engine::new(config, Consumers::default()).expect("the limits are valid"),
             ctx: ExecContext { now_ms: 1_800_000_000_000, databases: 16, ..ExecContext::default() },

@@ -57,7 +57,7 @@ impl Replay {
     pub(super) fn new(pattern: Option<String>) -> Result<Self, Failure> {
         let hasher = KeyHasher::new([wall_ms(), std::process::id().into()]);
         let mut config =
-            Config::for_memory(ADDRESS_SPACE_BYTES_MAX / 2, hasher, velodrome_ring::slot);
+            Config::for_memory(ADDRESS_SPACE_BYTES_MAX / 2, hasher, velodrome_ring::key_slot);
         (config.policy, config.limits.value_len_max) = (Policy::NoEviction, VALUE_LEN_BYTES_MAX);
         let engine = Engine::new(config, NoEffects::default())
             .map_err(|error| format!("cannot replay the append-only file: {error}"))?;
