@@ -148,12 +148,12 @@ pub struct Cluster {
     /// The sizes of the nodes. Serialised separately, like `programs`.
     #[serde(skip)]
     pub weights: Weights,
-    /// `None` until the first `Change::Primaries`, which release 9101214 cannot read; they are spread
-    /// until then. Serialised separately, like `programs`.
+    /// `None` until the first `Change::Primaries`, which releases without it cannot read. Primaries are
+    /// spread until then. Serialised separately, like `programs`.
     #[serde(skip)]
     pub primaries: Option<Primaries>,
-    /// `None` until the first `Change::Settings` or `Change::Replicas`, which release 9101214 cannot
-    /// read. Serialised separately, like `programs`.
+    /// `None` until the first `Change::Settings` or `Change::Replicas`, which releases without them
+    /// cannot read. Serialised separately, like `programs`.
     #[serde(skip)]
     pub settings: Option<Settings>,
     /// `None` until the first `Change::Indexes`, which releases without search cannot read. Serialised

@@ -110,7 +110,7 @@ pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 
 /// After this many restarts, a transaction locks its whole node and can no longer be too late.
 pub(crate) const RESTARTS_MAX: u32 = 3;
-/// The same for a transaction that would lock the whole cluster.
+/// The restarts after which a transaction across nodes locks the whole cluster.
 pub(crate) const CLUSTER_RESTARTS_MAX: u32 = 8;
 
 /// Blocked clients that a transaction claims in one round.
@@ -169,7 +169,8 @@ pub(crate) const EMPTY_BATCHES_BYTES_MAX: usize = 256 << 10;
 pub(crate) const STORE_PATIENCE_MS: u64 = 5;
 /// How long a script waits for its slots to be unlocked before it queues for their locks.
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
-/// The same in a cluster, where locks last for round trips, so that a hot key may never be free.
+/// How long a script in a cluster waits for its slots to be unlocked. Locks last for round trips
+/// there, so a hot key may never be free.
 pub(crate) const CLUSTER_LOCK_PATIENCE_MS: u64 = 2;
 /// How long replication messages wait for those that they have overtaken: less than a
 /// retransmission takes. Only that many of them do, with that many bytes, in each store.

@@ -117,7 +117,7 @@ impl BulkLane {
         self.reply_bytes
     }
 
-    /// The same without the frame that is being sent.
+    /// The bytes of replies to clients in the frames whose sending has not begun.
     pub(crate) fn waiting_reply_bytes(&self) -> usize {
         self.reply_bytes - self.frames.front().map_or(0, |frame| frame.reply_bytes)
     }

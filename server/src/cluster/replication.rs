@@ -44,6 +44,6 @@ pub(crate) struct ReadStatus {
 }
 
 impl ReadStatus {
-    /// That of reads which depend on no replica.
+    /// The status of reads that depend on no replica.
     pub(crate) const FINAL: Self = Self { leased_until_ms: u64::MAX, confirmed: Some(u64::MAX) };
 }

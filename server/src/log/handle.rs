@@ -145,7 +145,7 @@ impl LogHandle {
         self.aof.is_some()
     }
 
-    /// That of the shared log.
+    /// The lease and the commit index on which reads in the shared log depend.
     #[inline]
     pub(crate) fn read_status(&self) -> ReadStatus {
         let leased_until_ms = self.shared.leased_until_ms.load(Acquire);
@@ -235,7 +235,7 @@ impl LogHandle {
         replies.push(reply);
     }
 
-    /// The same for a reply that stays in a store.
+    /// Like [`LogHandle::defer`], for a reply that stays in a store while it waits.
     pub(crate) fn defer_stored(&mut self, condition: Condition, store: ShardId, id: u64) {
         self.waiters.open(store, condition).stored.push(id);
     }

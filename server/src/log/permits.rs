@@ -23,11 +23,11 @@ pub(super) type Permit = [bool; LEVELS.len()];
 /// Which transactions may reserve an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reservations {
-    /// Those outside a cluster: there is no shared log.
+    /// All transactions of a standalone node, which has no shared log.
     Standalone,
-    /// None: this node is not its primary.
+    /// No transaction, because this node is not the shared log's primary.
     Refused,
-    /// Those that have run in this epoch, of which this node is the primary.
+    /// The transactions that have run in this epoch, of which this node is the primary.
     Epoch(u32),
 }
 

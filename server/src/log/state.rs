@@ -117,7 +117,7 @@ pub(crate) struct Output {
 /// What the log has for one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    /// Those of its store in the current round.
+    /// The tasks of the shard's store in the current round.
     pub(crate) tasks: Vec<Task>,
     pub(crate) ranges: Vec<RangeRequest>,
     /// Its waiters that have gone through the sequencer.

@@ -60,7 +60,7 @@ impl Tickets {
         }
     }
 
-    /// The same for a `WAIT` for `count` replicas.
+    /// Makes a `WAIT` wait until `count` replicas have all that the primary has appended.
     pub(super) fn add_count(
         &mut self,
         mut waiter: Waiter,

@@ -168,7 +168,7 @@ pub(super) struct Waiters {
     shard: ShardId,
     aof: Option<Arc<Aof>>,
     outcomes: Arc<ClassOutcomes>,
-    /// Those that have no offset yet.
+    /// The waiters that have no offset in the node's log yet.
     open: Vec<Waiter>,
     /// All others, oldest first.
     placed: Vec<Waiter>,
@@ -222,7 +222,8 @@ impl Waiters {
         self.placed.append(&mut self.open);
     }
 
-    /// The same for waiters that come from the sequencer.
+    /// Adds waiters that the sequencer has given their offset. [`Waiters::watch`] must follow before
+    /// the shard sleeps.
     pub(super) fn adopt(&mut self, waiters: &mut Vec<Waiter>) {
         self.placed.append(waiters);
     }

@@ -554,7 +554,7 @@ pub(crate) struct MessageBatch {
     /// The clients whose scripts or `EXEC` are among the requests.
     #[serde(skip)]
     pub(crate) clients: Vec<Arc<Client>>,
-    /// Those of the sender, if that is another node.
+    /// The sender's thresholds for recording a command, if the sender is another node.
     #[serde(skip)]
     pub(crate) thresholds: Option<Thresholds>,
     pub(crate) reply_spans: Vec<ReplySpan>,

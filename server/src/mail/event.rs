@@ -19,7 +19,7 @@ pub(crate) enum ShardEvent {
     Accepted(OwnedFd, ListenerKind),
     /// A new connection from the HTTP thread or an export, which speak RESP on it.
     Client(OwnedFd),
-    /// The same for the import of Redis's files, which may run commands while the node is loading.
+    /// A new connection from the import of Redis's files. It may run commands while the node loads.
     Importer(OwnedFd),
     /// The next part of the reply to SYNC.
     Export { ticket: Ticket, client: u64, part: ExportPart },

@@ -69,7 +69,7 @@ pub(crate) struct Mail {
     pub(crate) undelivered: VecDeque<Delivery>,
     /// Batches from other nodes, which are processed after the next horizon.
     pub(crate) remote: Vec<Delivery>,
-    /// Those that have arrived here for other shards of this node.
+    /// Batches from other nodes that have arrived here for other shards of this node.
     pub(crate) for_stores: Vec<(ShardId, Delivery)>,
     pub(crate) waiting: Waiting,
     pub(crate) store_queue: StoreQueue,

@@ -15,7 +15,7 @@ use crate::pubsub::Publication;
 /// Who gets a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Audience {
-    /// Those of this shard. With a `count`, shard `from` expects their number.
+    /// This shard's subscribers. With a `count`, shard `from` expects their number.
     Subscribers { from: ShardId, count: Option<u32> },
     /// The shard of another node at this address.
     Node(ShardId),

@@ -74,7 +74,7 @@ impl Addresses {
         (&node.client_host, port)
     }
 
-    /// The same for a cluster client.
+    /// The host and port of a node for a cluster client.
     pub(crate) fn cluster<'a>(&self, node: &'a NodeInfo) -> (&'a str, u16) {
         let port = if self.is_encrypted { node.cluster_tls_port } else { node.cluster_port };
         (&node.client_host, port)

@@ -25,7 +25,7 @@ pub(crate) struct ClientBudget {
     bytes_max: usize,
     shards: usize,
     node: Arc<ClientUsage>,
-    /// That of `node`, which every run of requests reads.
+    /// A direct handle to the total in `node`, because every run of requests reads it.
     node_total: NodeTotal,
     /// This shard's part of the node's totals.
     reported_bytes: usize,

@@ -23,7 +23,7 @@ pub(crate) fn save_written_keys(
     }
 }
 
-/// The same for a command on several engines.
+/// Saves the keys that a command may change, if they are in several engines.
 #[cold]
 #[inline(never)]
 pub(crate) fn save_keys_if(

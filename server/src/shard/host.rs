@@ -29,7 +29,7 @@ pub(crate) struct ShardHost {
     functions: RefCell<Functions>,
     /// The generation of the node's script cache that the interpreter's scripts are from.
     generation: Cell<u64>,
-    /// Those of them that shards of other nodes have been sent, with their addresses.
+    /// The scripts whose source was sent to shards of other nodes, with those shards' addresses.
     sent: RefCell<HashSet<(Rc<str>, ShardId)>>,
     /// The scripts that this shard has added to the node's cache in this turn.
     new_sources: RefCell<Vec<Vec<u8>>>,

@@ -69,9 +69,9 @@ pub(crate) struct Pool {
     pub(super) donors: AtomicU32,
     /// The memory of the kept databases, as the shards last published it.
     kept_bytes: CachePadded<AtomicU64>,
-    /// That of the job data, likewise.
+    /// The memory of the job data, as the shards last published it.
     job_bytes: CachePadded<AtomicU64>,
-    /// That of each store with a reserve.
+    /// The memory of each database with a reserve, as the shards last published it.
     store_bytes: CachePadded<[AtomicU64; DATABASES_MAX]>,
     /// By shard.
     job_data: OnceLock<Box<[CachePadded<PublishedJobData>]>>,

@@ -299,7 +299,7 @@ impl NodeState {
         self.cluster.lock().topology.clone()
     }
 
-    /// The same, with a standalone node as its own master.
+    /// The roles of the nodes. A standalone node is its own master.
     pub(crate) fn topology(&self, config: &Config) -> Arc<Topology> {
         self.cluster_topology()
             .unwrap_or_else(|| Arc::new(Topology::standalone(self.info(config, "127.0.0.1"))))

@@ -205,7 +205,7 @@ impl Env {
         }
     }
 
-    /// The same for the subscribers of all nodes, because messages were never sent.
+    /// Disconnects the subscribers of all nodes, because messages were never sent.
     #[cold]
     pub(crate) fn lose_messages_everywhere(&mut self) {
         self.lose_messages(self.ctx.now_ms, Loss::Overflow);

@@ -326,7 +326,7 @@ impl Replication {
         self.logs.of_group(group).map(|(replica, _)| replica)
     }
 
-    /// The same for a wait, after which the group's turn must end.
+    /// The replica of a group, for starting a wait. Marks the group, so that its turn is ended.
     #[inline]
     pub(super) fn replica_for_wait(&mut self, group: GroupId) -> Option<&mut Replica<Change>> {
         let (replica, _) = self.logs.of_group(group)?;
@@ -441,7 +441,7 @@ impl Replication {
         self.replica(group).map_or(Standing::default(), |replica| replica.standing())
     }
 
-    /// Those of these groups, unless the shared log has them.
+    /// The replication positions of these groups' own logs. Empty while the groups share a log.
     pub(super) fn own_positions(
         &self,
         groups: GroupSet,

@@ -200,7 +200,7 @@ impl Shard {
         }
     }
 
-    /// The same for the commands of an `EXEC`.
+    /// About how much memory the reply to an `EXEC` of these commands takes.
     pub(crate) fn exec_reply_len<'a>(
         &self,
         to: ShardId,
@@ -235,7 +235,7 @@ impl Shard {
         self.parks_reply(session, len, is_delayed, wire)
     }
 
-    /// The same for a reply of about `len` bytes.
+    /// Parks a client if a reply of about `len` bytes must wait for memory. Returns whether it does.
     pub(crate) fn parks_reply(
         &mut self,
         session: &mut Session,
@@ -276,7 +276,7 @@ impl Shard {
         Some(need)
     }
 
-    /// The same for a forwarded command on this shard's keys.
+    /// What the reply to a forwarded command on this shard's keys must wait for, if anything.
     pub(crate) fn unmet_need_of(
         &mut self,
         (from, db): (ShardId, u8),

@@ -217,7 +217,7 @@ fn run_until_crash(
     let mut snapshot_writer = SnapshotThread::new(snapshots.clone(), disk.clone());
     // For each submission, each shard's last turn that is logged by then.
     let mut logged = vec![shards.each_ref().map(ModelShard::turn_count)];
-    // The same for when the current snapshot began, and the last one that was published.
+    // Each shard's last logged turn when the current snapshot began, and the last published one.
     let (mut saving, mut saved) = (logged[0], [0; SHARDS]);
     let mut aof_enabled = [wants_aof; SHARDS];
     let mut transaction_seq = shards[0].last_transaction();

@@ -10,7 +10,7 @@ pub(super) fn each_seed(name: &str, count: u64, test: impl Fn(u64)) {
     run(name, sample(0..count), &test);
 }
 
-/// The same without sampling, for a test that needs all its seeds to find a known bug.
+/// Runs `test` with every seed in `0..count`, for a test that needs them all to find a known bug.
 pub(super) fn all_seeds(name: &str, count: u64, test: impl Fn(u64)) {
     run(name, (0..count).collect(), &test);
 }

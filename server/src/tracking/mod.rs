@@ -158,9 +158,9 @@ impl ChangeOrigin {
 /// The clients of one shard that track keys.
 #[derive(Debug, Default)]
 pub(crate) struct TrackingClients {
-    /// Their connections, by client id.
+    /// The connections of the tracking clients, by client id.
     pub(crate) conns: HashMap<u64, ConnId>,
-    /// Those in BCAST mode.
+    /// The connections of the clients in BCAST mode, by client id.
     pub(crate) listeners: HashMap<u64, ConnId>,
     /// How many clients have registered each prefix.
     pub(crate) prefixes: HashMap<Arc<[u8]>, usize>,

@@ -44,7 +44,7 @@ pub(crate) struct NodeUsage {
 #[derive(Debug, Default)]
 struct ShardUsage {
     used_bytes: AtomicU64,
-    /// The same without dead records.
+    /// The used memory without dead records.
     needed_bytes: AtomicU64,
     items: AtomicU64,
 }

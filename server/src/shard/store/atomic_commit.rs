@@ -14,7 +14,7 @@ use crate::transaction::participant::Participant;
 impl Store {
     /// The groups that must confirm a participant's locks and reads. `None` if they are void.
     ///
-    /// Those that it has changed need not: a quorum that has the prepared record has all before it.
+    /// Changed groups are left out: a quorum that has the prepared record has all earlier entries.
     pub(crate) fn groups_to_validate(
         &self,
         env: &Env,

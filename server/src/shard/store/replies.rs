@@ -35,9 +35,9 @@ fn unlogged_write_error(env: &Env) -> &'static str {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirms {
     Changes,
-    /// That what it has read is current, and cannot be lost.
+    /// What the request has read is current, and cannot be lost.
     Reads,
-    /// The same for a vote in an atomic commit, at this level.
+    /// Like `Reads`, for a vote in an atomic commit, at this level.
     Vote(Level),
 }
 

@@ -87,7 +87,7 @@ impl Worker {
         self.log_denial(env, denial, (&session.profile().peer, line));
     }
 
-    /// The same for a command of a transaction, whose client may have disconnected.
+    /// Records the denial of a command of a transaction, whose client may have disconnected.
     pub(crate) fn deny_in_transaction(&mut self, env: &Env, client: &Identity, denial: &Denial) {
         let Identity { id, peer, name, .. } = client;
         let mut line = String::new();

@@ -30,8 +30,8 @@ pub(super) fn assert_serializable(node: &Node, clients: &[usize], histories: &Hi
     }
 }
 
-/// The same for clients that reconnect, so that only real time orders their operations. One that was
-/// rejected must not have run.
+/// Panics unless a serial order explains the operations of clients that reconnect, which only real
+/// time orders. An operation that was rejected must not have run.
 pub(crate) fn assert_serializable_in_real_time(operations: &[Operation]) {
     let accepted = operations.iter().filter(|it| !it.reply().is_some_and(Reply::is_error));
     let histories: Vec<_> = accepted.map(std::slice::from_ref).collect();
