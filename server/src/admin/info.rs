@@ -22,40 +22,56 @@ use crate::shard::Shard;
 use crate::shard::key_counts::KeyCounts;
 use crate::shard::node_state::AWAITS_CLUSTER;
 
-/// A section: its heading, whether INFO shows it by default, and the function that writes it.
-type Section = (&'static str, bool, fn(&mut String, &InfoContext<'_>));
+/// A section of INFO.
+#[derive(Clone, Copy)]
+struct Section {
+    heading: &'static str,
+    /// INFO without arguments shows it.
+    is_default: bool,
+    write: fn(&mut String, &InfoContext<'_>),
+}
 
 const SECTIONS: [Section; 17] = [
-    ("Server", true, sections::server),
-    ("Clients", true, sections::clients),
-    ("Memory", true, sections::memory),
-    ("Persistence", true, sections::persistence),
-    ("Stats", true, sections::stats),
-    ("Compression", true, sections::compression),
-    ("Turns", true, sections::turns),
-    ("Replication", true, sections::replication),
-    ("CPU", true, sections::cpu),
-    ("Modules", true, sections::modules),
-    ("Errorstats", true, sections::errorstats),
-    ("Commandstats", false, sections::commandstats),
-    ("Latencystats", false, sections::latencystats),
-    ("Cluster", true, sections::cluster),
-    ("Nodes", true, sections::nodes),
-    ("Keyspace", true, sections::keyspace),
-    ("Shards", true, sections::shards),
+    Section { heading: "Server", is_default: true, write: sections::server },
+    Section { heading: "Clients", is_default: true, write: sections::clients },
+    Section { heading: "Memory", is_default: true, write: sections::memory },
+    Section { heading: "Persistence", is_default: true, write: sections::persistence },
+    Section { heading: "Stats", is_default: true, write: sections::stats },
+    Section { heading: "Compression", is_default: true, write: sections::compression },
+    Section { heading: "Turns", is_default: true, write: sections::turns },
+    Section { heading: "Replication", is_default: true, write: sections::replication },
+    Section { heading: "CPU", is_default: true, write: sections::cpu },
+    Section { heading: "Modules", is_default: true, write: sections::modules },
+    Section { heading: "Errorstats", is_default: true, write: sections::errorstats },
+    Section { heading: "Commandstats", is_default: false, write: sections::commandstats },
+    Section { heading: "Latencystats", is_default: false, write: sections::latencystats },
+    Section { heading: "Cluster", is_default: true, write: sections::cluster },
+    Section { heading: "Nodes", is_default: true, write: sections::nodes },
+    Section { heading: "Keyspace", is_default: true, write: sections::keyspace },
+    Section { heading: "Shards", is_default: true, write: sections::shards },
 ];
 
 /// With "Server", the only section on the Sentinel port. Ray and exporters take any port that has it
 /// for a Sentinel.
-const SENTINEL: Section = ("Sentinel", true, sections::sentinel);
+const SENTINEL: Section =
+    Section { heading: "Sentinel", is_default: true, write: sections::sentinel };
 
-/// INFO: writes the requested sections, for a client that has selected `db`. `reports` has each
+/// What INFO must know of the client that asks.
+pub(crate) struct InfoClient {
+    /// The database that it has selected.
+    pub(crate) db: u8,
+    /// Whether it is told that the server is a Redis Cluster.
+    pub(crate) is_cluster_enabled: bool,
+    pub(crate) scope: Scope,
+}
+
+/// INFO: writes the requested sections. `reports` has each
 /// shard's keys, subscriptions and errors (`Shard::info_report`), for `INFO keyspace` also from other
 /// nodes; the rest comes from the published metrics.
 pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
-    (db, is_cluster_enabled, scope): (u8, bool, Scope),
+    InfoClient { db, is_cluster_enabled, scope }: InfoClient,
     sentinel: Option<&SentinelView<'_>>,
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
@@ -107,7 +123,7 @@ pub(crate) fn info<'a>(
         true => &[SECTIONS[0], SENTINEL],
         false => &SECTIONS,
     };
-    for &(name, is_default, write) in sections {
+    for &Section { heading: name, is_default, write } in sections {
         if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");

@@ -47,7 +47,7 @@ pub(crate) use cluster_settings::{adopt_settings, configure_cluster};
 pub(crate) use cluster_stats::cluster_stats;
 pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info, observe_refusal};
 pub(crate) use functions::change_of;
-pub(crate) use info::info;
+pub(crate) use info::{InfoClient, info};
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;

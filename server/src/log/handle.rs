@@ -26,7 +26,7 @@ use crate::log::entry::Entry;
 use crate::log::permits::{LEVELS, Permit, Permits, Reservations};
 use crate::log::ring::{Item, Kind, LogRing, Spilled};
 use crate::log::round::Task;
-use crate::log::state::{FIRST_ITEM, Log, Notices, Output};
+use crate::log::state::{Advanced, FIRST_ITEM, Log, Notices, Output};
 use crate::log::waiters::{ClassOutcomes, Condition, Waiter, Waiters};
 use crate::mail::deferred::DeferredReply;
 use crate::mail::replication::{Change, GroupMessage};
@@ -461,7 +461,7 @@ impl LogHandle {
         let submitted = self.aof.as_ref().map(|aof| aof.submitted());
         log.sequence_queued();
         let result = change(&mut log);
-        let (status, notified, assigned) = log.advance();
+        let Advanced { status, notified, assigned } = log.advance();
         // All shards read these, so they are written only when they change.
         for (cell, value) in [
             (&shared.confirmed, status.confirmed),

@@ -33,7 +33,7 @@ use crate::log::read_ahead::ReadAhead;
 use crate::log::ring::{Item, LogRing};
 use crate::log::round::{Capacity, Report, Stores, Task};
 use crate::log::sequencer::Sequencer;
-use crate::log::tickets::Tickets;
+use crate::log::tickets::{AwaitedReplies, Tickets};
 use crate::log::updates::{Update, Updates};
 use crate::log::waiters::{ClassOutcomes, Waiter};
 use crate::mail::replication::Change;
@@ -105,6 +105,15 @@ enum Purpose {
     Become(Role),
     /// The position before it, and the acknowledgements that wait for it.
     Apply(Version, Vec<Addressed>),
+}
+
+/// The result of [`Log::advance`].
+pub(super) struct Advanced {
+    pub(super) status: Status,
+    /// The shards to wake.
+    pub(super) notified: ShardSet,
+    /// The stores whose tasks the caller should try to do itself.
+    pub(super) assigned: ShardSet,
 }
 
 /// What shard 0 sends for the log.
@@ -257,9 +266,8 @@ impl Log {
         self.stores.set_capacity(store, capacity);
     }
 
-    /// Does all that has become possible. Returns the shards to wake, and the stores whose tasks the
-    /// caller should try to do itself.
-    pub(super) fn advance(&mut self) -> (Status, ShardSet, ShardSet) {
+    /// Does all that has become possible.
+    pub(super) fn advance(&mut self) -> Advanced {
         self.sequence_queued();
         self.carry_out_actions();
         while self.stores.are_done() && self.has_entries_of_round() {
@@ -287,7 +295,7 @@ impl Log {
         if !is_light {
             self.notified.merge(std::mem::take(&mut assigned));
         }
-        (self.status, std::mem::take(&mut self.notified), assigned)
+        Advanced { status: self.status, notified: std::mem::take(&mut self.notified), assigned }
     }
 
     /// Whether all entries that the stores have appended in this round have been sequenced. They may
@@ -352,7 +360,7 @@ impl Log {
                 if let Some(files) = self.files.as_mut().filter(|_| waits.durability().is_some()) {
                     files.await_submission();
                 }
-                let replies = (number, waits, shards);
+                let replies = AwaitedReplies { offset: number, waits, shards };
                 self.tickets.add_replies(self.now_ms, replies, self.replica.as_mut());
             }
             Item::Waiter(mut waiter) => {

@@ -37,12 +37,19 @@ pub(super) struct Tickets {
     messages: VecDeque<(Version, Confirmation, ShardSet)>,
 }
 
+/// The deferred replies of some shards, up to an offset of the node's log.
+pub(super) struct AwaitedReplies {
+    pub(super) offset: u64,
+    pub(super) waits: Waits,
+    pub(super) shards: ShardSet,
+}
+
 impl Tickets {
     /// Waits for all that a primary has appended. Without one, the outcome is uncertain.
     pub(super) fn add_replies(
         &mut self,
         now_ms: u64,
-        (offset, waits, shards): (u64, Waits, ShardSet),
+        AwaitedReplies { offset, waits, shards }: AwaitedReplies,
         mut replica: Option<&mut Replica<Change>>,
     ) {
         for class in waits.classes() {

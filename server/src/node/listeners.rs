@@ -53,9 +53,9 @@ pub(crate) fn bind(
     let has_cluster_port =
         |config: &Config| config.is_clustered() && config.cluster_port() != config.resp_port;
     let mut listeners = bind_movable(config, "resp-port", |it| &mut it.resp_port, &|config| {
-        let mut ports = vec![(config.resp_port, "--resp-port", redis, false)];
+        let mut ports = vec![Port::plain(config.resp_port, "--resp-port", redis)];
         if has_cluster_port(config) && config.cluster_client_port.is_none() {
-            ports.push((config.cluster_port(), "--resp-port plus 10000", cluster, false));
+            ports.push(Port::plain(config.cluster_port(), "--resp-port plus 10000", cluster));
         }
         ports
     })?;
@@ -63,25 +63,25 @@ pub(crate) fn bind(
         config,
         "memcached-port",
         |it| &mut it.memcached_port,
-        &|config| vec![(config.memcached_port, "--memcached-port", memcached, false)],
+        &|config| vec![Port::plain(config.memcached_port, "--memcached-port", memcached)],
     )?);
     // HTTP connections are not served by a shard.
     let mut http = bind_movable(config, "http-port", |it| &mut it.http_port, &|config| {
-        vec![(config.http_port, "--http-port", redis, false)]
+        vec![Port::plain(config.http_port, "--http-port", redis)]
     })?;
-    http.extend(listen(config, &[(config.http_tls_port, "--http-tls-port", redis, true)])?);
+    http.extend(listen(config, &[Port::tls(config.http_tls_port, "--http-tls-port", redis)])?);
     let http = http.into_iter().map(|it| (it.socket, it.kind.is_encrypted)).collect();
     let mut others = vec![
-        (config.tls_port, "--tls-port", redis, true),
-        (config.memcached_tls_port, "--memcached-tls-port", memcached, true),
-        (config.sentinel_port, "--sentinel-port", Service::Sentinel, false),
-        (config.sentinel_tls_port, "--sentinel-tls-port", Service::Sentinel, true),
+        Port::tls(config.tls_port, "--tls-port", redis),
+        Port::tls(config.memcached_tls_port, "--memcached-tls-port", memcached),
+        Port::plain(config.sentinel_port, "--sentinel-port", Service::Sentinel),
+        Port::tls(config.sentinel_tls_port, "--sentinel-tls-port", Service::Sentinel),
     ];
     if has_cluster_port(config) && config.cluster_client_port.is_some() {
-        others.push((config.cluster_port(), "--cluster-port", cluster, false));
+        others.push(Port::plain(config.cluster_port(), "--cluster-port", cluster));
     }
     if config.is_clustered() && config.cluster_tls_port() != config.tls_port {
-        others.push((config.cluster_tls_port(), "--tls-port plus 10000", cluster, true));
+        others.push(Port::tls(config.cluster_tls_port(), "--tls-port plus 10000", cluster));
     }
     listeners.extend(listen(config, &others)?);
     if let Some(path) = &config.unix_socket {
@@ -95,14 +95,31 @@ pub(crate) fn bind(
     let mut all = vec![listeners];
     all.resize_with(shards, Vec::new);
     for (port, shard_listeners) in config.core_ports(shards).into_iter().zip(&mut all) {
-        let port = (port, "--core-ports", Service::Redis(Scope::Core), false);
+        let port = Port::plain(port, "--core-ports", Service::Redis(Scope::Core));
         shard_listeners.extend(listen(config, &[port])?);
     }
     Ok(Listeners { shards: all, http })
 }
 
-/// A port, its flag, what it serves, and whether it is for TLS.
-type Port = (u16, &'static str, Service, bool);
+/// A port to listen on.
+#[derive(Clone, Copy)]
+struct Port {
+    number: u16,
+    /// The flag that sets it, for error messages.
+    flag: &'static str,
+    kind: ListenerKind,
+}
+
+impl Port {
+    fn plain(number: u16, flag: &'static str, service: Service) -> Self {
+        Self { number, flag, kind: ListenerKind { service, is_encrypted: false } }
+    }
+
+    fn tls(number: u16, flag: &'static str, service: Service) -> Self {
+        Self { number, flag, kind: ListenerKind { service, is_encrypted: true } }
+    }
+}
+
 /// Selects a port setting that has a default.
 type PortOf = fn(&mut Config) -> &mut u16;
 /// Computes the ports to bind from the current configuration.
@@ -150,11 +167,10 @@ fn listen_within(
     retry_ms: u64,
 ) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::new();
-    for &(port, flag, service, is_encrypted) in ports.iter().filter(|(port, ..)| *port != 0) {
+    for &Port { number: port, flag, kind } in ports.iter().filter(|port| port.number != 0) {
         for address in config.addresses_of(port) {
             let address = SocketAddr::new(address, port);
             let socket = bind_with_retry(address, flag, retry_ms)?;
-            let kind = ListenerKind { service, is_encrypted };
             listeners.push(Listener { name: address.to_string(), socket, kind });
         }
     }

@@ -23,8 +23,13 @@ pub(crate) const LEASE_MS: u64 = 100;
 // The margin is for the age of a shard's clock, which is read once a turn.
 const _: () = assert!(2 * LEASE_MS <= BARRIER_MS_MAX);
 
-/// A name that one client has subscribed to or, with `false`, unsubscribed from.
-pub(crate) type CountChange = (Topic, Arc<[u8]>, bool);
+/// A name that one client has subscribed to or unsubscribed from.
+#[derive(Clone, Debug)]
+pub(crate) struct CountChange {
+    pub(crate) topic: Topic,
+    pub(crate) name: Arc<[u8]>,
+    pub(crate) is_added: bool,
+}
 
 /// The subscribers of one node.
 #[derive(Debug, Default)]
@@ -58,7 +63,7 @@ impl SubscriberCounts {
     /// Applies the changes of one of this node's shards, and returns the update for other nodes.
     pub(crate) fn change(&mut self, changes: Vec<CountChange>) -> CountUpdate {
         self.version += 1;
-        let counts = changes.into_iter().map(|(topic, name, is_added)| {
+        let counts = changes.into_iter().map(|CountChange { topic, name, is_added }| {
             let before = self.names[topic as usize].get(&name).copied().unwrap_or(0);
             let count = if is_added { before + 1 } else { before - 1 };
             self.set(topic, name.clone(), count);
@@ -148,8 +153,9 @@ mod tests {
     fn counts_that_have_missed_an_update_get_no_lease_until_they_are_whole() {
         let member = Member { node: NodeId(1), incarnation: 1 };
         let (mut own, mut remote) = (SubscriberCounts::default(), RemoteCounts::default());
-        let mut change =
-            |topic, name: &[u8], is_added| own.change(vec![(topic, name.into(), is_added)]);
+        let mut change = |topic, name: &[u8], is_added| {
+            own.change(vec![CountChange { topic, name: name.into(), is_added }])
+        };
         let state = |remote: &RemoteCounts| {
             remote
                 .of(member, 50)

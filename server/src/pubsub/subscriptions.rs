@@ -104,13 +104,13 @@ impl Subscriptions {
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         topics.bytes += SUBSCRIPTION_BYTES + name.len();
         names.entry(name.clone()).or_default().push(conn);
-        self.changes.push((topic, name.clone(), true));
+        self.changes.push(CountChange { topic, name: name.clone(), is_added: true });
         subscribed.insert(name);
     }
 
     pub(crate) fn remove(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
         let Some(removed) = topics.names[topic as usize].take(name) else { return };
-        self.changes.push((topic, removed, false));
+        self.changes.push(CountChange { topic, name: removed, is_added: false });
         self.bytes -= SUBSCRIPTION_BYTES + name.len();
         topics.bytes -= SUBSCRIPTION_BYTES + name.len();
         let names = &mut self.names[topic as usize];

@@ -35,8 +35,7 @@ impl Shard {
         for at in written.stores() {
             let (env, store) = self.env_and_store(at);
             if dependency.log.is_some() {
-                only_reads &=
-                    !store.consumers().recorded.iter().any(|(.., is_requested)| *is_requested);
+                only_reads &= !store.consumers().recorded.iter().any(|change| change.is_requested);
                 store.log_changes(env);
             }
             has_logged |= store.count_changes(env);

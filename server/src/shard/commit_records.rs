@@ -5,7 +5,7 @@ use velodrome_ids::GroupId;
 use crate::cluster::ledger::{Record, State};
 use crate::mail::distributed::CommitId;
 use crate::mail::replication::Change;
-use crate::shard::consumers::Consumers;
+use crate::shard::consumers::{Consumers, RecordedChange};
 
 impl Consumers {
     pub(super) fn advance_record(&mut self, group: GroupId, id: CommitId, state: State) {
@@ -24,7 +24,7 @@ impl Consumers {
     /// Stores a record as the primary, and queues it for the replicas.
     pub(super) fn write_record(&mut self, record: Record) {
         let slot = record.group().first_slot();
-        self.recorded.push((slot, record.encoded(), true));
+        self.recorded.push(RecordedChange { slot, change: record.encoded(), is_requested: true });
         self.store_record(record);
     }
 

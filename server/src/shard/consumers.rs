@@ -29,8 +29,14 @@ use crate::transaction::watch::WatchTable;
 /// A shard's storage engine, which reports every change to the [`Consumers`].
 pub(crate) type Engine = velodrome_engine::Engine<Consumers>;
 
-/// A change for replicas: its slot, and whether a client has requested it.
-pub(crate) type RecordedChange = (Slot, replication::Change, bool);
+/// A change for replicas.
+#[derive(Debug)]
+pub(crate) struct RecordedChange {
+    pub(crate) slot: Slot,
+    pub(crate) change: replication::Change,
+    /// A client has requested it, unlike an expiry or an eviction.
+    pub(crate) is_requested: bool,
+}
 
 /// The consumers of one shard's effects.
 #[derive(Debug, Default)]
@@ -387,7 +393,11 @@ impl Consumers {
             || self.events.name_override == [FIELDS_EXPIRED];
         let change =
             encoded.cloned().unwrap_or_else(|| replication::Change::of(effect, &mut self.scratch));
-        self.recorded.push((effect.slot, change, !is_background));
+        self.recorded.push(RecordedChange {
+            slot: effect.slot,
+            change,
+            is_requested: !is_background,
+        });
     }
 }
 

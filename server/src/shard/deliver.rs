@@ -508,7 +508,7 @@ impl Shard {
             }
             Message::LeaseGrant(promise) => self.store.take_lease(&mut self.env, from, promise),
             Message::RedirectInvalidation { from: client, to, keys } => {
-                self.worker.redirected(&mut self.env, (from, client, to), keys, wire)
+                self.worker.redirected(&mut self.env, from, client, to, keys, wire)
             }
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.store.consumers_mut().watch.forget(watcher),

@@ -216,16 +216,16 @@ impl Replication {
     /// Takes the changes of one request, and appends those to groups of which it is the primary.
     pub(crate) fn append(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
         self.effects += changes.len() as u64;
-        changes.retain(|(slot, ..)| self.primary_epoch(slot.group()).is_some());
+        changes.retain(|change| self.primary_epoch(change.slot.group()).is_some());
         if self.has_one_order() {
             if env.id == SENDER {
                 env.coalescing.count(changes.len() * COALESCE_SHARED_LOG_WEIGHT);
             }
-            return changes.drain(..).for_each(|(slot, change, _)| env.log.record(slot, change));
+            return changes.drain(..).for_each(|it| env.log.record(it.slot, it.change));
         }
         env.coalescing.count(changes.len());
-        changes.sort_by_key(|(slot, ..)| slot.group());
-        for changes in changes.chunk_by(|one, other| one.0.group() == other.0.group()) {
+        changes.sort_by_key(|change| change.slot.group());
+        for changes in changes.chunk_by(|one, other| one.slot.group() == other.slot.group()) {
             self.append_to_group(env, changes);
         }
         changes.clear();
@@ -234,7 +234,7 @@ impl Replication {
     /// As one entry, if a message can take it.
     #[inline(never)]
     fn append_to_group(&mut self, env: &mut Env, changes: &[RecordedChange]) {
-        let (group, all) = (changes[0].0.group(), changes.iter().map(|(_, change, _)| change));
+        let (group, all) = (changes[0].slot.group(), changes.iter().map(|it| &it.change));
         let (now_ms, mut actions) = (env.ctx.now_ms, std::mem::take(&mut self.actions));
         let (replica, status) = self.logs.of_group(group).expect("it is the primary");
         status.confirmed = Some(replica.position().seq()).min(status.confirmed);
@@ -246,7 +246,7 @@ impl Replication {
             false => all.for_each(|change| replica.append(now_ms, change.clone(), &mut actions)),
         }
         let last = if Bug::UnconfirmedSlot.is_planted() { 0 } else { replica.position().seq() };
-        changes.iter().for_each(|(slot, ..)| env.log.last_entry(*slot).store(last, Relaxed));
+        changes.iter().for_each(|change| env.log.last_entry(change.slot).store(last, Relaxed));
         for action in actions.drain(..) {
             let Action::Send(to, message) = action else { unreachable!("an append only sends") };
             self.send(env, to, (group.own_log(), message));

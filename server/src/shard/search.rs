@@ -38,11 +38,18 @@ pub(super) fn maintain(engine: &mut Engine, env: &Env) -> bool {
     is_needed && with_indexes(engine, env, Indexes::maintain)
 }
 
+/// A search command that this shard has a part in.
+pub(crate) struct ScanRequest<'a> {
+    pub(crate) command: &'a SearchCommand<'a>,
+    pub(crate) caller: &'a Caller,
+    /// The shard of its coordinator.
+    pub(crate) from: ShardId,
+}
+
 /// Continues this shard's part of a command for a time slice, and writes it when it is done.
-/// `from` is the shard of its coordinator.
 pub(crate) fn scan(
     (engine, env): (&mut Engine, &mut Env),
-    (command, caller, from): (&SearchCommand<'_>, &Caller, ShardId),
+    ScanRequest { command, caller, from }: ScanRequest<'_>,
     paused: &mut Option<Box<(Scan, SweptBytes)>>,
     out: &mut Encoder<'_>,
     wire: &impl Wire,

@@ -155,7 +155,7 @@ impl Store {
         let records = self.take_records(env);
         let recorded = self.engine.effects_mut().recorded.drain(..);
         self.replication.effects += recorded.len() as u64;
-        env.log.fill((number, records), recorded.map(|it| (it.0, it.1)));
+        env.log.fill((number, records), recorded.map(|it| (it.slot, it.change)));
     }
 
     /// The part of a commit that concerns no other shard. The caller replicates the changes.

@@ -43,8 +43,8 @@ pub(crate) enum Confirms {
 
 /// The groups that a request has changed, each once.
 fn asked_groups(changes: &[RecordedChange]) -> Groups {
-    let asked = changes.iter().filter(|(.., is_asked)| *is_asked);
-    let mut groups: Groups = asked.map(|(slot, ..)| slot.group()).collect();
+    let asked = changes.iter().filter(|change| change.is_requested);
+    let mut groups: Groups = asked.map(|change| change.slot.group()).collect();
     groups.sort_unstable();
     groups.dedup();
     groups

@@ -141,7 +141,7 @@ impl Worker {
     pub(crate) fn take_subscription_changes(&mut self, env: &Env) -> Vec<CountChange> {
         self.pubsub.on_sentinel_port.take_changes();
         let mut changes = self.pubsub.subscriptions.take_changes();
-        changes.retain(|(_, name, _)| env.routes.is_clustered() && !is_reserved(name));
+        changes.retain(|change| env.routes.is_clustered() && !is_reserved(&change.name));
         changes
     }
 

@@ -225,11 +225,13 @@ impl Worker {
         }
     }
 
-    /// Takes an invalidation that a client of `shard` redirects to one of this shard.
+    /// Takes an invalidation that client `from` of `shard` redirects to client `to` of this shard.
     pub(crate) fn redirected(
         &mut self,
         env: &mut Env,
-        (shard, from, to): (ShardId, u64, u64),
+        shard: ShardId,
+        from: u64,
+        to: u64,
         keys: Option<Vec<SharedBytes>>,
         wire: &mut impl Wire,
     ) {

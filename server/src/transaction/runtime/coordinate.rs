@@ -678,7 +678,11 @@ impl Shard {
                 let sentinel = session.map(|it| admin::SentinelView::of(&self.env, it));
                 let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
                 let reports = parts.iter().map(|it| it.text());
-                let client = (session.map_or(caller.db, Session::db), is_cluster, caller.scope);
+                let client = admin::InfoClient {
+                    db: session.map_or(caller.db, Session::db),
+                    is_cluster_enabled: is_cluster,
+                    scope: caller.scope,
+                };
                 admin::info(self, &sections, client, sentinel.as_ref(), reports, out);
             }
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {

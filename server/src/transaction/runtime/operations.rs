@@ -211,7 +211,8 @@ impl Shard {
             }
             None if let Command::Search(command) = command => {
                 let (shard, paused) = ((self.store.engine_mut(), &mut self.env), &mut step.scan);
-                match search::scan(shard, (command, &caller, from), paused, &mut out, wire) {
+                let scan = search::ScanRequest { command, caller: &caller, from };
+                match search::scan(shard, scan, paused, &mut out, wire) {
                     Ok((ScanProgress::Done, shared)) => shared,
                     Ok((ScanProgress::Paused, _)) => return Err(Stop::Paused),
                     Ok((ScanProgress::Blocked(slot), _)) => return Err(Stop::Blocked(slot)),
