@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 use velodrome_ring::replication::{Level, Outcome, Replica, Version, WAITING_MAX};
 
 use crate::durability::aof::Durability;
@@ -36,12 +37,19 @@ pub(super) struct Tickets {
     messages: VecDeque<(Version, Confirmation, ShardSet)>,
 }
 
+/// The deferred replies of some shards, up to an offset of the node's log.
+pub(super) struct AwaitedReplies {
+    pub(super) offset: u64,
+    pub(super) waits: Waits,
+    pub(super) shards: ShardSet,
+}
+
 impl Tickets {
     /// Waits for all that a primary has appended. Without one, the outcome is uncertain.
     pub(super) fn add_replies(
         &mut self,
         now_ms: u64,
-        (offset, waits, shards): (u64, Waits, ShardSet),
+        AwaitedReplies { offset, waits, shards }: AwaitedReplies,
         mut replica: Option<&mut Replica<Change>>,
     ) {
         for class in waits.classes() {
@@ -59,7 +67,7 @@ impl Tickets {
         }
     }
 
-    /// The same for a `WAIT` for `count` replicas.
+    /// Makes a `WAIT` wait until `count` replicas have all that the primary has appended.
     pub(super) fn add_count(
         &mut self,
         mut waiter: Waiter,
@@ -148,7 +156,7 @@ impl Tickets {
     }
 
     /// Whether a ticket is for one of these replies in a shard's store.
-    pub(super) fn is_for(&self, id: u64, shard: u16, replies: &[u64]) -> bool {
+    pub(super) fn is_for(&self, id: u64, shard: ShardId, replies: &[u64]) -> bool {
         match &self.open[self.index_of(id)].1 {
             Ticket::Count(waiter) => {
                 waiter.shard == shard && waiter.stored.iter().any(|it| replies.contains(it))

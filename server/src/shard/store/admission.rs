@@ -1,11 +1,9 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
-use std::ops::Range;
-
 use velodrome_config::Consistency;
+use velodrome_ids::{GroupId, Slot, SlotRange};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use velodrome_transactions::Mode;
 
@@ -138,14 +136,14 @@ impl Store {
     /// Whether the routes lead to this store for a slot. Always true on a standalone node, whose
     /// shards never disagree on routes.
     #[inline]
-    pub(crate) fn owns(&self, env: &Env, slot: u16) -> bool {
+    pub(crate) fn owns(&self, env: &Env, slot: Slot) -> bool {
         env.routes.cluster.is_none() || env.routes.shard_of(slot) == self.id
     }
 
     /// Whether this store owns a slot, no prepared change to it is in doubt, and no unclean failover
     /// may have given it to another node.
     #[inline]
-    pub(super) fn serves(&self, env: &Env, slot: u16) -> bool {
+    pub(super) fn serves(&self, env: &Env, slot: Slot) -> bool {
         self.owns(env, slot) && !self.ledger().is_in_doubt(slot) && !env.is_cut_off()
     }
 
@@ -155,14 +153,14 @@ impl Store {
         &self,
         env: &Env,
         caller: &Caller,
-        slots: Range<u16>,
+        slots: SlotRange,
         groups: &mut Groups,
     ) -> Result<(), Unavailable> {
-        for slot in slots.filter(|slot| self.is_replicated() && self.owns(env, *slot)) {
+        for slot in slots.iter().filter(|slot| self.is_replicated() && self.owns(env, *slot)) {
             if !self.serves(env, slot) {
                 return Err(Unavailable::Retry);
             }
-            if groups.last() != Some(&group_of(slot)) {
+            if groups.last() != Some(&slot.group()) {
                 self.note_reads(env, caller, &[slot], groups);
             }
         }
@@ -171,7 +169,7 @@ impl Store {
 
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
-    pub(crate) fn serves_from_replica(&self, env: &Env, caller: &Caller, slot: u16) -> bool {
+    pub(crate) fn serves_from_replica(&self, env: &Env, caller: &Caller, slot: Slot) -> bool {
         let may_stand_in = env.reads_nearest(caller) || !env.reaches(env.routes.shard_of(slot));
         may_stand_in && self.replica_of(env, slot) == Some(self.id)
     }
@@ -180,7 +178,7 @@ impl Store {
     fn may_change_group(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         level: Level,
     ) -> Result<(), Unavailable> {
         if let Some(decided) = self.participants().active().and_then(|it| it.decision(group)) {
@@ -196,7 +194,7 @@ impl Store {
     fn may_start_changing(
         &mut self,
         env: &mut Env,
-        group: u16,
+        group: GroupId,
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;

@@ -4,8 +4,8 @@
 
 use smallvec::SmallVec;
 use velodrome_commands::{UNCONFIRMED_READ, UNLOGGED_WRITE, ZeroCopyValue};
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_protocol::command::Command;
-use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
 use crate::cluster::replication::Groups;
@@ -31,16 +31,16 @@ fn unlogged_write_error(env: &Env) -> &'static str {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirms {
     Changes,
-    /// That what it has read is current, and cannot be lost.
+    /// What the request has read is current, and cannot be lost.
     Reads,
-    /// The same for a vote in an atomic commit, at this level.
+    /// Like `Reads`, for a vote in an atomic commit, at this level.
     Vote(Level),
 }
 
 /// The groups that a request has changed, each once.
 fn asked_groups(changes: &[RecordedChange]) -> Groups {
-    let asked = changes.iter().filter(|(.., is_asked)| *is_asked);
-    let mut groups: Groups = asked.map(|(slot, ..)| group_of(*slot)).collect();
+    let asked = changes.iter().filter(|change| change.is_requested);
+    let mut groups: Groups = asked.map(|change| change.slot.group()).collect();
     groups.sort_unstable();
     groups.dedup();
     groups
@@ -53,7 +53,7 @@ impl Store {
         &self,
         env: &Env,
         caller: &Caller,
-        (confirms, groups): (Confirms, impl IntoIterator<Item = u16>),
+        (confirms, groups): (Confirms, impl IntoIterator<Item = GroupId>),
         has_logged: bool,
     ) -> Receipt {
         let level = match (confirms, env.level_of(caller)) {
@@ -78,7 +78,7 @@ impl Store {
     pub(crate) fn finish(
         &mut self,
         env: &mut Env,
-        to: u16,
+        to: ShardId,
         request: &Request,
         command: &Command<'_>,
         start: usize,
@@ -119,7 +119,7 @@ impl Store {
         &mut self,
         env: &mut Env,
         receipt: &Receipt,
-        to: u16,
+        to: ShardId,
         request: &Request,
         start: usize,
         tail: Option<ZeroCopyValue>,
