@@ -13,6 +13,7 @@ use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::functions::Functions;
+use crate::transaction::table::LongestScript;
 
 /// Runs a FUNCTION subcommand that changes nothing, on the client's own shard.
 pub(super) fn function(shard: &Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
@@ -174,7 +175,7 @@ pub(super) fn stats(shard: &Shard, out: &mut Encoder<'_>) {
     out.map(2);
     out.bulk_str("running_script");
     match running {
-        Some((name, args, took_ms)) => {
+        Some(LongestScript { name, args, took_ms }) => {
             out.map(3);
             out.field("name").bulk_str(&name);
             out.field("command").bulks(args.all().iter());

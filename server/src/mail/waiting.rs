@@ -81,13 +81,13 @@ impl Waiting {
     }
 
     /// Adds a step of another node's transaction, whose connection sends nothing meanwhile.
-    pub(crate) fn push_restricted_step(&mut self, from: u16, step: Message) {
+    pub(crate) fn push_restricted_step(&mut self, from: ShardId, step: Message) {
         let mut batch = MessageBatch::default();
         batch.push_message(step);
         self.push_restricted_batch(from, batch);
     }
 
-    fn push_restricted_batch(&mut self, from: u16, batch: MessageBatch) {
+    fn push_restricted_batch(&mut self, from: ShardId, batch: MessageBatch) {
         self.restricted_bytes += memory_bytes_of(&batch);
         self.push(Reason::Restriction, Waiter::Forwarded(from, Box::new(batch)));
     }

@@ -134,7 +134,8 @@ impl Shard {
         {
             return Some(Verdict::Refused(Some(spec), CommandError::Static(EXCEEDS_REPLICAS)));
         }
-        let (now_ms, id) = (self.env.ctx.now_ms, (session.conn(), session.replies().next_index()));
+        let now_ms = self.env.ctx.now_ms;
+        let id = (session.conn(), session.replies().next_index());
         if len >= LARGE_WRITE_BYTES
             && does.contains(flags::WRITE)
             && self.store.replication().has_one_order()
@@ -197,7 +198,8 @@ impl Shard {
         let refused = |text| Verdict::Refused(Some(spec), CommandError::Static(text));
         let is_early = self.env.routes.awaits_cluster() && needs_cluster(spec, command);
         let needs_user = !spec.flags.contains(flags::NO_AUTH);
-        let (profile, throttle) = (session.profile(), session.profile().throttle.as_ref());
+        let profile = session.profile();
+        let throttle = session.profile().throttle.as_ref();
         let closed = self.env.routes.colocation.closed();
         let knows_busy = !(profile.is_http || profile.is_memcached);
         Some(if is_early && self.env.ctx.now_ms < profile.connected_ms + JOIN_WAIT_MS_MAX {
@@ -287,7 +289,8 @@ impl Shard {
         spec: &'static Spec,
         args: Args<'_>,
     ) -> bool {
-        let (routes, conn) = (&self.env.routes, request.reply_place().0);
+        let routes = &self.env.routes;
+        let conn = request.reply_place().0;
         let verdict = if self.env.mail.waiting.is_restricted(from, conn) {
             Some(Verdict::Waits)
         } else if routes.is_local(from) {
@@ -343,7 +346,8 @@ impl Shard {
         let user = session.user()?;
         let rate = user.rate.as_ref().filter(|_| RateLimit::applies_to(spec))?;
         (!rate.try_acquire(self.env.ctx.now_ms)).then(|| {
-            let (name, per_s) = (&user.name, rate.per_s);
+            let name = &user.name;
+            let per_s = rate.per_s;
             let text = format!(
                 "LIMITED User '{name}' may send {per_s} requests a second; this one has not run, try again later"
             );

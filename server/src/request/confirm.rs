@@ -31,7 +31,9 @@ impl Shard {
     /// Ends a step or a direct transaction that may have written to these stores.
     #[inline]
     pub(crate) fn end_direct(&mut self, written: Permit, caller: &Caller) -> Option<Deferral> {
-        let (dependency, mut only_reads, mut has_logged) = (written.dependency, true, false);
+        let dependency = written.dependency;
+        let mut only_reads = true;
+        let mut has_logged = false;
         for at in written.stores() {
             let (env, store) = self.env_and_store(at);
             if dependency.log.is_some() {
@@ -47,11 +49,11 @@ impl Shard {
         if dependency.spans_groups() && !only_reads {
             self.env.cross_group_writes[usize::from(caller.db)] += 1;
         }
-        let slot = dependency.log.map(|(_, slot, _)| slot);
+        let slot = dependency.log.map(|log| log.slot);
         let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(Slot::group);
         let confirms = if only_reads { Confirms::Reads } else { Confirms::Changes };
         let receipt = self.store.receipt(&self.env, caller, (confirms, group), has_logged);
-        let at = dependency.log.map_or(self.own_store(), |(.., at)| at);
+        let at = dependency.log.map_or(self.own_store(), |log| log.store);
         (!receipt.is_empty()).then_some(Deferral { at, receipt })
     }
 }

@@ -93,7 +93,8 @@ impl Shard {
             After::Shutdown(how) => {
                 // It gets an error if the data cannot be saved.
                 if self.env.log.has_files() {
-                    let (shard, ticket) = (self.env.id, reserve(self, session));
+                    let shard = self.env.id;
+                    let ticket = reserve(self, session);
                     let request = ShutdownRequest { how, shard, ticket };
                     self.env.node_state.shutdown_requests.lock().push(request);
                 }
@@ -167,7 +168,8 @@ impl Shard {
             // The reply also follows the prefixes to this node's stores, so no read overtakes them.
             _ => self.env.linked_shards().split_off(self.env.node_state.shard_count()),
         };
-        let (shard, ticket) = (self.env.id, reserve(self, session));
+        let shard = self.env.id;
+        let ticket = reserve(self, session);
         let is_for_prefixes = *command != Command::Monitor;
         let reply = HeldReply { shard, ticket, bytes, is_for_prefixes };
         self.worker.reply_after(&mut self.env, awaited, reply);

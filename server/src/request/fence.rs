@@ -118,8 +118,10 @@ impl Shard {
         mut slots: impl Iterator<Item = Slot>,
         has_further_keys: bool,
     ) -> Option<(ShardId, Slot)> {
-        let (routes, first) = (&self.env.routes, slots.next());
-        let (slot, home) = (first.unwrap_or(NO_SLOT), routes.shard_of(first.unwrap_or(NO_SLOT)));
+        let routes = &self.env.routes;
+        let first = slots.next();
+        let slot = first.unwrap_or(NO_SLOT);
+        let home = routes.shard_of(first.unwrap_or(NO_SLOT));
         let is_with_home = |it| [home, it].contains(&NO_ADDRESS) || routes.on_same_node(home, it);
         let is_sent = match first {
             _ if routes.is_local(home) => false,

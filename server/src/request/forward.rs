@@ -141,7 +141,8 @@ impl Shard {
     ) {
         self.env.metrics.runs_elsewhere = true;
         let reply_index = session.reserve_reply(to, writes);
-        let (is_first, pipeline) = (session.replies().len() == 1, session.pipeline_mut());
+        let is_first = session.replies().len() == 1;
+        let pipeline = session.pipeline_mut();
         if writes {
             pipeline.sent_reads.note_write(slot, is_first);
         } else {
@@ -150,7 +151,8 @@ impl Shard {
         }
         let (end, core) = self.env.link_end(to).filter(|(end, _)| *end != to).unzip();
         let batch = &mut self.env.mail.outbox[end.unwrap_or(to)];
-        let (before, args) = (batch.args.len_bytes(), batch.args.push_received(args));
+        let before = batch.args.len_bytes();
+        let args = batch.args.push_received(args);
         let len = batch.args.len_bytes() - before;
         let is_large = writes && len >= self.env.links.chunk_bytes;
         pipeline.forwarded_bytes = len + if is_first { 0 } else { pipeline.forwarded_bytes };
@@ -180,7 +182,8 @@ impl Shard {
     /// a replica takes all reads after READONLY.
     #[inline]
     pub(super) fn redirection(&self, session: &Session, spec: &Spec, slot: Slot) -> Option<String> {
-        let (routes, options) = (&self.env.routes, session.options());
+        let routes = &self.env.routes;
+        let options = session.options();
         // Its client computes another slot for the key, and would be sent back.
         let is_colocated =
             routes.slots(session.db()).is_colocated() && slot == database_slot(session.db());
@@ -197,7 +200,8 @@ impl Shard {
     /// The replica that answers a read that may be old, if it is nearer or the primary is gone.
     #[inline]
     fn replica_for(&self, caller: &Caller, spec: &Spec, slot: Slot) -> Option<ShardId> {
-        let (env, level) = (&self.env, caller.consistency.unwrap_or(self.env.config.consistency));
+        let env = &self.env;
+        let level = caller.consistency.unwrap_or(self.env.config.consistency);
         if level != Consistency::One || !spec.flags.contains(flags::READONLY) {
             return None;
         }

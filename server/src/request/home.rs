@@ -35,7 +35,9 @@ impl Shard {
         (obstacle, has_begun): (Option<Obstacle>, bool),
     ) -> Option<Destination> {
         let Command::Eval { keys, .. } = call.command else { return None };
-        let (routes, id, db) = (&self.env.routes, self.env.id, session.db());
+        let routes = &self.env.routes;
+        let id = self.env.id;
+        let db = session.db();
         let may_leave = obstacle != Some(Obstacle::Other)
             && self.loans.may_head_borrow()
             && may_wait_for_stores(call)
@@ -140,7 +142,8 @@ impl Shard {
         if !self.may_send_script(session) {
             return;
         }
-        let (ticket, caller) = (self.reserve_reply(session), session.caller());
+        let ticket = self.reserve_reply(session);
+        let caller = session.caller();
         let request = Request { ticket, caller, slot, args: ArgumentRange::default() };
         let mut batch = Box::<MessageBatch>::default();
         batch.push_again(&request, call.spec, call.args, 0);

@@ -138,7 +138,8 @@ impl Shard {
             return self.worker.put_session(session);
         }
         let is_short = reply.bytes.len() <= REPLY_COPIED_BYTES_MAX && reply.values.is_empty();
-        let (replies, out) = (session.replies_mut(), wire.output(conn).filter(|_| is_short));
+        let replies = session.replies_mut();
+        let out = wire.output(conn).filter(|_| is_short);
         if out.is_some_and(|out| replies.write_in_order(reply_index, &reply.bytes, out)) {
             self.keep_reply(reply);
         } else {
@@ -152,7 +153,8 @@ impl Shard {
         let JoinBuffers { commands, weights, order, parts, results, values } = &mut join.buffers;
         let mut unread = SmallVec::<&[u8], 8>::new();
         unread.extend(parts.iter().map(|part| &results[part.start.expect("it is done")..]));
-        let (mut side_effects, mut size) = (SideEffects::default(), ReplySize::default());
+        let mut side_effects = SideEffects::default();
+        let mut size = ReplySize::default();
         let mut sum_ns = 0;
         reply.encoder(join.caller.proto).array(order.len());
         for (((spec, args), index), weight) in commands.calls().zip(&*order).zip(&*weights) {
@@ -186,8 +188,8 @@ impl Shard {
 
     /// Records a command whose parts together took `took_ns`.
     fn record_join(&mut self, join: &Join, reply: &Reply, took_ns: u64, wire: &impl Wire) {
-        let (id, Join { spec, weight, buffers: JoinBuffers { commands, .. }, .. }) =
-            (self.env.id, join);
+        let id = self.env.id;
+        let Join { spec, weight, buffers: JoinBuffers { commands, .. }, .. } = join;
         self.count_call(spec);
         self.record_reply(id, spec, reply);
         self.env.budget.record_reply(reply.bytes.len());
@@ -236,7 +238,8 @@ impl Shard {
 /// Writes the reply to a command on keys. Returns how long its parts took.
 fn join_keys(join: &mut Join, reply: &mut Reply) -> u64 {
     let JoinBuffers { order, parts, results, values, .. } = &mut join.buffers;
-    let (mut replies, mut took_ns) = (SmallVec::<Encoded<'_>, 16>::new(), 0);
+    let mut replies = SmallVec::<Encoded<'_>, 16>::new();
+    let mut took_ns = 0;
     for part in parts {
         let result = PartResult::take(&mut &results[part.start.expect("it is done")..]);
         replies.push(Encoded(result.reply));

@@ -26,7 +26,7 @@ use crate::shard::gate::{Access, Needs, Permit, Size};
 use crate::shard::loans::Obstacle;
 use crate::shard::worker::lost_replies::{LOST_RESULT, close_for_lost_result};
 use crate::transaction::job::{Work, keys_of, places_of, runs_on_any_node, uses_other_slots};
-use crate::transaction::runtime::direct::Origin;
+use crate::transaction::runtime::direct::{ExecReply, Origin};
 use crate::transaction::side_effects::SideEffects;
 
 /// These two have Valkey's text and then Redis's, because programs look for either.
@@ -50,7 +50,8 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) -> Progress {
-        let (spec, queueing) = (call.spec, session.queued().is_some());
+        let spec = call.spec;
+        let queueing = session.queued().is_some();
         match call.command {
             Command::Multi if queueing => self.fail(session, spec, NESTED_MULTI, wire),
             Command::Exec if !queueing => self.fail(session, spec, EXEC_ALONE, wire),
@@ -189,7 +190,8 @@ impl Shard {
         (queued, watched): (&MultiQueue, &[(ShardId, Slot)]),
         caller: &Caller,
     ) -> Result<Permit, Obstacle> {
-        let (mode, db) = (Mode::of(queued.flags.contains(flags::WRITE)), caller.db);
+        let mode = Mode::of(queued.flags.contains(flags::WRITE));
+        let db = caller.db;
         if !(self.env.allowed_routes.direct
             && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
             && self.is_self_contained(queued, db))
@@ -226,7 +228,8 @@ impl Shard {
     /// more than a transaction's overdraft.
     #[inline(never)]
     fn growth_bytes_max(&mut self, permit: Permit, queued: &MultiQueue, db: u8) -> Option<u64> {
-        let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
+        let now_ms = self.env.ctx.now_ms;
+        let mut sum = 0_u64;
         for command in queued.decoded().map(|it| it.1).filter(commands::may_amplify) {
             let shard = self.env.routes.shard_of_key(db, keys_of(&command).next()?);
             let engine = self.store_of(permit.store(shard)).engine();
@@ -261,7 +264,8 @@ impl Shard {
             let aborted = self.abort_exec(queued, &origin);
             return self.send_reply(session, aborted, None, wire);
         }
-        let (results, deferral, is_incomplete) = self.exec_direct(queued, &origin, permit, wire);
+        let ExecReply { results, deferral, is_incomplete } =
+            self.exec_direct(queued, &origin, permit, wire);
         self.add_group_times(queued);
         if is_incomplete && queued.flags.contains(flags::WRITE) {
             close_for_lost_result(session, wire);
@@ -286,7 +290,7 @@ impl Shard {
         if !self.end_watch_at_once(&permit, &watched, origin.caller.client) {
             return Ok((self.abort_exec(&queued, origin), None));
         }
-        let (mut results, deferral, is_incomplete) =
+        let ExecReply { mut results, deferral, is_incomplete } =
             self.exec_direct(&queued, origin, permit, wire);
         self.add_group_times(&queued);
         let writes = queued.flags.contains(flags::WRITE);

@@ -84,7 +84,8 @@ impl Shard {
         commands: &MultiQueue,
         wire: &mut impl Wire,
     ) -> Result<(), LockSet> {
-        let (calls, now_ms) = (&decode(commands), self.env.ctx.now_ms);
+        let calls = &decode(commands);
+        let now_ms = self.env.ctx.now_ms;
         let survey = self.survey(calls, &request.caller);
         if request.kind == PartKind::Read {
             if self.may_read(from, &request.caller, (calls, &survey), wire) {
@@ -184,8 +185,10 @@ impl Shard {
 
     #[inline]
     fn survey(&self, calls: &Calls<'_>, caller: &Caller) -> Survey {
-        let (engine, ctx) = (self.store.engine(), &self.env.ctx);
-        let (mut survey, next_ms) = (Survey::default(), ctx.now_ms + 1);
+        let engine = self.store.engine();
+        let ctx = &self.env.ctx;
+        let mut survey = Survey::default();
+        let next_ms = ctx.now_ms + 1;
         let mut ends_ms = u64::MAX;
         for (_, command) in calls {
             if reads_clock(command, ctx) {
@@ -249,7 +252,8 @@ impl Shard {
     ) {
         let PartRequest { id, ref caller, kind, is_timed, .. } = *request;
         let mut results = std::mem::take(&mut self.parts.results);
-        let (mut size, mut lookups) = (ReplySize::default(), Lookups::default());
+        let mut size = ReplySize::default();
+        let mut lookups = Lookups::default();
         let mut permit = Permit::default();
         permit.add(self.own_store());
         // Only a coordinator keeps long replies within the memory for clients.
@@ -260,8 +264,8 @@ impl Shard {
                 break;
             }
             let step = Step::new(caller, spec, command).at(now_ms).admitted();
-            let (start, began_ns) =
-                (PartResult::begin(&mut results), is_timed.then(|| wire.now_ns()));
+            let start = PartResult::begin(&mut results);
+            let began_ns = is_timed.then(|| wire.now_ns());
             let out = &mut Encoder::new(&mut results, caller.proto);
             let mut value = if kind == PartKind::Read {
                 let run =
@@ -300,8 +304,9 @@ impl Shard {
             self.end_direct(permit, caller);
         }
         self.env.budget.add_output(results.len());
-        let (hits, misses, is_incomplete) =
-            (lookups.hits as u32, lookups.misses as u32, size.is_incomplete());
+        let hits = lookups.hits as u32;
+        let misses = lookups.misses as u32;
+        let is_incomplete = size.is_incomplete();
         let outcome = PartOutcome { id, now_ms, valid_until_ms, hits, misses, is_incomplete };
         match is_refused(&results) {
             true => self.answer_part(from, PartMessage::Refused { id }, &[], wire),

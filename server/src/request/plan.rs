@@ -110,7 +110,8 @@ impl Shard {
         args: Args<'_>,
         key: &LocatedKey<'_>,
     ) -> Plan {
-        let (shard, slot) = (key.core, key.slot);
+        let shard = key.core;
+        let slot = key.slot;
         let is_own = shard == self.env.id;
         // The owner frees memory for a large value, and takes it over without a copy.
         let is_heavy = !is_own
@@ -177,7 +178,9 @@ impl Shard {
         keys: Keys<'_>,
         reach: Reach,
     ) -> Result<Permit, Obstacle> {
-        let (mode, slots, db) = (mode_of(spec), self.env.routes.slots(caller.db), caller.db);
+        let mode = mode_of(spec);
+        let slots = self.env.routes.slots(caller.db);
+        let db = caller.db;
         let written_bytes = spec.flags.contains(flags::WRITE).then(|| args.lens().sum::<usize>());
         let may_span_stores = commands::is_bulk(command) || fails_only_at_first_write(command);
         if keys.len() > KEYS_PER_OP_MAX
@@ -288,7 +291,8 @@ impl Shard {
     /// Whether a command reads values that are better read in pieces, or sent in place.
     fn reads_much(&mut self, permit: Permit, command: &Command<'_>, db: u8) -> bool {
         let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
-        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.engines_of(&permit));
+        let now_ms = self.env.ctx.now_ms;
+        let stores = &mut self.engines_of(&permit);
         commands::has_long_values(stores)
             && commands::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
     }

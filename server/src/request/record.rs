@@ -35,7 +35,9 @@ use crate::shard::budget::TurnBudget;
 use crate::shard::outcome::Outcome;
 use crate::shard::store::maintenance::value_len_of;
 use crate::shard::worker::monitors::MonitorBuffer;
-use crate::transaction::side_effects::{Announcement, Notable, RareEffects, SideEffects};
+use crate::transaction::side_effects::{
+    Announcement, ErrorCount, Notable, RareEffects, SideEffects,
+};
 
 /// About what a request takes beside its command: its bytes come and go.
 pub(super) const REQUEST_NS: u64 = 1000;
@@ -179,13 +181,14 @@ impl Shard {
         exec: Option<([u8; 4], u8)>,
     ) {
         let to = client.map_or(self.env.id, |it| it.shard);
-        let (calls, metrics) = (side_effects.calls.iter(), &mut self.env.metrics);
+        let calls = side_effects.calls.iter();
+        let metrics = &mut self.env.metrics;
         match self.env.mail.records.unsent(to) {
             Some(records) => calls.for_each(|(spec, count)| records.tally(spec).calls += count),
             None => calls.for_each(|(spec, count)| metrics.calls.count_many(spec, *count)),
         }
-        for &(spec, took_ns, weight) in &side_effects.timings {
-            self.record_timing(to, spec, Timing { queued_ns: 0, took_ns, weight });
+        for &(spec, timing) in &side_effects.timings {
+            self.record_timing(to, spec, timing);
         }
         if side_effects.rare.is_some() || self.env.thresholds_of(to).is_monitored {
             self.commit_rare_effects(*side_effects.rare.take().unwrap_or_default(), client, exec);
@@ -224,7 +227,7 @@ impl Shard {
         if leaves_node {
             self.env.record_publisher(to, client.identity.conn);
         }
-        for (counted, code, count) in rare.errors {
+        for ErrorCount { counted, code, count } in rare.errors {
             self.record(to, Record::Errors { counted, code, count });
         }
         rare.restores.iter().for_each(|(spec, source)| self.audit(client, spec, *source));
@@ -233,12 +236,14 @@ impl Shard {
             self.record_if_notable((to, client), spec, *measured, args.all());
         }
         if self.env.thresholds_of(to).is_monitored {
-            let (shown, peer) = (&rare.monitored, &client.identity.peer);
+            let shown = &rare.monitored;
+            let peer = &client.identity.peer;
             let record = MonitorBuffer::record_of(&self.env, shown, rare.unmonitored, peer, exec);
             self.record(to, record);
         }
         for Denial { reason, context, object, user, command } in rare.denials {
-            let (client, user) = (client.identity.clone(), user.to_string());
+            let client = client.identity.clone();
+            let user = user.to_string();
             let command = Name(find_full(command.as_bytes()));
             self.record(to, Record::Denied { client, command, user, reason, context, object });
         }
@@ -309,7 +314,8 @@ impl Shard {
         if self.env.metrics.runs_elsewhere {
             return None;
         }
-        let (took_ns, times) = (now_ns.saturating_sub(began_ns), &self.env.metrics.command_times);
+        let took_ns = now_ns.saturating_sub(began_ns);
+        let times = &self.env.metrics.command_times;
         let queued_ns = began_ns.saturating_sub(times.since_ns);
         if let Some(client) = times.cost_client.filter(|_| !spec.has(traits::UNCOSTED)) {
             self.env.metrics.costs.add(client, queued_ns, took_ns);
@@ -367,7 +373,8 @@ impl Shard {
         measured: Measured,
         args: Args<'_>,
     ) {
-        let (took_ns, reply_bytes) = (measured.took_ns, measured.reply_bytes as u64);
+        let took_ns = measured.took_ns;
+        let reply_bytes = measured.reply_bytes as u64;
         if let Some(tracker) = self.env.metrics.hot_keys.as_mut().filter(|it| it.is_active()) {
             let keys: Vec<_> =
                 spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::key_slot(key))).collect();
@@ -474,9 +481,10 @@ impl Shard {
             let (threshold, entries_max) = self.env.config.command_log_limits()[log as usize];
             let is_reached = |it| amount > it || amount == it && log == CommandLog::Slow;
             if u64::try_from(threshold).is_ok_and(is_reached) {
-                let (id, at_s) =
-                    (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
-                let (excerpt, client) = (excerpt.clone(), [peer.clone(), name.clone()]);
+                let id = self.env.node_state.next_log_id(log);
+                let at_s = self.env.ctx.wall_ms() / 1000;
+                let excerpt = excerpt.clone();
+                let client = [peer.clone(), name.clone()];
                 let entry = SlowCommand { id, at_s, amount, excerpt, client };
                 self.env.metrics.command_logs[log as usize].record(entry, entries_max);
             }

@@ -50,7 +50,8 @@ impl Shard {
     ) -> Option<Progress> {
         let Call { spec, ref command, args, .. } = *call;
         let (shape, keys) = self.shape_of(call)?;
-        let (routes, db) = (&self.env.routes, session.db());
+        let routes = &self.env.routes;
+        let db = session.db();
         let mut buffers = self.parts.take_buffers();
         let shards = keys.iter().map(|(key, _)| Some(routes.shard_of_key(db, key)));
         if !(self.may_scatter(session, mode_of(spec), args.total_len_max())
@@ -85,7 +86,7 @@ impl Shard {
         let range = buffers.commands.args.push_received(args);
         buffers.commands.add(spec, range);
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
-        self.send_parts(session, (spec, shape, weight), buffers);
+        self.send_parts(session, spec, shape, weight, buffers);
         Some(Progress::Pending)
     }
 
@@ -114,7 +115,8 @@ impl Shard {
         queued: &mut MultiQueue,
         wire: &mut impl Wire,
     ) -> bool {
-        let (mode, db) = (Mode::of(queued.flags.contains(flags::WRITE)), session.db());
+        let mode = Mode::of(queued.flags.contains(flags::WRITE));
+        let db = session.db();
         if !session.watching().is_empty()
             || mode == Mode::Exclusive && (queued.may_be_long || queued.may_amplify)
             || !self.may_scatter(session, mode, queued.args.len_bytes())
@@ -124,7 +126,8 @@ impl Shard {
         {
             return false;
         }
-        let (mut buffers, mut returns_data) = (self.parts.take_buffers(), false);
+        let mut buffers = self.parts.take_buffers();
+        let mut returns_data = false;
         let shards = queued.calls().map(|(spec, args)| {
             let command = spec.decode(args).ok().filter(|it| it.block_ms().is_none())?;
             returns_data |= commands::returns_data(spec, &command);
@@ -150,7 +153,7 @@ impl Shard {
         }
         std::mem::swap(queued, &mut buffers.commands);
         let weight = self.env.metrics.command_times.weight_of(call.spec, call.args, 0);
-        self.send_parts(session, (call.spec, Shape::Exec, weight), buffers);
+        self.send_parts(session, call.spec, Shape::Exec, weight, buffers);
         // The replies to `MULTI` and to the queued commands leave together with its own.
         wire.cork(session.conn(), Some(TRANSACTION_CORK_US_MAX));
         true
@@ -166,7 +169,8 @@ impl Shard {
 
     /// Whether the client and the node allow parts for a command with about `len` bytes of arguments.
     fn may_scatter(&self, session: &Session, mode: Mode, len: usize) -> bool {
-        let (env, caller) = (&self.env, session.caller());
+        let env = &self.env;
+        let caller = session.caller();
         // Only a coordinator puts the notifications of several shards in the order of the keys.
         let is_observed = self.store.is_observed(&caller) || session.tracking().is_some();
         let is_possible = match mode {
@@ -214,10 +218,14 @@ impl Shard {
     fn send_parts(
         &mut self,
         session: &mut Session,
-        (spec, shape, weight): (&'static Spec, Shape, u32),
+        spec: &'static Spec,
+        shape: Shape,
+        weight: u32,
         buffers: JoinBuffers,
     ) {
-        let (id, caller, count) = (self.env.id, session.caller(), buffers.parts.len());
+        let id = self.env.id;
+        let caller = session.caller();
+        let count = buffers.parts.len();
         let writes = buffers.commands.flags.contains(flags::WRITE);
         let is_timed = weight > 0 || buffers.weights.iter().any(|weight| *weight > 0);
         let kind = match count {
@@ -243,7 +251,8 @@ impl Shard {
         });
         let mail = &mut self.env.mail;
         for (index, part) in (0..=u8::MAX).zip(&self.parts.join(join).buffers.parts) {
-            let (id, offset) = (PartId { join, index }, mail.order.next_offset());
+            let id = PartId { join, index };
+            let offset = mail.order.next_offset();
             let request = PartRequest { id, offset, caller, kind, is_timed };
             mail.outbox[part.shard].push_part(PartMessage::Run(request));
         }

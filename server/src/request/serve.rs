@@ -43,12 +43,16 @@ impl Shard {
         &mut self,
         sender @ (from, _): (ShardId, &MessageBatch),
         (request, home): (&Request, ShardId),
-        (spec, command, args): (&'static Spec, &Command<'_>, Args<'_>),
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
     ) {
-        let (caller, mode, is_own) = (&request.caller, mode_of(spec), home == self.env.id);
-        let (position, key) = (self.env.mail.order.current(), key.filter(|_| spec.routes_by_key));
+        let caller = &request.caller;
+        let mode = mode_of(spec);
+        let is_own = home == self.env.id;
+        let position = self.env.mail.order.current();
+        let key = key.filter(|_| spec.routes_by_key);
         let is_fence = key.is_none() && self.is_fence(caller.db, spec, command);
         let reach = match mode {
             _ if is_own => Reach::Own,
@@ -463,7 +467,8 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        let (caller, id) = (&request.caller, self.env.id);
+        let caller = &request.caller;
+        let id = self.env.id;
         let is_observed = self.store.is_observed(caller);
         let reader =
             is_observed.then(|| self.worker.forwarding_mut().take_reader(id, from, request));
@@ -504,8 +509,10 @@ impl Shard {
         (spec, scan): (&'static Spec, &Scan<'_>),
         args: Args<'_>,
     ) {
-        let (Self { env, store, worker, .. }, caller) = (self, &request.caller);
-        let (mut page, mut groups) = (Vec::new(), Groups::new());
+        let Self { env, store, worker, .. } = self;
+        let caller = &request.caller;
+        let mut page = Vec::new();
+        let mut groups = Groups::new();
         let out = &mut Encoder::new(&mut page, caller.proto);
         let slots = store.scan(env, caller, scan, &env.context_of(caller), out);
         if store.note_range_read(env, caller, slots, &mut groups).is_err() {

@@ -19,9 +19,11 @@ impl Shard {
         if !session.profile().wants_rdb || session.profile().is_http {
             return self.reply_with_error(session, NO_REPLICAS);
         }
-        let (ticket, shard) = (self.reserve_reply(session), self.env.id);
+        let ticket = self.reserve_reply(session);
+        let shard = self.env.id;
         session.drain();
-        let (mailboxes, client) = (self.env.mailboxes.clone(), session.id());
+        let mailboxes = self.env.mailboxes.clone();
+        let client = session.id();
         if let Err(text) = (Export { mailboxes, shard, ticket, client }).start() {
             self.env.answer(shard, ticket, session.proto(), |out| out.error(&text));
         }

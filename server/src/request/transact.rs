@@ -38,7 +38,8 @@ impl Shard {
         {
             return Progress::Ran;
         }
-        let (mut begun, mut obstacle) = (None, None);
+        let mut begun = None;
+        let mut obstacle = None;
         if is_usually_short(&call.command) && self.is_in_order(session) {
             let origin = Origin::of(session, self.env.id);
             match self.run_direct(call, &origin, wire) {

@@ -13,7 +13,8 @@ const FIRST_OUTPUT_BYTES: usize = 16 << 10;
 
 /// Appends a session's line in CLIENT LIST and CLIENT INFO, including the line feed.
 pub(crate) fn write_line(text: &mut String, session: &Session, core: ShardId, now_ms: u64) {
-    let (profile, activity) = (&session.profile, &session.profile.activity);
+    let profile = &session.profile;
+    let activity = &session.profile.activity;
     let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
     let idle_s = now_ms.saturating_sub(session.inbound.active_ms) / 1000;
     let queued = session.queued.as_ref();

@@ -485,7 +485,8 @@ impl Session {
         // After READONLY, a replica may answer reads.
         let is_relaxed = self.options.reads_replicas && consistency.is_none() && self.is_reading();
         let consistency = if is_relaxed { Some(Consistency::One) } else { consistency };
-        let (client, tracking) = (self.id, self.tracking());
+        let client = self.id;
+        let tracking = self.tracking();
         let tracks = tracking.is_some_and(Tracking::tracks_reads);
         let no_loop = tracking.is_some_and(|tracking| tracking.no_loop);
         Caller { client, proto, db, no_touch, consistency, scope, reports_cost, tracks, no_loop }

@@ -31,7 +31,8 @@ pub(crate) fn reply_with_tail(
     wire: &mut impl Wire,
     write: impl FnOnce(&mut Encoder<'_>) -> Option<ZeroCopyValue>,
 ) {
-    let (proto, is_enabled) = (session.proto(), session.options.reply_mode == ReplyMode::On);
+    let proto = session.proto();
+    let is_enabled = session.options.reply_mode == ReplyMode::On;
     let is_direct = session.replies.is_empty();
     let mut discarded = Vec::new();
     let out = match is_enabled {

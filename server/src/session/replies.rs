@@ -196,7 +196,8 @@ impl ReplyQueue {
         if !matches!(self.entries.front(), Some(Entry::Buffered { .. })) {
             return false;
         }
-        let (mut len, mut value) = (0, None);
+        let mut len = 0;
+        let mut value = None;
         while value.is_none()
             && let Some(Entry::Buffered { len: next, tail }) = self.entries.front_mut()
         {
@@ -287,12 +288,11 @@ mod tests {
     #[test]
     fn in_order_reply_flushes_buffered_replies_before_it() {
         let mut queue = ReplyQueue::default();
-        let (first, mut out) = (queue.reserve(false, ShardId::FIRST, false), Vec::new());
+        let first = queue.reserve(false, ShardId::FIRST, false);
+        let mut out = Vec::new();
         push(&mut queue, "b");
-        let (third, fourth) = (
-            queue.reserve(false, ShardId::FIRST, false),
-            queue.reserve(true, ShardId::FIRST, false),
-        );
+        let third = queue.reserve(false, ShardId::FIRST, false);
+        let fourth = queue.reserve(true, ShardId::FIRST, false);
         assert!(!queue.write_in_order(third, b"c", &mut out) && out.is_empty());
         assert!(queue.write_in_order(first, b"a", &mut out) && out == b"a");
         assert!(queue.write_in_order(third, b"c", &mut out) && out == b"abc");
@@ -312,10 +312,8 @@ mod tests {
     #[test]
     fn entry_is_filled_once_and_indexes_wrap() {
         let mut queue = ReplyQueue { front: u32::MAX, ..ReplyQueue::default() };
-        let (first, second) = (
-            queue.reserve(false, ShardId::FIRST, false),
-            queue.reserve(false, ShardId::FIRST, false),
-        );
+        let first = queue.reserve(false, ShardId::FIRST, false);
+        let second = queue.reserve(false, ShardId::FIRST, false);
         assert_eq!(second, 0);
         assert!(queue.is_front(first) && !queue.is_front(second));
         assert!(!queue.fill(second, ready("2")));
@@ -339,7 +337,8 @@ mod tests {
     #[test]
     fn shared_buffer_stays_bounded_if_queue_never_empties() {
         let mut queue = ReplyQueue::default();
-        let (mut received, mut expected) = (String::new(), String::new());
+        let mut received = String::new();
+        let mut expected = String::new();
         queue.reserve(false, ShardId::FIRST, false);
         push(&mut queue, "0 ");
         for index in 1..4 * REPLIES_CAPACITY_KEPT_BYTES {

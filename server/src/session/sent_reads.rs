@@ -57,7 +57,8 @@ impl SentReads {
     /// Those of the `lost` replies whose reads can be repeated in order, oldest first. On its slot,
     /// such a read is followed only by reads that are lost too.
     pub(crate) fn repeatable(&self, lost: &HashSet<u32>) -> Vec<(&SentRead, Args<'_>)> {
-        let (mut repeatable, mut passed_slots) = (Vec::new(), HashSet::new());
+        let mut repeatable = Vec::new();
+        let mut passed_slots = HashSet::new();
         let mut writes = self.writes.iter().rev().peekable();
         for (at, read) in self.reads.iter().enumerate().rev() {
             while let Some((slot, _)) = writes.next_if(|(_, followed)| *followed > at) {
@@ -85,10 +86,12 @@ mod tests {
     /// The repeatable reads of a pipeline. Each request is a slot and `r` for a read with its reply,
     /// `l` for a lost one, or `w` for a write.
     fn repeatable(pipeline: &[(u16, char)]) -> Vec<u32> {
-        let (mut sent, mut lost) = (SentReads::default(), HashSet::new());
+        let mut sent = SentReads::default();
+        let mut lost = HashSet::new();
         let mut get = ArgumentBuffer::default();
         let args = get.push([&b"GET"[..], b"k"].into_iter());
-        let (spec, caller) = (Spec::of(get.all()).unwrap(), Caller::internal());
+        let spec = Spec::of(get.all()).unwrap();
+        let caller = Caller::internal();
         for (reply_index, &(slot, kind)) in (0..).zip(pipeline) {
             let slot = Slot::new(slot);
             let read = SentRead { reply_index, spec, slot, caller, args };

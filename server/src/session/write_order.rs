@@ -144,7 +144,8 @@ mod tests {
         pipeline.iter().all(|command| {
             let mut args = ArgumentBuffer::default();
             args.push(command.split(' ').map(str::as_bytes));
-            let (spec, args) = (Spec::of(args.all()).unwrap(), args.all());
+            let spec = Spec::of(args.all()).unwrap();
+            let args = args.all();
             order.admit(spec, args, || {
                 spec.keys_in(args).next().map(|(key, _)| Slot::from_index(key.len()))
             })

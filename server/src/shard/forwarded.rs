@@ -147,8 +147,7 @@ impl Shard {
         }
         self.run_timed(from, request, spec, args, wire, |shard, wire| match command {
             Ok(command) => {
-                let call = (spec, command, args);
-                shard.serve_request(sender, (request, home), call, key, wire);
+                shard.serve_request(sender, (request, home), (spec, command), args, key, wire);
             }
             Err(_) if home != shard.env.id => shard.pass_on(home, sender, request, spec, args),
             Err(error) => shard.answer_error(from, request, spec, &error.to_string()),

@@ -77,12 +77,20 @@ pub(crate) struct StorePermit(ShardId);
 /// What replicas must confirm of a request. Nothing on a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Dependency {
-    /// The replication log, a slot in it that the request has used, and that slot's store.
-    pub(crate) log: Option<(LogId, Slot, StorePermit)>,
+    /// The replication log on which the request depends.
+    pub(crate) log: Option<UsedLog>,
     /// It may have seen what no quorum has.
     pub(crate) is_doubtful: bool,
     /// The bits that are set in some of its slots, and those that are clear in some.
     slot_bits: (u16, u16),
+}
+
+/// A replication log, with a slot in it that a request has used, and that slot's store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UsedLog {
+    id: LogId,
+    pub(crate) slot: Slot,
+    pub(crate) store: StorePermit,
 }
 
 impl Shard {
@@ -128,7 +136,8 @@ impl Shard {
         if !fits {
             return Err(Obstacle::Other);
         }
-        let (position, only) = (self.env.mail.order.current(), permit.only());
+        let position = self.env.mail.order.current();
+        let only = permit.only();
         for access in accesses {
             let (slot, mode) = match access {
                 Access::Slot(slot, mode) => (slot, mode),
@@ -188,7 +197,8 @@ impl Shard {
     /// for their release, a busy job queue would never return to borrowing.
     #[cold]
     pub(crate) fn wait_out(&mut self, obstacle: Obstacle, waited: &mut Waited) -> Option<Awaited> {
-        let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
+        let now_ms = self.env.ctx.now_ms;
+        let id = self.env.id;
         let patience_ms =
             if self.store.is_replicated() { CLUSTER_LOCK_PATIENCE_MS } else { LOCK_PATIENCE_MS };
         let queue = &mut self.env.mail.store_queue;
@@ -242,7 +252,8 @@ impl<A: Iterator<Item = Access> + Clone> Needs<A, fn(&mut Shard, Permit) -> Size
     /// The needs of a short request that can run in any store.
     #[inline(always)]
     pub(crate) fn of(accesses: impl IntoIterator<IntoIter = A>) -> Self {
-        let (accesses, dependency) = (accesses.into_iter(), Dependency::default());
+        let accesses = accesses.into_iter();
+        let dependency = Dependency::default();
         Self {
             accesses,
             reach: Reach::Any,
@@ -348,7 +359,8 @@ impl Dependency {
         }
         if caller.consistency.is_some() || confirmed < Some(env.log.latest_entry()) {
             // The shared log treats all slots alike.
-            self.log.get_or_insert((LogId::SHARED, Slot::FIRST, StorePermit(store.id())));
+            let store = StorePermit(store.id());
+            self.log.get_or_insert(UsedLog { id: LogId::SHARED, slot: Slot::FIRST, store });
             self.is_doubtful = true;
         }
         Ok(self)
@@ -377,8 +389,9 @@ impl Dependency {
         }
         self.is_doubtful |= !is_sure;
         let log = store.replication().log_of(slot.group());
-        let is_one_log = self.log.get_or_insert((log, slot, StorePermit(store.id()))).0 == log
-            || Bug::TwoDependencies.is_planted();
+        let used = UsedLog { id: log, slot, store: StorePermit(store.id()) };
+        let is_one_log =
+            self.log.get_or_insert(used).id == log || Bug::TwoDependencies.is_planted();
         if is_one_log && store.admit(env, caller, slot, intent).is_ok() {
             Ok(self)
         } else {

@@ -75,7 +75,8 @@ pub(super) async fn run(
     if call.source != Source::Client && is_audited(call.spec) {
         attempt.exchange.push(Action::Audit(attempt.client.clone(), call.spec, call.source));
     }
-    let (caller, routes) = (&attempt.origin.caller, &attempt.rounds.view().routes);
+    let caller = &attempt.origin.caller;
+    let routes = &attempt.rounds.view().routes;
     match &call.command {
         Command::Watch { keys } => {
             for (key, _) in keys.iter() {
@@ -114,7 +115,8 @@ pub(super) async fn run(
             Box::pin(configure_cluster(attempt, call, *pairs, reply)).await?;
         }
         _ if is_local => {
-            let (args, proto) = (ArgumentBuffer::of(call.args), attempt.proto());
+            let args = ArgumentBuffer::of(call.args);
+            let proto = attempt.proto();
             let now_ms = attempt.rounds.view().ctx.now_ms;
             let command = match call.source == Source::Script || runs_on_any_node(&call.command) {
                 true => LocalCommand::ForScript { args, proto, now_ms },
@@ -137,8 +139,8 @@ async fn count_receivers(
     if call.source == Source::Script && attempt.ignores_reply {
         return Vec::new();
     }
-    let (routes, Origin { caller, client_shard, .. }) =
-        (attempt.rounds.view().routes.clone(), attempt.origin);
+    let routes = attempt.rounds.view().routes.clone();
+    let Origin { caller, client_shard, .. } = attempt.origin;
     let sees = |shard| caller.scope == Scope::Cluster || routes.on_same_node(shard, client_shard);
     let peers = routes.members().iter().filter(|it| routes.is_up(it) && sees(it.addresses.start));
     let remote: u64 =
@@ -160,7 +162,8 @@ async fn configure_cluster(
     reply: &mut Reply,
 ) -> Result<(), Failure> {
     let caller = attempt.origin.caller;
-    let (args, scope) = (ArgumentBuffer::of(call.args), caller.scope);
+    let args = ArgumentBuffer::of(call.args);
+    let scope = caller.scope;
     let outcome = attempt.run_locally(LocalCommand::ConfigureCluster { args, scope }).await;
     if Encoded(&outcome).is_error() {
         reply.extend(&outcome, None);
@@ -257,7 +260,8 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     if call.spec.flags.contains(flags::WRITE) {
         attempt.rounds.mark_written();
     }
-    let (routes, isolation) = (attempt.rounds.view().routes.clone(), attempt.rounds.isolation());
+    let routes = attempt.rounds.view().routes.clone();
+    let isolation = attempt.rounds.isolation();
     let is_checked = (call.source == Source::Client || matches!(isolation, Isolation::Cluster(_)))
         && needs_all_primaries(&call.command, scope, &routes);
     let parts = if is_checked {

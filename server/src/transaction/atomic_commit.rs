@@ -113,7 +113,8 @@ impl AtomicCommit<'_> {
     }
 
     fn request(&self, phase: Phase, groups: GroupSet, ticket: Ticket) -> Message {
-        let (id, consistency) = (self.commit.id, self.consistency);
+        let id = self.commit.id;
+        let consistency = self.consistency;
         Message::Commit(CommitRequest { id, phase, groups, ticket, consistency })
     }
 }

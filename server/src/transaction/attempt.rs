@@ -150,15 +150,17 @@ impl Attempt {
     }
 
     /// Takes the reply to a command of the last round.
-    pub(super) fn take_reply(&self, index: usize) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
+    pub(super) fn take_reply(&self, index: usize) -> CommandReply {
         reply_of(self.rounds.take(index))
     }
 
     /// Appends the reply to a long read, and returns how long that took.
     async fn write_long(&self, call: &Call<'_>, item: ItemTransfer, reply: &mut Reply) -> u64 {
-        let (ctx, began_ns) = (self.context(), self.exchange.get().now_ns);
+        let ctx = self.context();
+        let began_ns = self.exchange.get().now_ns;
         let fits = ctx.result_limit.budget().check(reply.bytes.len());
-        let (start, out) = (reply.bytes.len(), &mut reply.encoder(self.proto()));
+        let start = reply.bytes.len();
+        let out = &mut reply.encoder(self.proto());
         match fits {
             Ok(()) => write_long_reply(&call.command, &item, &ctx, out).await,
             Err(over) => {
@@ -240,12 +242,23 @@ impl Attempt {
     }
 }
 
-/// The bytes, the large value and the duration of a command's reply.
-fn reply_of(result: OpResult) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
+/// The reply to one command of a round.
+pub(super) struct CommandReply {
+    pub(super) bytes: Vec<u8>,
+    /// A large value that is not copied into the bytes.
+    pub(super) value: Option<ZeroCopyValue>,
+    took_ns: u64,
+}
+
+fn reply_of(result: OpResult) -> CommandReply {
     match result {
-        OpResult::Reply { bytes, value, took_ns } => (bytes, value, took_ns),
+        OpResult::Reply { bytes, value, took_ns } => CommandReply { bytes, value, took_ns },
         // Only a faulty node answers a command with an item.
-        _ => (b"-ERR another node sent an unexpected reply\r\n".to_vec(), None, 0),
+        _ => CommandReply {
+            bytes: b"-ERR another node sent an unexpected reply\r\n".to_vec(),
+            value: None,
+            took_ns: 0,
+        },
     }
 }
 
@@ -389,11 +402,12 @@ impl Transaction for Attempt {
         }
         self.run_round().await;
         for (index, call) in calls.iter().enumerate() {
-            let (start, mut shared_bytes) = (reply.bytes.len(), 0);
+            let start = reply.bytes.len();
+            let mut shared_bytes = 0;
             let took_ns = match self.rounds.take(index) {
                 OpResult::Snapshot(item) => Box::pin(self.write_long(call, item, reply)).await,
                 result => {
-                    let (bytes, value, took_ns) = reply_of(result);
+                    let CommandReply { bytes, value, took_ns } = reply_of(result);
                     shared_bytes = value.as_ref().map_or(0, |it| it.value.len());
                     reply.extend(&bytes, value);
                     took_ns
@@ -516,8 +530,8 @@ impl Attempt {
             let has_progress = std::mem::take(&mut self.serving.has_progress);
             let current = self.serving.current.take().filter(|it| it.1 && has_progress);
             let key = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front())?;
-            let (routes, slot) =
-                (&self.rounds.view().routes, self.slots().select(key.0).of(&key.1));
+            let routes = &self.rounds.view().routes;
+            let slot = self.slots().select(key.0).of(&key.1);
             if !routes.is_local(self.shard_of(slot)) || routes.colocation.closed().contains(key.0) {
                 // It has moved, and its waiters register again.
                 continue;
@@ -565,7 +579,7 @@ impl Attempt {
             self.serving.claimed.push_back(Parked(client.clone()));
         }
         self.run_round().await;
-        let mut answers = (0..).map(|index| Encoded(&self.take_reply(index).0).integer() == 1);
+        let mut answers = (0..).map(|index| Encoded(&self.take_reply(index).bytes).integer() == 1);
         let (claimed, gone): (Vec<_>, Vec<_>) =
             clients.into_iter().partition(|_| answers.next() == Some(true));
         self.serving.claimed = claimed.iter().cloned().collect();
@@ -598,12 +612,12 @@ impl Attempt {
         let part = self.rounds.add_part().part().expect("operations are numbered");
         self.exchange.push(Action::Local { part, command: Box::new(command) });
         self.run_round().await;
-        self.take_reply(0).0
+        self.take_reply(0).bytes
     }
 
     /// Runs the round, and returns the replies to its commands.
     pub(super) async fn collect_replies(&mut self) -> Vec<Vec<u8>> {
-        (0..self.run_round().await).map(|index| self.take_reply(index).0).collect()
+        (0..self.run_round().await).map(|index| self.take_reply(index).bytes).collect()
     }
 
     /// Aborts the attempt if a shard was not ready for it, so that it is tried again later.

@@ -74,7 +74,7 @@ pub(super) async fn for_each(
     }
     let mut sum = 0;
     for index in 0..attempt.run_round().await {
-        let (bytes, ..) = attempt.take_reply(index);
+        let bytes = attempt.take_reply(index).bytes;
         failure_of(&bytes).map_or(Ok(()), Err)?;
         sum += Encoded(&bytes).integer();
     }
@@ -105,8 +105,8 @@ pub(super) async fn write_values(
     out.bytes().reserve(found.iter().map(|it| it.bytes.len()).sum());
     let mut large_values = Vec::new();
     let write = |at: u32| {
-        let (Values { indices, bytes, value }, elements) =
-            (&found[at as usize], &mut unwritten[at as usize]);
+        let Values { indices, bytes, value } = &found[at as usize];
+        let elements = &mut unwritten[at as usize];
         out.encoded(match indices.len() {
             1 if Encoded(bytes).is_error() => bytes,
             // It may be only the header of a large value.

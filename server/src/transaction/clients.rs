@@ -126,7 +126,8 @@ pub(super) async fn locate_target(
 /// Runs a command on every shard that may have clients.
 async fn ask<'a>(attempt: &mut Attempt, words: impl Iterator<Item = &'a [u8]> + Clone) -> Answers {
     let view = attempt.rounds.view();
-    let (routes, mut shards) = (view.routes.clone(), view.routes.local_shards().to_vec());
+    let routes = view.routes.clone();
+    let mut shards = view.routes.local_shards().to_vec();
     shards.retain(|shard| *shard == view.shard || attempt.host.has_clients(*shard));
     let remote = routes.members().iter().flat_map(|peer| peer.addresses.iter());
     shards.extend(remote.filter(|shard| view.reaches(*shard)));

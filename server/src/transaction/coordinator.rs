@@ -187,8 +187,11 @@ impl Coordinator {
 
     /// Makes attempts until one commits, or the job fails.
     async fn transact(&self, job: &Job, mut continuation: Option<Box<Continuation>>) -> Conclusion {
-        let (mut learnt, mut restarts, mut deadline_ms) = (LockSet::default(), 0, None);
-        let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
+        let mut learnt = LockSet::default();
+        let mut restarts = 0;
+        let mut deadline_ms = None;
+        let mut has_lost_key = false;
+        let mut locking = Locking::AtOnce;
         let error =
             |text: &str| Conclusion::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
         loop {

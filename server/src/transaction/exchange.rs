@@ -451,7 +451,8 @@ impl Exchange {
         if !self.awaits(part) {
             return;
         }
-        let (size, limit) = (&mut self.reply_size, self.view.ctx.result_limit);
+        let size = &mut self.reply_size;
+        let limit = self.view.ctx.result_limit;
         match &result {
             OpResult::Reply { bytes, value, .. }
                 if let Err(over) = size.add_reply(bytes, value.as_ref(), limit) =>

@@ -278,7 +278,8 @@ impl Participants {
         }
         let mut journal = participant.journal.take().expect("no operation runs");
         *journal = Journal::default();
-        let (mut undo, mut steps) = (participant.undo, participant.steps);
+        let mut undo = participant.undo;
+        let mut steps = participant.steps;
         undo.clear();
         steps.clear();
         *participant =
@@ -517,7 +518,8 @@ impl Journal {
 
     /// Forgets all effects, because they were undone.
     pub(crate) fn discard(&mut self) {
-        let (position, locks) = (self.position, std::mem::take(&mut self.locks));
+        let position = self.position;
+        let locks = std::mem::take(&mut self.locks);
         *self = Self { position, locks, ..Self::default() };
     }
 

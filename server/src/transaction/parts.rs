@@ -165,7 +165,8 @@ impl Join {
         answers.now_ms = answers.now_ms.max(outcome.now_ms);
         answers.valid_until_ms =
             answers.valid_until_ms.into_iter().chain(outcome.valid_until_ms).min();
-        let (hits, misses) = (outcome.hits.into(), outcome.misses.into());
+        let hits = outcome.hits.into();
+        let misses = outcome.misses.into();
         answers.lookups = answers.lookups + Lookups { hits, misses };
         answers.is_incomplete |= outcome.is_incomplete;
     }

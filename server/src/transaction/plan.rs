@@ -42,7 +42,8 @@ pub(super) fn plan(
     (learnt, locking): (&LockSet, Locking),
     view: &View,
 ) -> Result<(Isolation, LockSet), Abort> {
-    let (routes, mut locks) = (&view.routes, std::mem::take(&mut declared.locks));
+    let routes = &view.routes;
+    let mut locks = std::mem::take(&mut declared.locks);
     if let Work::Relocate(_) = job.work {
         return Ok((Isolation::PerShard, locks));
     }

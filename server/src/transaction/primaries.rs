@@ -50,7 +50,7 @@ pub(super) async fn gather<'a>(
     check(attempt);
     let replies = (0..attempt.run_round().await).map(|index| attempt.take_reply(index));
     let (replies, values): (Vec<_>, Vec<_>) =
-        replies.map(|(bytes, value, _)| (bytes, value)).unzip();
+        replies.map(|reply| (reply.bytes, reply.value)).unzip();
     attempt.retry_if_unserved(&replies).await;
     replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
     let parts = replies.into_iter().zip(values).map(|(bytes, value)| Part(bytes, value));

@@ -55,7 +55,8 @@ struct Move {
 
 /// On whose behalf the keys of this generation move.
 pub(crate) fn caller(generation: u32) -> Caller {
-    let (client, consistency) = (CLIENT_BIT | u64::from(generation), Some(Consistency::Quorum));
+    let client = CLIENT_BIT | u64::from(generation);
+    let consistency = Some(Consistency::Quorum);
     Caller { client, consistency, scope: Scope::Cluster, no_touch: true, ..Caller::internal() }
 }
 
@@ -102,9 +103,11 @@ pub(super) async fn run(attempt: &mut Attempt, databases: Databases, reply: &mut
 }
 
 async fn move_database(attempt: &mut Attempt, have_aofs: bool) -> Result<(), Failure> {
-    let (db, routes) = (attempt.db(), attempt.rounds.view().routes.clone());
-    let (colocates, mut runs, mut round_keys) =
-        (routes.colocation.wanted().contains(db), Vec::new(), 1);
+    let db = attempt.db();
+    let routes = attempt.rounds.view().routes.clone();
+    let colocates = routes.colocation.wanted().contains(db);
+    let mut runs = Vec::new();
+    let mut round_keys = 1;
     for Range { mut start, end } in slots_to_leave(db, colocates) {
         while start < end {
             let next = routes.end_of_run(start).min(end);
@@ -132,7 +135,8 @@ async fn copy_some(
     moves: &[Move],
     round_keys: &mut usize,
 ) -> Result<usize, Failure> {
-    let (mut count, mut all_bytes) = (0, 0);
+    let mut count = 0;
+    let mut all_bytes = 0;
     while count < moves.len() && all_bytes < PAGE_BYTES {
         let round = &moves[count..moves.len().min(count + *round_keys)];
         match copy(attempt, round).await {
@@ -195,7 +199,8 @@ async fn copy(attempt: &mut Attempt, moves: &[Move]) -> Result<usize, Failure> {
     let fetches = moves
         .iter()
         .flat_map(|it| [it.from, it.to].map(|slot| it.operation(db, slot, Action::FetchToMove)));
-    let (mut items, mut bytes) = (fetch(attempt, fetches).await?.into_iter(), 0);
+    let mut items = fetch(attempt, fetches).await?.into_iter();
+    let mut bytes = 0;
     let puts = moves.iter().filter_map(|it| {
         let (Some(item), None) = (items.next()?, items.next()?) else { return None };
         bytes += item.value_len();
@@ -249,7 +254,8 @@ async fn ask(
     shards: &[ShardId],
     words: &[&str],
 ) -> Result<Vec<Part>, Failure> {
-    let (caller, words) = (attempt.origin.caller, words.iter().map(|it| it.as_bytes()));
+    let caller = attempt.origin.caller;
+    let words = words.iter().map(|it| it.as_bytes());
     primaries::gather(attempt, shards, (caller, caller.consistency), words).await
 }
 
@@ -263,7 +269,8 @@ pub(super) async fn swap(
         return Err(NO_DATABASE.into());
     };
     attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
-    let (shards, mut keys) = (attempt.rounds.lockable_shards(), BTreeSet::new());
+    let shards = attempt.rounds.lockable_shards();
+    let mut keys = BTreeSet::new();
     let held = attempt.exchange.get().reply_size.held();
     attempt.origin.spec = None;
     for db in [one, other] {

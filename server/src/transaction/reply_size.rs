@@ -61,7 +61,8 @@ impl ReplySize {
         let address = |large: &ZeroCopyValue| Arc::as_ptr(&large.value).addr();
         let value = value.filter(|large| !self.values.contains(&address(large)));
         let shared = value.map_or(0, |large| large.value.len());
-        let (before, len) = (self.limited_bytes(), bytes.len() + shared);
+        let before = self.limited_bytes();
+        let len = bytes.len() + shared;
         if before > NEGLIGIBLE_BYTES
             && let Err(over) = limit.budget().check(before + len)
             // A participant refuses further reads itself once its step has reached the limit.

@@ -406,7 +406,8 @@ impl Rounds {
 
     /// The declared locks, by shard in ascending order.
     fn declared(&self) -> SmallVec<(ShardId, LockSet), 1> {
-        let (routes, slots) = (&self.view.routes, self.locks.slots());
+        let routes = &self.view.routes;
+        let slots = self.locks.slots();
         let shards: SmallVec<ShardId, 8> = match self.locks.whole_mode() {
             Some(_) => {
                 // A slot's node may have been declared down before its groups have moved.
@@ -427,7 +428,8 @@ impl Rounds {
             let at = shards.binary_search(&routes.shard_of(*slot)).expect("all shards are listed");
             shares[at].push((*slot, *mode));
         }
-        let (whole, filter) = (self.locks.whole_mode(), self.locks.filter());
+        let whole = self.locks.whole_mode();
+        let filter = self.locks.filter();
         let locks_of = |it| LockSet::from_iter(it).with_whole(whole).with_filter(filter.cloned());
         shards.into_iter().zip(shares.into_iter().map(locks_of)).collect()
     }
@@ -445,7 +447,8 @@ impl Rounds {
             self.exchange.get().open(shard);
             let step = first.pop().map(|(_, step)| TransactionStep { may_commit, ..step });
             let step = step.unwrap_or_else(|| TransactionStep::new(self.attempt));
-            let (watcher, rollback) = (self.watcher_on(shard), self.rollback);
+            let watcher = self.watcher_on(shard);
+            let rollback = self.rollback;
             (shard, TransactionStep { locks, watcher, rollback, ..step })
         });
         self.exchange.perform(Action::Begin(steps.collect())).await;
@@ -487,7 +490,8 @@ impl Rounds {
             exchange.clock_ms = exchange.clock_ms.max(Some(exchange.now_ms));
         } else {
             for (shard, locks) in declared {
-                let (watcher, step) = (self.watcher_on(shard), self.step(shard));
+                let watcher = self.watcher_on(shard);
+                let step = self.step(shard);
                 (step.locks, step.watcher) = (locks, watcher);
             }
         }
@@ -499,7 +503,8 @@ impl Rounds {
     /// Requests locks on shards of one node. They wait, all at one position.
     fn lock_node(&self, locks: &[(ShardId, LockSet)]) {
         let watcher = locks.iter().find_map(|(shard, _)| self.watcher_on(*shard));
-        let (transaction, mut exchange) = (self.attempt, self.exchange.get());
+        let transaction = self.attempt;
+        let mut exchange = self.exchange.get();
         for (shard, _) in locks {
             exchange.open(*shard);
         }
@@ -646,8 +651,8 @@ impl Rounds {
         {
             return false;
         }
-        let (epoch, stores) =
-            (cluster.map(|it| it.first_configuration().epoch), self.writer_count());
+        let epoch = cluster.map(|it| it.first_configuration().epoch);
+        let stores = self.writer_count();
         self.exchange.perform(Action::Reserve { epoch, stores }).await;
         let exchange = &mut *self.exchange.get();
         let Some(number) = exchange.reserved.take() else { return false };
@@ -674,7 +679,8 @@ impl Rounds {
 
         let coordinator = self.view.member.ok_or(Abort::Unserved)?;
         let commit = Commit { id: CommitId { coordinator, attempt: self.attempt }, groups };
-        let (exchange, consistency) = (&self.exchange, caller.consistency);
+        let exchange = &self.exchange;
+        let consistency = caller.consistency;
         let atomic = AtomicCommit { exchange, commit, consistency };
         Ok((commit, atomic.decide(readers, writers).await))
     }
@@ -723,7 +729,8 @@ impl Rounds {
 
     /// Ends the attempt on all participants, without a reply.
     pub(super) fn finish(&mut self, commits: bool) {
-        let (transaction, mut exchange) = (self.attempt, self.exchange.get());
+        let transaction = self.attempt;
+        let mut exchange = self.exchange.get();
         for ParticipantStatus { shard, .. } in std::mem::take(&mut exchange.participants) {
             exchange.actions.push_back(match self.view.routes.is_local(shard) {
                 true => Action::End(shard, transaction, Ending::of(commits)),

@@ -119,7 +119,8 @@ async fn read_page(
     let seen = (attempt.origin.caller.scope, &slots_matching(options.pattern, attempt.slots()));
     let is_filtered = options.pattern.is_some() || options.type_name.is_some();
     let units_max = if is_filtered { SCAN_UNITS } else { usize::MAX };
-    let (mut page, mut asked) = (Page::default(), 0);
+    let mut page = Page::default();
+    let mut asked = 0;
     let mut runs = runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), seen, 1);
     while let Some(last) = runs.last().copied() {
         let lacking = options.count.saturating_sub(page.count as u64).max(1);
@@ -148,12 +149,11 @@ fn runs_from(
     (scope, slots): (Scope, &Range<usize>),
     width: usize,
 ) -> Vec<Run> {
-    let (mut runs, mut from) = (Vec::new(), from.max(Cursor::at(slots.start)));
+    let mut runs = Vec::new();
+    let mut from = from.max(Cursor::at(slots.start));
     while runs.len() < width && from.slot() < slots.end {
-        let (shard, end) = (
-            view.routes.shard_of(Slot::from_index(from.slot())),
-            view.routes.end_of_run(from.slot()),
-        );
+        let shard = view.routes.shard_of(Slot::from_index(from.slot()));
+        let end = view.routes.end_of_run(from.slot());
         if scope == Scope::Cluster || view.routes.within(scope, &view.shard).contains(&shard) {
             runs.push(Run { from, shard, end });
         }
@@ -191,7 +191,8 @@ impl Page {
     fn add(&mut self, part: Encoded<'_>, run: &Run, slots: Slots) -> Cursor {
         let mut part = part.elements();
         let cursor = part.next().and_then(|cursor| cursor.text().parse::<u64>().ok()).unwrap_or(0);
-        let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
+        let cursor = Cursor(cursor & CURSOR_MASK);
+        let end = Cursor::at(run.end);
         let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
         let keys = part.next().unwrap_or(Encoded(b"")).elements();
         if run.end == SLOT_COUNT || next < end {

@@ -29,7 +29,8 @@ pub(super) async fn run(
     // It has no locks, from which its duration would count.
     let now_ns = attempt.exchange.get().now_ns;
     attempt.exchange.get().began_ns = Some(now_ns);
-    let (definitions, out) = (attempt.host.indexes(), &mut reply.encoder(attempt.proto()));
+    let definitions = attempt.host.indexes();
+    let out = &mut reply.encoder(attempt.proto());
     let name = match command {
         SearchCommand::List => {
             out.set(definitions.iter().len());
@@ -52,7 +53,8 @@ pub(super) async fn run(
         | SearchCommand::Drop { index, .. } => index,
     };
     let definition = definitions.get(name).ok_or_else(|| unknown_index(name))?;
-    let (id, schema) = (fingerprint(name, definition), Schema::of(name, definition)?);
+    let id = fingerprint(name, definition);
+    let schema = Schema::of(name, definition)?;
     authorize(attempt, call, &schema, false)?;
     let words = [call.args.get(0), &id].into_iter().chain(call.args.slice(2).iter());
     match command {
@@ -79,8 +81,8 @@ async fn search(
     words: &[&[u8]],
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
-    let (mut query, mut options) =
-        (Query::parse(schema.clone(), with(&words[2..], &[]))?, Vec::new());
+    let mut query = Query::parse(schema.clone(), with(&words[2..], &[]))?;
+    let mut options = Vec::new();
     if let Some(skipping) = query.skipping_options() {
         options = page_options(&query, &gather(attempt, with(words, &skipping)).await?).await;
         query = Query::parse(schema, with(&words[2..], &options))?;
@@ -155,7 +157,8 @@ async fn delete_documents<'a>(
 ) -> Result<(), Failure> {
     for _ in 0..DROP_INDEX_ROUNDS_MAX {
         let caller = Caller { db: 0, ..attempt.origin.caller };
-        let (origin, mut is_last) = (Origin { spec: find(b"del"), caller, ..attempt.origin }, true);
+        let origin = Origin { spec: find(b"del"), caller, ..attempt.origin };
+        let mut is_last = true;
         for part in &gather(attempt, words.clone()).await? {
             let (has_more, keys) = keys_to_delete(part.as_ref());
             is_last &= !has_more;

@@ -15,7 +15,7 @@ use crate::limits::{
     AUDITED_RESTORES_MAX, DENIALS_PER_TRANSACTION_MAX, MESSAGES_QUEUED_BYTES_MAX, MONITOR_BYTES_MAX,
 };
 use crate::mail::client::Client;
-use crate::mail::records::{Counted, Name};
+use crate::mail::records::{Counted, Name, Timing};
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
 
@@ -24,8 +24,8 @@ use crate::pubsub::events::Event;
 pub(crate) struct SideEffects {
     /// How often each command was called by `EXEC` or by a script.
     pub(crate) calls: SmallVec<(&'static Spec, u64), 4>,
-    /// The calls that were timed, with their sampling weights.
-    pub(crate) timings: SmallVec<(&'static Spec, u64, u32), 2>,
+    /// The calls that were timed.
+    pub(crate) timings: SmallVec<(&'static Spec, Timing), 2>,
     /// `None` while there are none, as in most transactions.
     pub(crate) rare: Option<Box<RareEffects>>,
     /// A coordinator has written, and used keys of several groups.
@@ -38,8 +38,7 @@ pub(crate) struct RareEffects {
     pub(crate) messages: Vec<Announcement>,
     messages_bytes: usize,
     pub(crate) has_lost_events: bool,
-    /// How often each error occurred with each code.
-    pub(crate) errors: Vec<(Counted, Vec<u8>, u64)>,
+    pub(crate) errors: Vec<ErrorCount>,
     pub(crate) denials: Vec<Denial>,
     /// For the audit log. Other audited commands cannot be undone, so they do not wait for a commit.
     pub(crate) restores: Vec<(&'static Spec, Source)>,
@@ -52,6 +51,14 @@ pub(crate) struct RareEffects {
     pub(crate) monitored: Vec<Monitored>,
     pub(crate) unmonitored: usize,
     monitored_bytes: usize,
+}
+
+/// How often errors with one code occurred.
+#[derive(Debug)]
+pub(crate) struct ErrorCount {
+    pub(crate) counted: Counted,
+    pub(crate) code: Vec<u8>,
+    pub(crate) count: u64,
 }
 
 #[derive(Debug)]
@@ -115,7 +122,8 @@ impl SideEffects {
             rare.unmonitored += 1;
             return;
         }
-        let (args, is_from_script) = (ArgumentBuffer::of(call.args), call.source == Source::Script);
+        let args = ArgumentBuffer::of(call.args);
+        let is_from_script = call.source == Source::Script;
         rare.monitored_bytes += args.len_bytes();
         rare.monitored.push(Monitored { spec: call.spec, args, db, is_from_script });
     }
@@ -134,7 +142,8 @@ impl SideEffects {
             Source::Client | Source::Blocked => return,
             Source::Multi => {
                 if weight > 0 {
-                    self.timings.push((call.spec, measured.took_ns, weight));
+                    let timing = Timing { queued_ns: 0, took_ns: measured.took_ns, weight };
+                    self.timings.push((call.spec, timing));
                 }
                 true
             }
@@ -163,7 +172,8 @@ impl SideEffects {
         // The queue of MULTI has a limit of its own, but a script may call without end.
         if call.source == Source::Multi || rare.notable_bytes <= MONITOR_BYTES_MAX {
             rare.notable_bytes += size_of::<ArgumentBuffer>() + call.args.total_len_max();
-            let (args, client) = (ArgumentBuffer::of(call.args), rare.changed_client.clone());
+            let args = ArgumentBuffer::of(call.args);
+            let client = rare.changed_client.clone();
             rare.notable.push(Notable { spec: call.spec, measured, args, client });
         }
     }
@@ -206,9 +216,9 @@ impl SideEffects {
         // With the space that ends it, as the statistics expect.
         let code = error.split_inclusive(u8::is_ascii_whitespace).next().unwrap_or_default();
         let errors = &mut self.rare.get_or_insert_default().errors;
-        match errors.iter_mut().find(|it| it.0 == counted && it.1 == code) {
-            Some((.., count)) => *count += 1,
-            None => errors.push((counted, code.to_vec(), 1)),
+        match errors.iter_mut().find(|it| it.counted == counted && it.code == code) {
+            Some(known) => known.count += 1,
+            None => errors.push(ErrorCount { counted, code: code.to_vec(), count: 1 }),
         }
     }
 }

@@ -35,7 +35,8 @@ impl Spelling {
                     OpKind::CheckPrimary(epochs)
                 }
                 Task::Apply(operation) => {
-                    let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
+                    let key = operation.key.to_vec();
+                    let name = spec.map_or("", |it| it.name);
                     request.caller.no_touch |= !operation.touches();
                     let slot = operation.slot.map(|slot| slot.number().to_le_bytes().to_vec());
                     let (wire, decoder) = operation.into_wire();

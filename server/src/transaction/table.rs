@@ -57,6 +57,13 @@ struct PauseSignal {
 #[derive(Default)]
 struct Woken(AtomicBool);
 
+/// A running script, as `FUNCTION STATS` shows it.
+pub(crate) struct LongestScript {
+    pub(crate) name: Rc<str>,
+    pub(crate) args: ArgumentBuffer,
+    pub(crate) took_ms: u64,
+}
+
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
@@ -362,7 +369,8 @@ impl Transactions {
         let Some(transaction) = self.get(id) else { return };
         let mut exchange = transaction.exchange.get();
         change(&mut exchange);
-        let (bytes, is_answered) = (exchange.reply_size.copied_bytes(), exchange.is_answered());
+        let bytes = exchange.reply_size.copied_bytes();
+        let is_answered = exchange.is_answered();
         drop(exchange);
         let before = std::mem::replace(&mut transaction.counted_bytes, bytes);
         let is_runnable = is_answered && transaction.state == State::Awaiting;
@@ -397,16 +405,16 @@ impl Transactions {
         self.deadlines.pop_first().map(|(_, id)| id)
     }
 
-    /// The script that has run longest on this shard: its name, its request, and for how many
-    /// milliseconds.
-    pub(crate) fn running_script(&self, now_ms: u64) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
+    /// The script that has run longest on this shard.
+    pub(crate) fn running_script(&self, now_ms: u64) -> Option<LongestScript> {
         let running = self.iter().filter_map(|(_, transaction)| {
             let exchange = transaction.exchange.get();
             let it = exchange.script.as_ref()?;
             let took_ms = now_ms.saturating_sub(it.began_ms);
-            Some((it.script.name.clone(), ArgumentBuffer::of(it.args.all()), took_ms))
+            let args = ArgumentBuffer::of(it.args.all());
+            Some(LongestScript { name: it.script.name.clone(), args, took_ms })
         });
-        running.max_by_key(|(.., took_ms)| *took_ms)
+        running.max_by_key(|script| script.took_ms)
     }
 
     /// SCRIPT KILL and FUNCTION KILL. Returns whether this shard runs any.

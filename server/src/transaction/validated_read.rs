@@ -74,7 +74,8 @@ impl<'a> ValidatedRead<'a> {
         let (spec, command) = job.command()?;
         let (Command::MGet { keys } | Command::Exists { keys }) = command else { return None };
         let counts_keys = matches!(command, Command::Exists { .. });
-        let (view, caller) = (&exchange.get().view, job.caller);
+        let view = &exchange.get().view;
+        let caller = job.caller;
         if keys.len() > KEYS_MAX
             || job.client_shard != view.shard
             || caller.reports_cost
@@ -82,7 +83,8 @@ impl<'a> ValidatedRead<'a> {
         {
             return None;
         }
-        let (mut pieces, mut piece_of) = (Vec::<Piece>::new(), Vec::with_capacity(keys.len()));
+        let mut pieces = Vec::<Piece>::new();
+        let mut piece_of = Vec::with_capacity(keys.len());
         for (index, (key, _)) in (0..).zip(keys.iter()) {
             let to = match view.routes.shard_of_key(caller.db, key) {
                 shard if view.routes.is_local(shard) => view.shard,
@@ -105,7 +107,8 @@ impl<'a> ValidatedRead<'a> {
     /// Returns the reply; `None` if the command needs locks.
     pub(super) async fn run(mut self) -> Option<Reply> {
         self.exchange.get().begin_attempt();
-        let (is_valid, exchange) = (self.read().await, self.exchange);
+        let is_valid = self.read().await;
+        let exchange = self.exchange;
         if is_valid {
             return Some(Reply::of(self.caller.proto, |out| self.write(out)));
         }
@@ -152,12 +155,14 @@ impl<'a> ValidatedRead<'a> {
         let asked = (0..self.pieces.len()).filter(|at| is_asked(*at));
         self.exchange.get().begin_round();
         for Piece { to, indexes, .. } in asked.clone().map(|at| &self.pieces[at]) {
-            let (mut exchange, mut args) = (self.exchange.get(), ArgumentBuffer::default());
+            let mut exchange = self.exchange.get();
+            let mut args = ArgumentBuffer::default();
             let words = iter::once(self.spec.name.as_bytes())
                 .chain(indexes.iter().map(|at| self.keys.key((*at).into())));
             args.reserve(1 + indexes.len(), words.clone().map(<[u8]>::len).sum());
             args.push(words);
-            let (ticket, caller) = (exchange.add_part(), self.caller);
+            let ticket = exchange.add_part();
+            let caller = self.caller;
             let read = Read { ticket, caller, args, is_validation, waited: Default::default() };
             exchange.send(*to, Message::Read(read));
         }

@@ -159,7 +159,8 @@ impl Wait {
         let left_ms = until_ms.saturating_sub(now_ms).max(1);
         let words = self.words(if until_ms == u64::MAX { 0 } else { left_ms });
         exchange.get().begin_attempt();
-        let (attempt, caller) = (exchange.get().attempt, Caller { proto: Proto::Resp2, ..caller });
+        let attempt = exchange.get().attempt;
+        let caller = Caller { proto: Proto::Resp2, ..caller };
         for &(shard, _) in shards {
             if !exchange.get().view.reaches(shard) {
                 continue;

@@ -298,7 +298,8 @@ impl Waiters {
         skipped: &[u64],
         now_ms: u64,
     ) -> Ready {
-        let (mut ready, mut found) = (Ready::default(), BTreeMap::new());
+        let mut ready = Ready::default();
+        let mut found = BTreeMap::new();
         let skipped: BTreeSet<_> =
             skipped.iter().map(|it| WaiterId::Local { client: *it }).collect();
         for ((condition, queue), available) in
@@ -311,7 +312,8 @@ impl Waiters {
             };
             let keeps_order = condition.is_consuming() && !queue.has_late(now_ms);
             let waiting = queue.parked.iter().filter(|(_, it)| !skipped.contains(&it.id()));
-            let (mut waiting, mut chosen) = (waiting.peekable(), Vec::new());
+            let mut waiting = waiting.peekable();
+            let mut chosen = Vec::new();
             let mut is_behind_woken = keeps_order && !queue.woken.is_empty();
             while !is_behind_woken
                 && let Some((rank, waiter)) = waiting.next_if(|_| chosen.len() < count)

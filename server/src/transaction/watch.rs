@@ -50,8 +50,15 @@ struct Watching {
     dirty: bool,
     /// The earliest deadline of the keys, as of the beginning of their watch.
     deadline_ms: Option<NonZeroU64>,
-    keys: Vec<(u8, Slot, Arc<[u8]>)>,
+    keys: Vec<WatchedKey<Arc<[u8]>>>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct WatchedKey<K> {
+    pub(crate) db: u8,
+    pub(crate) slot: Slot,
+    pub(crate) key: K,
 }
 
 impl WatchTable {
@@ -77,7 +84,7 @@ impl WatchTable {
     pub(crate) fn watch(
         &mut self,
         watcher: Watcher,
-        (db, slot, key): (u8, Slot, &[u8]),
+        WatchedKey { db, slot, key }: WatchedKey<&[u8]>,
         found: Option<Option<NonZeroU64>>,
         bytes_max: usize,
     ) -> bool {
@@ -95,7 +102,7 @@ impl WatchTable {
         let key: Arc<[u8]> = key.into();
         let by = slots.entry(slot).or_default().entry(key.clone()).or_default();
         by.push(By { watcher, found: found.is_some() });
-        watching.keys.push((db, slot, key));
+        watching.keys.push(WatchedKey { db, slot, key });
         watching.deadline_ms = watching.deadline_ms.into_iter().chain(found.flatten()).min();
         watching.bytes += bytes;
         self.bytes += bytes;
@@ -118,7 +125,7 @@ impl WatchTable {
         }
         let Some(watching) = self.watchers.remove(&watcher) else { return };
         self.bytes -= watching.bytes;
-        for (db, slot, key) in watching.keys {
+        for WatchedKey { db, slot, key } in watching.keys {
             let slots = &mut self.slots[usize::from(db)];
             let Some(watched) = slots.get_mut(&slot) else { continue };
             let Some(by) = watched.get_mut(&key) else { continue };
@@ -193,12 +200,16 @@ fn mark<'a>(watchers: &mut HashMap<Watcher, Watching>, dirty: impl Iterator<Item
 mod tests {
     use super::*;
 
+    fn key_in(db: u8, key: &[u8]) -> WatchedKey<&[u8]> {
+        WatchedKey { db, slot: Slot::new(7), key }
+    }
+
     #[test]
     fn a_change_makes_every_watcher_dirty_until_forgotten() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
-        assert!(table.watch(2, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
-        assert!(table.watch(2, (1, Slot::new(7), b"k"), Some(None), usize::MAX));
+        assert!(table.watch(1, key_in(0, b"k"), Some(None), usize::MAX));
+        assert!(table.watch(2, key_in(0, b"k"), Some(None), usize::MAX));
+        assert!(table.watch(2, key_in(1, b"k"), Some(None), usize::MAX));
         table.changed(1, Slot::new(7), b"k");
         assert!(table.clean(1, 0) && !table.clean(2, 0));
         table.flushed(0, Slot::new(8));
@@ -214,8 +225,8 @@ mod tests {
     #[test]
     fn a_key_that_was_not_there_changes_when_it_is_written_only() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, Slot::new(7), b"k"), None, usize::MAX));
-        assert!(table.watch(2, (0, Slot::new(7), b"k"), Some(None), usize::MAX));
+        assert!(table.watch(1, key_in(0, b"k"), None, usize::MAX));
+        assert!(table.watch(2, key_in(0, b"k"), Some(None), usize::MAX));
         table.removed(0, Slot::new(7), b"k");
         assert!(table.clean(1, 0) && !table.clean(2, 0));
         table.flushed(0, Slot::new(7));
@@ -230,7 +241,7 @@ mod tests {
         let bytes_max = 100 * (KEY_BYTES + 2);
         let mut watch = |watcher| {
             (0..200u8)
-                .filter(|n| table.watch(watcher, (0, Slot::new(7), &[*n, 0]), None, bytes_max))
+                .filter(|n| table.watch(watcher, key_in(0, &[*n, 0]), None, bytes_max))
                 .count()
         };
         assert_eq!([watch(1), watch(2), watch(3)], [50, 25, 13]);
@@ -242,9 +253,9 @@ mod tests {
     #[test]
     fn the_first_deadline_ends_a_watch() {
         let mut table = WatchTable::default();
-        assert!(table.watch(1, (0, Slot::new(7), b"k"), Some(NonZeroU64::new(90)), usize::MAX));
-        assert!(table.watch(1, (0, Slot::new(7), b"l"), Some(NonZeroU64::new(50)), usize::MAX));
-        assert!(table.watch(1, (0, Slot::new(7), b"m"), None, usize::MAX));
+        assert!(table.watch(1, key_in(0, b"k"), Some(NonZeroU64::new(90)), usize::MAX));
+        assert!(table.watch(1, key_in(0, b"l"), Some(NonZeroU64::new(50)), usize::MAX));
+        assert!(table.watch(1, key_in(0, b"m"), None, usize::MAX));
         assert!(table.clean(1, 49) && !table.clean(1, 50));
     }
 }

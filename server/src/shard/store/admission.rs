@@ -88,10 +88,10 @@ impl Store {
         &mut self,
         env: &mut Env,
         caller: &Caller,
-        slot: u16,
+        slot: Slot,
         intent: Intent,
     ) -> Result<(), Unavailable> {
-        let group = group_of(slot);
+        let group = slot.group();
         let is_served = match intent {
             Intent::LeasedRead => self.serves(env, slot) && self.is_leased(env, group),
             Intent::ConfirmedRead => {

@@ -24,6 +24,7 @@ use crate::shard::store::admission::Intent;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
 use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep, slots_matching};
+use crate::transaction::watch::WatchedKey;
 
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
                                 1 GiB on one shard: write less at a time";
@@ -227,7 +228,8 @@ impl Store {
         let found = self.engine.peek(&key, now_ms).map(|item| item.expires_at_ms);
         let watch = &mut self.engine.effects_mut().watch;
         let bytes_max = env.client_budget.table_bytes_max(watch.memory_bytes());
-        watch.watch(caller.client, (caller.db, key.slot, bytes), found, bytes_max)
+        let watched = WatchedKey { db: caller.db, slot: key.slot, key: bytes };
+        watch.watch(caller.client, watched, found, bytes_max)
     }
 
     /// Writes a page of this shard's keys. It ends at the first slot of another shard, and its

@@ -95,7 +95,8 @@ impl Shard {
 
     /// Registers a client on the shards of its keys, while those are still locked or acquired.
     pub(super) fn park_blocked(&mut self, id: TransactionId, parked: Parked) {
-        let (Caller { client, db, .. }, (_, command)) = (parked.0.caller, parked.0.decode());
+        let Caller { client, db, .. } = parked.0.caller;
+        let (_, command) = parked.0.decode();
         let conditions = wait_conditions(&command);
         let mut shards: SmallVec<ShardId, 2> =
             conditions.iter().map(|(key, _)| self.env.routes.shard_of_key(db, key)).collect();

@@ -73,8 +73,10 @@ impl Shard {
         start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) -> Progress {
-        let (client, conn) = (Some(session.client(self.env.id).clone()), session.conn());
-        let (proto, scope) = (reply_proto(session, &work), self.scope_for(session, &work));
+        let client = Some(session.client(self.env.id).clone());
+        let conn = session.conn();
+        let proto = reply_proto(session, &work);
+        let scope = self.scope_for(session, &work);
         let caller = Caller { proto, scope, ..session.caller() };
         let job = Job { work, caller, client_shard: self.env.id, client };
         let (id, start) = self.create(job, Recipient::Client { conn, reply_index: None }, start);
@@ -99,7 +101,8 @@ impl Shard {
 
     /// After `READONLY`, a node that is listed as a replica has all keys for `SCAN` and its like.
     fn scope_for(&self, session: &Session, work: &Work) -> Scope {
-        let (options, node) = (session.options(), &self.env.node_state);
+        let options = session.options();
+        let node = &self.env.node_state;
         let is_widened = options.reads_replicas
             && options.scope == Scope::Node
             && matches!(work, Work::Command { spec, args } if spec.flags.contains(flags::READONLY)
@@ -110,8 +113,8 @@ impl Shard {
 
     /// The work of a transaction that is the current request.
     pub(crate) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
-        let (request, parsed) =
-            (self.store.engine().offered(), self.batch_buffers.shared_arguments());
+        let request = self.store.engine().offered();
+        let parsed = self.batch_buffers.shared_arguments();
         Work::Command { spec, args: Arguments::of(args, request, parsed) }
     }
 
@@ -154,7 +157,8 @@ impl Shard {
         recipient: Recipient,
         (mut start, script): (Start, Option<Box<BegunScript>>),
     ) -> (TransactionId, Start) {
-        let (id, job) = (self.worker.transactions_mut().next_id(self.env.id), Rc::new(job));
+        let id = self.worker.transactions_mut().next_id(self.env.id);
+        let job = Rc::new(job);
         let continuation = script.map(|script| {
             let position = match std::mem::replace(&mut start, Start::Later) {
                 Start::At(position) => position,
@@ -235,8 +239,8 @@ impl Shard {
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
         let client_shard = self.worker.transaction(id).job.client_shard;
-        let (view, attempt) =
-            (self.view(client_shard), self.worker.transactions_mut().next_attempt(id));
+        let view = self.view(client_shard);
+        let attempt = self.worker.transactions_mut().next_attempt(id);
         let exchange = &self.worker.transaction(id).exchange;
         exchange.get().view = view;
         exchange.get().next_attempt = attempt;
@@ -706,7 +710,9 @@ impl Shard {
     fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
         let Transaction { job, exchange, recipient, since_ns, blocking, .. } =
             self.worker.transaction(id);
-        let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
+        let job = job.clone();
+        let recipient = *recipient;
+        let since_ns = *since_ns;
         let began_ns = exchange.get().began_ns.unwrap_or(now_ns);
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
         let Some(spec) = job.spec() else { return };
@@ -748,7 +754,8 @@ impl Shard {
     /// Removes a transaction that has its reply. Returns who gets that.
     fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
         let transaction = self.worker.transactions_mut().remove(id);
-        let (job, recipient) = (transaction.job.clone(), transaction.recipient);
+        let job = transaction.job.clone();
+        let recipient = transaction.recipient;
         if let Some(blocking) = &transaction.blocking {
             self.store.unregister(&mut self.env, blocking, job.caller.client);
         }
@@ -843,8 +850,8 @@ impl Shard {
         mut reply: Reply,
         only_reads: bool,
     ) {
-        let (is_long, is_local) =
-            (reply.bytes.len() > REPLY_COPIED_BYTES_MAX, self.env.routes.is_local(to));
+        let is_long = reply.bytes.len() > REPLY_COPIED_BYTES_MAX;
+        let is_local = self.env.routes.is_local(to);
         if (is_long || reply.values.len() == 1 && reply.len_bytes() > REPLY_COPIED_BYTES_MAX)
             && is_local
             && let Ticket::Reply { conn, reply_index } = request.ticket

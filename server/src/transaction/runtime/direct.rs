@@ -79,7 +79,8 @@ impl<'a> Origin<'a> {
     /// A client of this shard.
     #[inline]
     pub(crate) fn of(session: &'a mut Session, shard: ShardId) -> Self {
-        let (caller, client) = (session.caller(), Some(session.client(shard)));
+        let caller = session.caller();
+        let client = Some(session.client(shard));
         Self { caller, client, client_shard: shard, reach: Reach::Any }
     }
 }
@@ -149,6 +150,15 @@ struct RunningCall {
     messages_len: usize,
 }
 
+/// The reply to an `EXEC` that has run at once.
+pub(crate) struct ExecReply {
+    pub(crate) results: Reply,
+    /// What the reply must wait for.
+    pub(crate) deferral: Option<Deferral>,
+    /// A result was too large, and is missing.
+    pub(crate) is_incomplete: bool,
+}
+
 impl Shard {
     /// Runs a command at the current position. Returns its reply, and what that must wait for.
     pub(crate) fn run_direct(
@@ -160,7 +170,8 @@ impl Shard {
         let permit = self
             .enter_declared(call, origin)
             .map_err(|obstacle| Interrupted { obstacle, script: None })?;
-        let (mut reply, mut interpreter) = (self.new_reply(), None);
+        let mut reply = self.new_reply();
+        let mut interpreter = None;
         let mut direct = Direct::new(self, (origin, permit), Some(Parts::new()), wire);
         if poll_once(direct.run_command(call, &mut interpreter, &mut reply)) {
             let deferral = direct.commit(false, None);
@@ -187,19 +198,19 @@ impl Shard {
         Err(Interrupted { obstacle, script: Some(Box::new(script)) })
     }
 
-    /// Runs an `EXEC` that cannot fail or wait. Returns its reply, what that must wait for, and whether it lacks a result.
+    /// Runs an `EXEC` that cannot fail or wait.
     pub(crate) fn exec_direct(
         &mut self,
         queued: &MultiQueue,
         origin: &Origin<'_>,
         permit: Permit,
         wire: &impl Wire,
-    ) -> (Reply, Option<Deferral>, bool) {
+    ) -> ExecReply {
         let mut reply = self.new_reply();
         let mut direct = Direct::new(self, (origin, permit), None, wire);
         assert!(poll_once(exec(&mut direct, queued.calls(), &mut reply)), "it was checked");
         let deferral = direct.commit(queued.flags.contains(flags::WRITE), Some(queued.exec_name));
-        (reply, deferral, direct.reply_size.is_incomplete())
+        ExecReply { is_incomplete: direct.reply_size.is_incomplete(), results: reply, deferral }
     }
 
     /// Passes the gate with the keys that a command or a script declares.
@@ -207,7 +218,9 @@ impl Shard {
         if !self.env.allowed_routes.direct {
             return Err(Obstacle::Other);
         }
-        let (mode, db, command) = (mode_of(call.spec), origin.caller.db, &call.command);
+        let mode = mode_of(call.spec);
+        let db = origin.caller.db;
+        let command = &call.command;
         let declared = match *command {
             Command::Eval { keys, .. } | Command::Watch { keys } => Some(keys),
             _ => None,
@@ -333,7 +346,8 @@ impl<'s, W: Wire> Direct<'s, W> {
         for (at, mut participant) in self.parts.iter_mut().flat_map(|parts| parts.drain(..)) {
             let (env, store) = shard.env_and_store(at);
             // Only now is the position final.
-            let (journal, position) = (participant.journal(), env.mail.order.current());
+            let journal = participant.journal();
+            let position = env.mail.order.current();
             store.participants().locks.record_set(&journal.locks, position);
             if journal.has_written() {
                 written.add(at);
@@ -416,7 +430,8 @@ impl<'s, W: Wire> Direct<'s, W> {
     /// Runs an operation in a store whose slots it has claimed. `slot` is one of them.
     fn operate<R>(
         &mut self,
-        (owner, slot, writes): (StorePermit, Slot, bool),
+        (owner, slot): (StorePermit, Slot),
+        writes: bool,
         spec: Option<&'static Spec>,
         run: impl FnOnce((&mut Env, &mut Store), &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
     ) -> Result<R, Waits> {
@@ -441,18 +456,25 @@ impl<'s, W: Wire> Direct<'s, W> {
         {
             return Err(Waits);
         }
-        let (mut owner, mut last_slot) = (self.shard.own_store(), Slot::FIRST);
+        let mut owner = self.shard.own_store();
+        let mut last_slot = Slot::FIRST;
         for slot in slots_of(&call.command, self.slots()) {
             (owner, last_slot) = (self.claim(slot, mode_of(call.spec))?, slot);
         }
         if self.shard.is_long_in(owner, &call.command, self.caller.db) {
             return Err(Waits);
         }
-        let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
-        let place = (owner, last_slot, call.spec.flags.contains(flags::WRITE));
-        let outcome = self.operate(place, Some(call.spec), |store, participant, op, ctx| {
-            run_data_command(store, participant, op, command, (ctx.now_ms, true), out)
-        })?;
+        let command = (call.spec, &call.command);
+        let out = &mut reply.encoder(self.caller.proto);
+        let writes = call.spec.flags.contains(flags::WRITE);
+        let outcome = self.operate(
+            (owner, last_slot),
+            writes,
+            Some(call.spec),
+            |store, participant, op, ctx| {
+                run_data_command(store, participant, op, command, (ctx.now_ms, true), out)
+            },
+        )?;
         reply.extend(b"", outcome.ok_or(Waits)?.value);
         Ok(())
     }
@@ -494,8 +516,8 @@ impl<'s, W: Wire> Direct<'s, W> {
         if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
             locks.slots().iter().try_for_each(|(slot, mode)| self.claim(*slot, *mode).map(drop))?;
         }
-        let (slot, writes) =
-            (self.slots().select(operation.db).of(&operation.key), operation.writes());
+        let slot = self.slots().select(operation.db).of(&operation.key);
+        let writes = operation.writes();
         let owner = self.claim(slot, Mode::of(writes))?;
         if let Some((command, _)) = operation.packed_command()
             && self.shard.is_long_in(owner, &command, operation.db)
@@ -504,7 +526,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         }
         let spec = self.running.as_ref().map(|call| call.spec);
         let output =
-            self.operate((owner, slot, writes), spec, |(env, store), participant, op, ctx| {
+            self.operate((owner, slot), writes, spec, |(env, store), participant, op, ctx| {
                 step::apply(env, (store, participant), (op, operation), (ctx, true))
             })?;
         self.operations += 1 + output.as_ref().map_or(0, Output::len_bytes) / BYTES_PER_OPERATION;
@@ -531,8 +553,10 @@ impl<'s, W: Wire> Direct<'s, W> {
             Command::DbSize | Command::RandomKey
                 if call.source == Source::Client && self.caller.scope == Scope::Cluster =>
             {
-                let (stores, ctx) = (self.enter_node(Mode::Shared)?.stores(), self.context());
-                let (mut bytes, mut ends) = (Vec::new(), SmallVec::<usize, 16>::inline([0]));
+                let stores = self.enter_node(Mode::Shared)?.stores();
+                let ctx = self.context();
+                let mut bytes = Vec::new();
+                let mut ends = SmallVec::<usize, 16>::inline([0]);
                 for at in stores {
                     let part = &mut Encoder::new(&mut bytes, Proto::Resp2);
                     let engine = self.shard.store_of(at).engine_mut();
@@ -637,9 +661,11 @@ impl<W: Wire> FastPaths for Direct<'_, W> {
             keys.iter().try_for_each(|(key, _)| self.claim(self.slots().of(key), mode).map(drop)),
         )
         .await;
-        let (mut args, mut count) = (ArgumentBuffer::default(), 0);
+        let mut args = ArgumentBuffer::default();
+        let mut count = 0;
         for (key, _) in keys.iter() {
-            let (range, mut reply) = (args.push([name, key].into_iter()), Reply::default());
+            let range = args.push([name, key].into_iter());
+            let mut reply = Reply::default();
             let call = Call::decode(args.get(range), Source::Script).expect("it takes one key");
             unless_waiting(self.run_journaled(&call, &mut reply)).await;
             count += Encoded(&reply.bytes).integer();
@@ -698,8 +724,9 @@ impl<W: Wire> Transaction for Direct<'_, W> {
 
     async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply) {
         for call in calls {
-            let (weight, start, values) =
-                (self.weight_of(call), reply.bytes.len(), reply.values.len());
+            let weight = self.weight_of(call);
+            let start = reply.bytes.len();
+            let values = reply.values.len();
             let began_ns = if weight > 0 { self.wire.now_ns() } else { 0 };
             match self.parts {
                 Some(_) => unless_waiting(self.run_journaled(call, reply)).await,
@@ -742,7 +769,8 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     }
 
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
-        let (weight, running) = (self.weight_of(call), self.running.take());
+        let weight = self.weight_of(call);
+        let running = self.running.take();
         let timed = running.filter(|_| weight > 0);
         let took_ns = timed.map_or(0, |it| self.wire.now_ns().saturating_sub(it.began_ns));
         self.record_call(call, reply, Measured { took_ns, reply_bytes: reply.len() }, weight);

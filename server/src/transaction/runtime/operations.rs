@@ -47,7 +47,8 @@ impl Shard {
     ) -> Progress {
         let op = &step.step.ops[step.next_op];
         let part = op.request.ticket.part().unwrap_or_default();
-        let (is_typed, proto) = (matches!(op.task, Task::Apply(_)), op.request.caller.proto);
+        let is_typed = matches!(op.task, Task::Apply(_));
+        let proto = op.request.caller.proto;
         let may_abort = step.step.rollback != Rollback::Never;
         let outcome = match participant.failure {
             Some(_) if may_abort => Err(Stop::Unavailable(Unavailable::Retry)),
@@ -112,7 +113,8 @@ impl Shard {
         let (env, store) = self.env_and_store(at);
         let op = &step.step.ops[step.next_op];
         let Op { request, task, .. } = op;
-        let (caller, from) = (request.caller, step.step.transaction.shard);
+        let caller = request.caller;
+        let from = step.step.transaction.shard;
         let now_ms = participant.now_ms.expect("its step has begun");
         let ctx = ExecContext { now_ms, ..env.context_of(&caller) };
         let minds_eviction = step.step.rollback == Rollback::AlsoForEviction;
@@ -211,7 +213,8 @@ impl Shard {
                 None
             }
             None if let Command::Search(command) = command => {
-                let (shard, paused) = ((self.store.engine_mut(), &mut self.env), &mut step.scan);
+                let shard = (self.store.engine_mut(), &mut self.env);
+                let paused = &mut step.scan;
                 let scan = search::ScanRequest { command, caller: &caller, from };
                 match search::scan(shard, scan, paused, &mut out, wire) {
                     Ok((ScanProgress::Done, shared)) => shared,
@@ -327,7 +330,8 @@ fn admit_data_command(
     (spec, command): (&'static Spec, &Command<'_>),
     minds_eviction: bool,
 ) -> Result<(), Stop> {
-    let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
+    let caller = op.request.caller;
+    let writes = spec.flags.contains(flags::WRITE);
     if let Command::Eval { .. } = command {
         return Err(Stop::Failed(UNKNOWN.into()));
     }

@@ -308,10 +308,12 @@ impl Shard {
         step: &mut PendingStep,
         is_over: bool,
     ) {
-        let (id, has_committed) = (step.step.transaction, is_over && step.can_commit());
+        let id = step.step.transaction;
+        let has_committed = is_over && step.can_commit();
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
-            let (journal, now_ms) = (participant.journal(), participant.now_ms.unwrap_or_default());
+            let journal = participant.journal();
+            let now_ms = participant.now_ms.unwrap_or_default();
             // Even if nothing records them yet, a snapshot could begin and end between two commits.
             let has_changes = self.env.log.has_files() && journal.has_written();
             report.end.get_or_insert(Ok(StepEnd {
@@ -365,7 +367,8 @@ impl Shard {
 
     /// Releases the locks of a participant that has committed or rolled back.
     fn leave(&mut self, at: StorePermit, mut participant: Box<Participant>, wire: &mut impl Wire) {
-        let (position, serves) = (participant.journal().position, participant.speaks_commands);
+        let position = participant.journal().position;
+        let serves = participant.speaks_commands;
         if participant.is_registered {
             // It has paused or waited, so the saved items may no longer share their pages.
             participant.undo.discard(self.store_of(at).engine_mut());

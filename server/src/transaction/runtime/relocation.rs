@@ -29,7 +29,8 @@ impl Shard {
         op: &Op,
         step: &TransactionStep,
     ) -> bool {
-        let (colocation, Request { caller, slot, .. }) = (&self.env.routes.colocation, &op.request);
+        let colocation = &self.env.routes.colocation;
+        let Request { caller, slot, .. } = &op.request;
         if let Some(generation) = generation_of(caller) {
             let is_open = colocation.closed().is_empty() && self.env.routes.is_clustered();
             return (generation != colocation.generation() || is_open)
@@ -38,7 +39,8 @@ impl Shard {
         if colocation.generation() == 0 {
             return false;
         }
-        let (closed, slots) = (colocation.closed(), colocation.slots(caller.db));
+        let closed = colocation.closed();
+        let slots = colocation.slots(caller.db);
         let is_locked = |slot| {
             (self.env.routes.cluster.is_none() || self.env.routes.shard_of(slot) == at.shard())
                 && participant.journal().locks.covers(slot, Mode::Shared)

@@ -215,7 +215,8 @@ fn memory_error_of_step(
     if !step.needs_admission || participant.journal().has_written() {
         return None;
     }
-    let (TransactionStep { args, ops, .. }, full) = (&step.step, full_databases(store.engine()));
+    let TransactionStep { args, ops, .. } = &step.step;
+    let full = full_databases(store.engine());
     let fills_database = |op: &Op| match (&op.task, op.spec.filter(|it| may_grow_database(it))) {
         (Task::Apply(operation), Some(_)) => operation.writes() && full.contains(operation.db),
         (Task::Run, Some(spec)) => {
@@ -241,7 +242,8 @@ pub(super) fn spelt_step(id: TransactionId, batch: TransactionBatch) -> PendingS
 fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard: ShardId) -> Op {
     let words = args.get(request.args);
     let on_key = |action| {
-        let (db, key) = (request.caller.db, words.get(0).to_vec().into());
+        let db = request.caller.db;
+        let key = words.get(0).to_vec().into();
         let operation = Operation { db, key, slot: named_slot(db, words), action };
         (words.try_get(1).and_then(find), Task::Apply(operation))
     };
@@ -272,7 +274,8 @@ fn writes(op: &Op) -> bool {
 
 /// The locks that a step's operations need.
 fn locks_of_ops(step: &TransactionStep, routes: &Routes) -> LockSet {
-    let (mut slots, mut whole) = (Vec::new(), None);
+    let mut slots = Vec::new();
+    let mut whole = None;
     for op in &step.ops {
         match (&op.task, op.spec) {
             (Task::Apply(_), _) => slots.push((op.request.slot, Mode::of(writes(op)))),

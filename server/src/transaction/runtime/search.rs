@@ -44,7 +44,8 @@ impl Shard {
         };
         for id in self.worker.transactions().ids(is_abandoned) {
             let exchange = self.worker.transaction(id).exchange.get();
-            let (transaction, routes) = (exchange.attempt, exchange.view.routes.clone());
+            let transaction = exchange.attempt;
+            let routes = exchange.view.routes.clone();
             drop(exchange);
             for &shard in routes.all_shards() {
                 self.send_for(id, shard, Message::Finish { transaction, commits: false }, wire);

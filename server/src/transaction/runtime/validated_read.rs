@@ -50,7 +50,8 @@ impl Shard {
             }
             Err(_) => reply.encoder(read.caller.proto).error(NEEDS_LOCKS),
         }
-        let (ticket, proto) = (read.ticket, read.caller.proto);
+        let ticket = read.ticket;
+        let proto = read.caller.proto;
         match ticket.transaction_part().filter(|_| from == self.env.id) {
             Some((id, part)) => self.take_result(id, part, OpResult::reply(reply.bytes.clone())),
             None => self.env.answer(from, ticket, proto, |out| out.encoded(&reply.bytes)),
@@ -90,8 +91,12 @@ impl Shard {
             return Err(Obstacle::Other);
         }
         self.engines_of(&permit).prefetch(keys.iter());
-        let (mut sum, mut count, mut bytes) = (0_u64, 0, 0);
-        let (now_ns, now_ms, mut age_ns) = (wire.now_ns(), self.env.ctx.now_ms, u64::MAX);
+        let mut sum = 0_u64;
+        let mut count = 0;
+        let mut bytes = 0;
+        let now_ns = wire.now_ns();
+        let now_ms = self.env.ctx.now_ms;
+        let mut age_ns = u64::MAX;
         for key in &keys {
             let store = self.store_of(permit.store(routes.shard_of(key.slot)));
             sum = sum.wrapping_add(store.engine().slot_version(key.slot).0);
