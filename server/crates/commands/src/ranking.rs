@@ -1,7 +1,9 @@
 //! HOTKEYS and BIGKEYS.
 //!
 //! Each shard writes its own candidates as a flat array. The shard that received the command ranks
-//! the keys of all replies. A key is on one shard only, so it never appears in two replies.
+//! the keys of all replies. A key whose primary has moved appears in several of them.
+
+use std::collections::BTreeMap;
 
 use velodrome_engine::{BigKey, HotKey, HotKeys};
 use velodrome_protocol::resp::{Elements, Encoded, Encoder};
@@ -38,6 +40,7 @@ pub fn combine_hot(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
         accesses += values.next().map_or(0, Encoded::integer);
         ranked.extend(keys_of(values));
     }
+    let mut ranked = merged(ranked, i64::saturating_add);
     ranked.retain(|key| key.amount * HOT_SHARE_MIN > accesses);
     write(ranked, count, out, 4, |out, key| {
         out.field("accesses").integer(key.amount);
@@ -49,7 +52,7 @@ pub fn combine_hot(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
 /// Writes the reply to BIGKEYS.
 pub fn combine_big(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let ranked = replies.iter().flat_map(|reply| keys_of(reply.elements())).collect();
-    write(ranked, count, out, 3, |out, key| {
+    write(merged(ranked, i64::max), count, out, 3, |out, key| {
         out.field("bytes").integer(key.amount);
     });
 }
@@ -60,6 +63,15 @@ fn keys_of(mut values: Elements<'_>) -> impl Iterator<Item = Ranked<'_>> {
         let [key, db, amount] = [values.next()?, values.next()?, values.next()?];
         Some(Ranked { key: key.bulk(), db: db.integer(), amount: amount.integer() })
     })
+}
+
+/// Each key once, with the amounts of its shards joined.
+fn merged(keys: Vec<Ranked<'_>>, join: fn(i64, i64) -> i64) -> Vec<Ranked<'_>> {
+    let mut amounts = BTreeMap::new();
+    for Ranked { key, db, amount } in keys {
+        amounts.entry((db, key)).and_modify(|it| *it = join(*it, amount)).or_insert(amount);
+    }
+    amounts.into_iter().map(|((db, key), amount)| Ranked { key, db, amount }).collect()
 }
 
 /// One key in a shard's reply.
@@ -126,6 +138,21 @@ mod tests {
              %4 $3 key $1 a $2 db :3 $8 accesses :200 $7 percent ,2 "
         );
         assert_eq!(text(|out| combine_hot(&[Encoded(&reply(Some(0), &[]))], 10, out)), "*0 ");
+    }
+
+    #[test]
+    fn a_key_whose_primary_has_moved_is_listed_once() {
+        let (former, current) =
+            (reply(Some(5_000), &[("a", 60)]), reply(Some(5_000), &[("a", 90)]));
+        assert_eq!(
+            text(|out| combine_hot(&[Encoded(&former), Encoded(&current)], 10, out)),
+            "*1 %4 $3 key $1 a $2 db :3 $8 accesses :150 $7 percent ,1.5 "
+        );
+        let both = reply(None, &[("a", 7)]);
+        assert_eq!(
+            text(|out| combine_big(&[Encoded(&both), Encoded(&both)], 10, out)),
+            "*1 %3 $3 key $1 a $2 db :3 $5 bytes :7 "
+        );
     }
 
     #[test]
