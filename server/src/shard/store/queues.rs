@@ -8,51 +8,54 @@ use velodrome_commands::{self as commands, Backlog, GroupBacklog};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::names::printable;
 use velodrome_monitoring::queues::{
-    Consumer, ConsumerGroup, EVICTION_CURE, Queue, eviction_problem,
+    Consumer, ConsumerGroup, EVICTION_CURE, QUEUES_MAX, Queue, STUCK_MS, eviction_problem, rank,
 };
 
 use super::Store;
 use crate::shard::env::Env;
 
-/// The queues that one shard reports, and the groups and consumers of each.
-const REPORTED_MAX: usize = 100;
+/// One more than a list shows, so that its reader can tell whether it was cut.
+const REPORTED_MAX: usize = QUEUES_MAX + 1;
+/// The groups that are reported for one stream.
 const GROUPS_MAX: usize = 32;
+/// The groups of a stream, and the consumers of a group, among which the stuck ones are looked for.
+const EXAMINED_MAX: usize = 4096;
 
 impl Store {
-    /// This shard's part of QUEUES: those with blocked clients or consumer groups, then the longest.
+    /// This shard's part of QUEUES.
     pub(crate) fn queues(&self, env: &Env) -> Vec<Queue> {
         let effects = self.engine.effects();
         let keys: BTreeSet<_> = effects.queues.keys().chain(effects.waiters.keys()).collect();
-        let mut ranked = BTreeSet::new();
+        let mut queues = Vec::new();
         for (db, key) in
             keys.into_iter().filter(|(db, key)| self.owns(env, env.routes.slots(*db).of(key)))
         {
-            let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
-            let empty_list = awaits_list.then_some(Backlog { len: 0, groups: None });
-            let Some(backlog) = self.backlog(env, db, key, 1).or(empty_list) else { continue };
-            let has_consumers = blocked > 0 || has_groups(&backlog);
-            ranked.insert((Reverse((has_consumers, backlog.len)), db, key, blocked));
-        }
-        let describe = |(Reverse((_, length)), db, key, blocked_clients)| {
-            let groups = self.backlog(env, db, key, GROUPS_MAX).and_then(|it| it.groups);
-            Queue {
+            let (blocked_clients, awaits_list) = effects.waiters.blocked_on(db, key);
+            let empty_list =
+                awaits_list.then_some(Backlog { len: 0, group_count: 0, groups: None });
+            let backlog = self.backlog(env, db, key, EXAMINED_MAX).or(empty_list);
+            let Some(Backlog { len, group_count, groups }) = backlog else { continue };
+            queues.push(Queue {
                 key: printable(key),
                 db,
                 type_name: if groups.is_some() { "stream" } else { "list" }.to_owned(),
                 node: env.node_state.name.clone(),
-                length,
+                length: len,
                 blocked_clients,
-                groups: groups.into_iter().flatten().map(group_of).collect(),
-            }
-        };
-        ranked.into_iter().take(REPORTED_MAX).map(describe).collect()
+                group_count,
+                groups: ranked_groups(groups.unwrap_or_default()),
+            });
+        }
+        rank(&mut queues, REPORTED_MAX);
+        queues
     }
 
     /// Makes room for further queues, and warns once if eviction endangers them.
     pub(crate) fn check_queues(&mut self, env: &Env) {
         let queues = &self.engine.effects().queues;
         if queues.is_full() {
-            let len = |db, key| self.backlog(env, db, key, 1).map(|it| (has_groups(&it), it.len));
+            let len =
+                |db, key| self.backlog(env, db, key, 0).map(|it| (it.group_count > 0, it.len));
             let mut ranked: Vec<_> =
                 queues.keys().map(|(db, key)| (len(db, key), db, key.to_vec())).collect();
             ranked.sort_unstable();
@@ -81,21 +84,29 @@ impl Store {
         }
     }
 
-    fn backlog(&self, env: &Env, db: u8, key: &[u8], listed_max: usize) -> Option<Backlog> {
+    fn backlog(&self, env: &Env, db: u8, key: &[u8], examined_max: usize) -> Option<Backlog> {
         let key = self.engine.hasher().key(db, env.routes.slots(db).of(key), key);
-        commands::backlog(&self.engine, &key, listed_max, &env.ctx)
+        commands::backlog(&self.engine, &key, examined_max, &env.ctx)
     }
 }
 
-fn has_groups(backlog: &Backlog) -> bool {
-    backlog.groups.as_ref().is_some_and(|groups| !groups.is_empty())
+fn ranked_groups(groups: Vec<GroupBacklog>) -> Vec<ConsumerGroup> {
+    let mut groups: Vec<_> = groups.into_iter().map(group_of).collect();
+    groups.sort_by_key(|it| Reverse((it.is_stuck(), it.lag + it.pending)));
+    groups.truncate(GROUPS_MAX);
+    groups
 }
 
 fn group_of(group: GroupBacklog) -> ConsumerGroup {
     let GroupBacklog { name, lag, pending, consumer_count, consumers } = group;
     let consumers = consumers
         .into_iter()
-        .map(|(name, pending, idle_ms)| Consumer { name: printable(&name), pending, idle_ms })
+        .map(|(name, pending, idle_ms)| Consumer {
+            name: printable(&name),
+            pending,
+            idle_ms,
+            is_stuck: pending > 0 && idle_ms >= STUCK_MS,
+        })
         .collect();
     ConsumerGroup { name: printable(&name), lag, pending, consumer_count, consumers }
 }

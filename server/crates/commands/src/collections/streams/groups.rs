@@ -102,11 +102,30 @@ pub(super) struct Consumer {
 impl Consumer {
     pub(super) fn all(stream: &Stream<'_>, group: &[u8]) -> impl Iterator<Item = Self> {
         let prefix = name(CONSUMER, &[group]);
-        stream.rows(&prefix).map(move |row| Self {
-            name: last_part(row.name, prefix.len()),
-            seen_ms: number(row.value, 0),
-            active_ms: Some(number(row.value, 1)).filter(|ms| *ms > 0),
+        stream.rows(&prefix).map(move |row| Self::read(last_part(row.name, prefix.len()), &row))
+    }
+
+    /// The consumers that have pending entries, with their number. It skips the others at no cost: workers with
+    /// random names leave many behind.
+    pub(super) fn with_pending(
+        stream: &Stream<'_>,
+        group: &[u8],
+    ) -> impl Iterator<Item = (Self, u64)> {
+        let mut ranks = stream.ranks(&name(CONSUMER_PENDING, &[group]));
+        std::iter::from_fn(move || {
+            let first = stream.view.rows_from(ranks.next()?).next()?;
+            let owner = PendingEntry::of(stream, group, id_of(first.name))?.consumer;
+            let row = stream.view.get(&name(CONSUMER, &[group, owner]))?;
+            let consumer = Self::read(owner.to_vec(), &row);
+            let pending = consumer.pending_count(stream, group);
+            ranks.start += pending.saturating_sub(1);
+            Some((consumer, pending))
         })
+    }
+
+    fn read(name: Vec<u8>, row: &Row<'_>) -> Self {
+        let active_ms = Some(number(row.value, 1)).filter(|ms| *ms > 0);
+        Self { name, seen_ms: number(row.value, 0), active_ms }
     }
 
     pub(super) fn pending_count(&self, stream: &Stream<'_>, group: &[u8]) -> u64 {

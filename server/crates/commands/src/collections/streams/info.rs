@@ -1,5 +1,7 @@
 //! XINFO: introspection of streams, consumer groups and consumers.
 
+use std::cmp::Reverse;
+
 use velodrome_engine::Key;
 use velodrome_protocol::resp::Encoder;
 
@@ -9,7 +11,7 @@ use super::{
     write_id,
 };
 use crate::collections::integer_or_null;
-use crate::queue::{Backlog, GroupBacklog};
+use crate::queue::{Backlog, CONSUMERS_MAX, GroupBacklog};
 use crate::{ExecContext, Failure};
 use velodrome_collections::View;
 
@@ -100,11 +102,11 @@ fn write_position(stream: &Stream<'_>, group: ConsumerGroup, out: &mut Encoder<'
 }
 
 /// The backlog of a stream and of its first groups.
-pub(crate) fn backlog(view: View<'_>, listed_max: usize, ctx: &ExecContext) -> Backlog {
+pub(crate) fn backlog(view: View<'_>, examined_max: usize, ctx: &ExecContext) -> Backlog {
     let stream = Stream::of(view);
-    let groups = ConsumerGroup::all(&stream).take(listed_max).map(|(group, found)| {
-        let consumers = Consumer::all(&stream, &group).take(listed_max).map(|consumer| {
-            let pending = consumer.pending_count(&stream, &group);
+    let groups = ConsumerGroup::all(&stream).take(examined_max).map(|(group, found)| {
+        let consumers = listed_consumers(&stream, &group, examined_max).into_iter();
+        let consumers = consumers.map(|(consumer, pending)| {
             (consumer.name, pending, ctx.wall_ms().saturating_sub(consumer.seen_ms))
         });
         GroupBacklog {
@@ -115,7 +117,28 @@ pub(crate) fn backlog(view: View<'_>, listed_max: usize, ctx: &ExecContext) -> B
             name: group,
         }
     });
-    Backlog { len: stream.len(), groups: Some(groups.collect()) }
+    Backlog {
+        len: stream.len(),
+        group_count: stream.count(&[GROUP]),
+        groups: Some(groups.collect()),
+    }
+}
+
+/// Consumers with their pending entries: first those that have some and have been silent longest, then others.
+fn listed_consumers(
+    stream: &Stream<'_>,
+    group: &[u8],
+    examined_max: usize,
+) -> Vec<(Consumer, u64)> {
+    let mut listed: Vec<_> = Consumer::with_pending(stream, group).take(examined_max).collect();
+    listed.sort_by_key(|(consumer, pending)| (consumer.seen_ms, Reverse(*pending)));
+    listed.truncate(CONSUMERS_MAX);
+    for consumer in Consumer::all(stream, group).take(CONSUMERS_MAX) {
+        if listed.len() < CONSUMERS_MAX && listed.iter().all(|(it, _)| it.name != consumer.name) {
+            listed.push((consumer, 0));
+        }
+    }
+    listed
 }
 
 /// XINFO CONSUMERS.
