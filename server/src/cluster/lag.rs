@@ -15,8 +15,9 @@ const SAMPLES_MAX: usize = 64;
 pub(crate) struct LagMeter {
     /// By log and replica: sampled positions that it lacks, with their moments, oldest first.
     lacking: BTreeMap<(u16, Member), VecDeque<(Version, Moment)>>,
-    /// The sum over all logs of the slowest replica's lag.
+    /// The entries of all logs that no quorum has yet, and the age of the oldest.
     entries: u64,
+    age_ms: u64,
     by_replica: BTreeMap<Member, Lag>,
 }
 
@@ -30,6 +31,8 @@ pub(crate) struct Moment {
 /// A primary's position in a log, and those of its replicas.
 pub(crate) struct LogProgress {
     latest: Version,
+    /// The entries that no quorum has yet.
+    unconfirmed: u64,
     replicas: SmallVec<ReplicaProgress, 2>,
 }
 
@@ -44,8 +47,8 @@ impl LagMeter {
     /// Takes the progress of all logs. An age is short by at most the interval between two calls.
     pub(crate) fn sample(&mut self, now: Moment, logs: impl Iterator<Item = (u16, LogProgress)>) {
         let mut before = std::mem::take(self).lacking;
-        for (log, LogProgress { latest, replicas }) in logs {
-            self.entries += replicas.iter().filter_map(|it| it.entries).max().unwrap_or(0);
+        for (log, LogProgress { latest, unconfirmed, replicas }) in logs {
+            self.entries += unconfirmed;
             for ReplicaProgress { member, entries, is_resynchronising } in replicas {
                 let mut lag =
                     Lag { entries: entries.unwrap_or(0), is_resynchronising, ..Lag::default() };
@@ -63,6 +66,10 @@ impl LagMeter {
                     lag.offset = now.offset.saturating_sub(oldest.offset);
                     self.lacking.insert((log, member), samples);
                 }
+                // No write waits for a replica that is further behind than the quorum.
+                if entries.is_some_and(|it| it <= unconfirmed) {
+                    self.age_ms = self.age_ms.max(lag.age_ms);
+                }
                 self.by_replica.entry(member).and_modify(|it| *it = it.plus(lag)).or_insert(lag);
             }
         }
@@ -76,9 +83,8 @@ impl LagMeter {
         self.entries
     }
 
-    /// The age of the oldest entry that any replica lacks.
     pub(crate) fn age_ms(&self) -> u64 {
-        self.by_replica.values().map(|lag| lag.age_ms).max().unwrap_or(0)
+        self.age_ms
     }
 }
 
@@ -90,9 +96,10 @@ impl LogProgress {
             entries,
             is_resynchronising: replica.resynchronises(member),
         });
-        replica
-            .is_primary()
-            .then(|| Self { latest: replica.position(), replicas: replicas.collect() })
+        let latest = replica.position();
+        // A primary takes no writes until a quorum has joined its epoch.
+        let unconfirmed = replica.commit_index().map_or(0, |it| latest.seq().saturating_sub(it));
+        replica.is_primary().then(|| Self { latest, unconfirmed, replicas: replicas.collect() })
     }
 }
 
@@ -109,9 +116,9 @@ mod tests {
             let (latest, replicas) = (Version::new(1, tick * 10), [replica].into_iter().collect());
             meter.sample(
                 Moment { ms: tick * 100, offset: 0 },
-                [(0, LogProgress { latest, replicas })].into_iter(),
+                [(0, LogProgress { latest, unconfirmed: 0, replicas })].into_iter(),
             );
-            meter.age_ms()
+            meter.by_replica()[&Member::default()].age_ms
         };
         (1000..).zip(lags).map(sample).collect()
     }
@@ -120,6 +127,25 @@ mod tests {
     fn the_age_is_that_of_the_oldest_entry_that_is_missing() {
         let lags = [None, None, Some(5), Some(15), Some(25), Some(15), Some(0)];
         assert_eq!(ages_ms(lags.into_iter()), [0, 100, 0, 100, 200, 100, 0]);
+    }
+
+    #[test]
+    fn the_delay_of_writes_is_that_of_the_quorum() {
+        let mut meter = LagMeter::default();
+        let sample = |(second, unconfirmed): (u64, u64)| {
+            let lags = [(1, Some(unconfirmed)), (2, Some(50)), (3, None)];
+            let replicas = lags.into_iter().map(|(incarnation, entries)| ReplicaProgress {
+                member: Member { incarnation, ..Member::default() },
+                entries,
+                is_resynchronising: false,
+            });
+            let latest = Version::new(1, 100);
+            let progress = LogProgress { latest, unconfirmed, replicas: replicas.collect() };
+            meter.sample(Moment { ms: second * 1000, offset: 0 }, [(0, progress)].into_iter());
+            (meter.entries(), meter.age_ms())
+        };
+        let delays: Vec<_> = (1..).zip([0, 0, 3, 3, 0]).map(sample).collect();
+        assert_eq!(delays, [(0, 0), (0, 0), (3, 0), (3, 1000), (0, 0)]);
     }
 
     #[test]

@@ -264,7 +264,7 @@ metrics! {
     ;
     /// Unix time of publication, in milliseconds.
     published_ms,
-    /// Age of the oldest effect that a replica has not acknowledged, in milliseconds.
+    /// Age of the oldest effect that no quorum has acknowledged, in milliseconds.
     replication_lag_ms,
     /// The most CPU time of one turn, in microseconds.
     longest_turn_us,

@@ -234,7 +234,7 @@ fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
         .set(sum.packed_stored_bytes);
     all.gauge("velodrome_replication_lag_writes", "Writes not yet acknowledged by enough replicas")
         .set(sum.unconfirmed_effects);
-    let help = "Age of the oldest write that a replica has not acknowledged";
+    let help = "Age of the oldest write that no quorum has acknowledged";
     all.gauge("velodrome_replication_lag_seconds", help)
         .set_f64(sum.replication_lag_ms as f64 / 1000.0);
     all.counter("velodrome_evicted_queues_total", "Lists and streams evicted to free memory")
