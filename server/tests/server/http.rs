@@ -718,6 +718,54 @@ fn a_changed_setting_is_listed_as_it_was_set() {
 }
 
 #[test]
+fn a_refused_setting_is_explained_without_the_terms_of_config_set() {
+    let http = HttpNode::start(&[]);
+    for (method, path, change, reason) in [
+        ("POST", "/settings/preview", json!({ "value-len-max": "1gb" }), "'1gb' "),
+        ("PATCH", "/settings", json!({ "default-ttl": "soon" }), "'soon' "),
+        ("PATCH", "/settings", json!({ "max-memory": "100" }), "a limit of 100 bytes"),
+    ] {
+        let refusal = http.request(method, path, &change.to_string()).json();
+        assert!(refusal["detail"].as_str().unwrap().starts_with(reason), "{refusal}");
+    }
+}
+
+#[test]
+fn consumers_with_pending_entries_and_long_queues_survive_the_cut() {
+    let http = HttpNode::start(&[]);
+    let mut redis = http.node.connect();
+    let mut run = |command: &str| {
+        let reply = send_command(&mut redis, command);
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    };
+    let queues = || http.request("GET", "/queues", "").json();
+    (1..=3).for_each(|id| run(&format!("XADD {{q}}jobs {id} n 1")));
+    for number in 10..50 {
+        run(&format!("XGROUP CREATE {{q}}jobs g{number} $"));
+    }
+    run("XGROUP SETID {q}jobs g49 0");
+    for number in 10..50 {
+        run(&format!("XGROUP CREATECONSUMER {{q}}jobs g49 c{number}"));
+    }
+    run("XREADGROUP GROUP g49 c48 COUNT 2 STREAMS {q}jobs >");
+    run("XREADGROUP GROUP g49 c49 COUNT 1 STREAMS {q}jobs >");
+    let listed = queues();
+    assert_eq!((&listed["isCut"], &listed["queues"][0]["groupCount"]), (&json!(false), &json!(40)));
+    let consumers = listed["queues"][0]["groups"][0]["consumers"].as_array().expect("a list");
+    let first: Vec<_> =
+        consumers[..3].iter().map(|it| json!([it["name"], it["pending"]])).collect();
+    assert_eq!(json!(first), json!([["c48", 2], ["c49", 1], ["c10", 0]]));
+
+    for number in 0..200 {
+        run(&format!("XGROUP CREATE {{q}}{number} workers $ MKSTREAM"));
+    }
+    run("RPUSH {q}long 1 2 3 4 5");
+    let listed = queues();
+    assert_eq!((&listed["isCut"], &listed["queues"][0]["key"]), (&json!(true), &json!("{q}long")));
+    assert_eq!(listed["queues"].as_array().map(Vec::len), Some(200));
+}
+
+#[test]
 fn writing_back_a_hidden_secret_changes_nothing() {
     let http = HttpNode::start(&[]);
     assert_eq!(http.request("PATCH", "/settings", r#"{"requirepass":"(hidden)"}"#).status, 200);

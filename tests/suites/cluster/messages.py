@@ -122,7 +122,9 @@ def a_partly_applied_setting_is_reported(velodrome: str) -> None:
             try:
                 http_send(asked, "PATCH", "/settings?cluster=true", {"maxclients": 500})
             except urllib.error.HTTPError as error:
-                equal(json.load(error)["detail"], "This node has the new value, but not all others have confirmed it")
+                outcome, _, cause = json.load(error)["detail"].partition(": ")
+                equal(outcome, "This node has the new value, but not all others have confirmed it")
+                assert cause
         equal(values([asked], "maxclients"), ["500"])
 
 

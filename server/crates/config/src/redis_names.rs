@@ -251,10 +251,13 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             ) => (settings::named(known).set)(&mut next, value),
             (_, Mutable(setting)) => {
                 let is_number = |text: &str| text.parse::<i64>().is_ok();
+                let setting = settings::named(setting);
+                let is_size = setting.value == "SIZE" && size::parse(value).is_ok();
                 let is_type_error = is_number(&show(config, known, &parameter))
                     && !is_number(value)
+                    && !is_size
                     && !value.ends_with('%');
-                let set = (settings::named(setting).set)(&mut next, value);
+                let set = (setting.set)(&mut next, value);
                 set.map_err(|reason| if is_type_error { NO_INTEGER.into() } else { reason })
             }
             // Tools write back what CONFIG GET has reported.
@@ -286,6 +289,28 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     }
     *config = next;
     Ok(())
+}
+
+/// An error of CONFIG SET for these pairs, for a user who knows the settings by their flags: without Redis's
+/// prefix and parameter name, and with what the setting expects instead of Redis's text about integers.
+pub fn plain_refusal(error: &str, pairs: &[(&str, &str)]) -> String {
+    let Some((prefix, reason)) =
+        error.split_once(" - ").filter(|(prefix, _)| prefix.starts_with("CONFIG SET failed"))
+    else {
+        return error.to_owned();
+    };
+    let Some(setting) = prefix.split('\'').nth(1).and_then(mutable_setting) else {
+        return reason.to_owned();
+    };
+    let value = pairs.iter().find(|(name, _)| mutable_setting(name) == Some(setting));
+    let expectation = value
+        .filter(|_| reason == NO_INTEGER)
+        .and_then(|(_, value)| (settings::named(setting).set)(&mut Config::default(), value).err());
+    let reason = expectation.as_deref().unwrap_or(reason);
+    if pairs.len() == 1 || reason.starts_with(setting) {
+        return reason.to_owned();
+    }
+    format!("{setting}: {reason}")
 }
 
 /// The words of Redis's `bind` as a list for `--bind`. A `-` before an address means that it need not
@@ -431,6 +456,31 @@ pub(crate) mod tests {
             &[("activedefrag", "yes")],
             failed("activedefrag", "immutable: the only supported value is 'no'"),
         );
+    }
+
+    #[test]
+    fn a_size_that_is_too_large_is_no_type_error() {
+        let error = set(&mut Config::default(), &[("proto-max-bulk-len", "1gb")]).unwrap_err();
+        assert!(error.contains("512mb"), "{error}");
+    }
+
+    #[test]
+    fn plain_refusals_have_neither_the_prefix_nor_the_names_of_redis() {
+        let refusal = |pairs: &[(&str, &str)]| {
+            let error = set(&mut Config::default(), pairs).err()?;
+            Some(plain_refusal(error.trim_start_matches("ERR "), pairs))
+        };
+        for name in settings::all().filter_map(|(_, it)| mutable_name(it.name)) {
+            for text in ["soon", "1gb", "-1.5"].iter().filter_map(|it| refusal(&[(name, it)])) {
+                assert!(
+                    !text.contains("CONFIG SET") && !text.contains(NO_INTEGER),
+                    "{name}: {text}"
+                );
+            }
+        }
+        let text = refusal(&[("timeout", "1"), ("maxmemory", "lots")]).unwrap();
+        assert!(text.starts_with("max-memory: 'lots' is not a size"), "{text}");
+        assert_eq!(plain_refusal("CONFIG SET failed - a - b", &[]), "a - b");
     }
 
     #[test]

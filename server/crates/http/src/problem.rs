@@ -66,6 +66,10 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).retry_after(1)
     }
 
+    pub(crate) fn with_detail(self, detail: &str) -> Self {
+        Self { detail: detail.into(), error: detail.into(), ..self }
+    }
+
     pub(crate) fn with_key(self, key: &str) -> Self {
         Self { key: Some(key.into()), ..self }
     }

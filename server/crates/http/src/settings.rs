@@ -65,6 +65,15 @@ async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
     Ok(Json(Settings { settings: settings.collect() }))
 }
 
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct ChangedSettings {
+    /// This node's settings afterwards.
+    settings: Vec<Setting>,
+    /// With `cluster=true`: the nodes that keep their old values, because they are down.
+    missed_nodes: Vec<String>,
+}
+
 /// New values, keyed by setting name.
 type Changes = BTreeMap<String, serde_json::Value>;
 
@@ -85,38 +94,60 @@ fn pairs_of(changes: &Changes) -> Result<Vec<(&'static str, String)>, Problem> {
 #[utoipa::path(patch, path = "/settings", tag = "Node", params(Nodes),
     request_body(content = BTreeMap<String, String>, description = "New values, keyed by setting name",
         example = json!({"alert-p99-ms": "10"})),
-    responses((status = 200, body = Settings), (status = 400, body = Problem)))]
+    responses((status = 200, body = ChangedSettings), (status = 400, body = Problem)))]
 async fn change_settings(
     app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
     JsonBody(mut changes): JsonBody<Changes>,
-) -> Result<Json<Settings>, Problem> {
+) -> Result<Json<ChangedSettings>, Problem> {
     changes.retain(|_, value| *value != HIDDEN);
     if !changes.is_empty() {
-        app.gateway.call(&config_set(&pairs_of(&changes)?)).await?;
+        let pairs = pairs_of(&changes)?;
+        app.gateway.call(&config_set(&pairs)).await.map_err(|it| plain(it, &pairs))?;
     }
     changes.retain(|name, _| cluster_wide::sharing(name).is_none());
-    if !changes.is_empty() && nodes.is_cluster(&app) {
-        let refusal = |node: &str, reply: &Value<'_>| match reply {
-            Value::Error(error) => {
-                Some(format!("{node} has refused: {}", String::from_utf8_lossy(error)))
-            }
-            _ => None,
-        };
-        let unconfirmed = |_| {
-            Problem::unavailable(
-                "This node has the new value, but not all others have confirmed it",
-            )
-        };
-        let refusals = nodes.call(&app, &config_set(&pairs_of(&changes)?), refusal).await;
-        let refusals = refusals.map_err(unconfirmed)?;
-        if let Some(refusal) = refusals.into_iter().flatten().next() {
+    let missed_nodes = match !changes.is_empty() && nodes.is_cluster(&app) {
+        true => change_on_all(&app, &pairs_of(&changes)?).await?,
+        false => Vec::new(),
+    };
+    let Json(Settings { settings }) = show_settings(app).await?;
+    Ok(Json(ChangedSettings { settings, missed_nodes }))
+}
+
+/// Repeats a change that this node has accepted on all nodes that are up. Returns the names of the others.
+async fn change_on_all(app: &AppState, pairs: &[(&str, String)]) -> Result<Vec<String>, Problem> {
+    let read = |node: &str, reply: &Value<'_>| match reply {
+        Value::Error(error) => (node.to_owned(), Some(Problem::from_resp_error(error))),
+        _ => (node.to_owned(), None),
+    };
+    let unconfirmed = |cause: Problem| {
+        Problem::unavailable(format!(
+            "This node has the new value, but not all others have confirmed it: {}",
+            cause.detail
+        ))
+    };
+    let replies = app.gateway.call_on("*", &config_set(pairs), read).await.map_err(unconfirmed)?;
+    let mut missed: Vec<_> = app.cluster().nodes.values().map(|it| it.info.name.clone()).collect();
+    for (node, refusal) in replies {
+        if let Some(refusal) = refusal {
             return Err(Problem::bad_request(format!(
-                "This node has the new value, but {refusal}"
+                "This node has the new value, but {node} has refused: {}",
+                plain(refusal, pairs).detail
             )));
         }
+        missed.retain(|it| *it != node);
     }
-    show_settings(app).await
+    Ok(missed)
+}
+
+/// A refusal of CONFIG SET in the terms of this API, whose callers have sent neither that command nor its names.
+fn plain(refusal: Problem, pairs: &[(&str, String)]) -> Problem {
+    let detail = redis_names::plain_refusal(&refusal.detail, &borrowed(pairs));
+    refusal.with_detail(&detail)
+}
+
+fn borrowed<'a>(pairs: &'a [(&str, String)]) -> Vec<(&'a str, &'a str)> {
+    pairs.iter().map(|(name, value)| (*name, &**value)).collect()
 }
 
 fn config_set<'a>(pairs: &'a [(&str, String)]) -> Vec<&'a [u8]> {
@@ -150,9 +181,9 @@ async fn preview(
         return Err(Problem::forbidden("This requires permission to run CONFIG SET"));
     }
     let (before, pairs) = (app.backend.config(), pairs_of(&changes)?);
-    let pairs: Vec<_> = pairs.iter().map(|(name, value)| (*name, &**value)).collect();
     let mut config = Config::clone(&before);
-    redis_names::set(&mut config, &pairs).map_err(|it| Problem::from_resp_error(it.as_bytes()))?;
+    redis_names::set(&mut config, &borrowed(&pairs))
+        .map_err(|it| plain(Problem::from_resp_error(it.as_bytes()), &pairs))?;
     let changed = settings::all().map(|(_, it)| it).filter(|it| changes.contains_key(it.name));
     let values = changed.filter(|it| !it.kind.is_secret()).map(|it| match (it.show)(&config) {
         bare if it.value == "SIZE" && bare.parse::<u64>().is_ok() => {
