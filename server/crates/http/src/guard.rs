@@ -24,15 +24,15 @@ use velodrome_acl::user::User;
 use velodrome_config::{ANY_ORIGIN, Consistency};
 use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 use velodrome_monitoring::http_clients::HttpClient;
+use velodrome_ring::NodeId;
 
 use crate::gateway::Caller;
 use crate::listener::Peer;
 use crate::problem::Problem;
 use crate::{AppState, lock};
 
-const COOKIE: &str = "velodrome-session";
-/// Browsers accept a `__Host-` cookie only over TLS, and only from the exact host.
-const COOKIE_TLS: &str = "__Host-velodrome-session";
+/// Browsers accept a cookie with this prefix only over TLS, and only from the exact host.
+const COOKIE_TLS_PREFIX: &str = "__Host-";
 const REQUEST_ID: &str = "x-request-id";
 const REQUEST_ID_LEN_MAX: usize = 64;
 /// Failed password attempts allowed per address and minute.
@@ -226,7 +226,7 @@ fn authenticate(
     let users = app.backend.users().get();
     // If CORS allows any origin, cross-site requests must not be able to use the session cookie.
     let is_own = !allows_all(&app.config.cors_origins) || !is_cross_site(headers, &[]);
-    let session = session_token(headers).filter(|_| is_own);
+    let session = session_token(app.backend.id(), headers).filter(|_| is_own);
     let session =
         session.and_then(|token| app.sessions.authenticate(token, &users, Instant::now()));
     // The session takes precedence: a browser may also send credentials meant for a proxy.
@@ -291,21 +291,35 @@ fn key(headers: &HeaderMap) -> Option<String> {
     String::from_utf8(pair).ok()
 }
 
-/// Builds the `Set-Cookie` value for a session token. An empty token deletes the cookie.
-pub(crate) fn cookie(peer: Peer, token: &str) -> String {
-    let (name, secure) = if peer.is_encrypted { (COOKIE_TLS, "; Secure") } else { (COOKIE, "") };
+/// Builds the `Set-Cookie` value for a session token, in response to a request with these headers. An empty
+/// token deletes the cookie.
+pub(crate) fn cookie(node: NodeId, peer: Peer, headers: &HeaderMap, token: &str) -> String {
+    let (prefix, secure) =
+        if peer.is_encrypted { (COOKIE_TLS_PREFIX, "; Secure") } else { ("", "") };
+    let name = cookie_name(node, headers);
     let end = if token.is_empty() { "; Max-Age=0" } else { "" };
-    format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
+    format!("{prefix}{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
 }
 
-/// Extracts the session token from the request's cookies.
-pub(crate) fn session_token(headers: &HeaderMap) -> Option<&str> {
+/// Extracts the token of this node's session from the request's cookies.
+pub(crate) fn session_token(node: NodeId, headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|it| it.to_str().ok());
     let mut cookies = cookies.flat_map(|text| text.split(';'));
     cookies.find_map(|cookie| {
         let (name, token) = cookie.trim().split_once('=')?;
-        [COOKIE, COOKIE_TLS].contains(&name).then_some(token)
+        let name = name.strip_prefix(COOKIE_TLS_PREFIX).unwrap_or(name);
+        (name == cookie_name(node, headers)).then_some(token)
     })
+}
+
+/// Browsers share cookies between the ports of a host, so each node needs a name of its own. Standalone nodes
+/// may have the same id, and a proxy may remove the port from `Host`, so the name has both.
+fn cookie_name(node: NodeId, headers: &HeaderMap) -> String {
+    let host = header_text(headers, header::HOST).unwrap_or_default();
+    match host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()) {
+        Some(port) => format!("velodrome-session-{node}-{port}"),
+        None => format!("velodrome-session-{node}"),
+    }
 }
 
 /// Whether `--cors-origins` allows any origin.
@@ -420,8 +434,24 @@ mod tests {
             assert_eq!(key(&headers(&pairs)).as_deref(), Some("k"), "{pairs:?}");
         }
         assert_eq!(key(&headers(&[("authorization", "Basic ???")])), None);
-        let cookies = headers(&[("cookie", "a=b; velodrome-session=t")]);
-        assert_eq!(session_token(&cookies), Some("t"));
+    }
+
+    #[test]
+    fn nodes_on_one_host_have_cookies_of_their_own() {
+        let logins =
+            [(1, "host:8080", "a"), (1, "host:8081", "b"), (1, "[::1]", "c"), (2, "[::1]", "d")];
+        for is_encrypted in [false, true] {
+            let peer = Peer { address: IpAddr::from([127, 0, 0, 1]), is_encrypted };
+            let jar = logins.map(|(node, host, token)| {
+                let set = cookie(NodeId(node), peer, &headers(&[("host", host)]), token);
+                set.split(';').next().unwrap().to_owned()
+            });
+            let jar = format!("other=x; {}", jar.join("; "));
+            for (node, host, token) in logins {
+                let request = headers(&[("host", host), ("cookie", &jar)]);
+                assert_eq!(session_token(NodeId(node), &request), Some(token));
+            }
+        }
     }
 
     #[test]

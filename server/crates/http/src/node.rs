@@ -164,13 +164,14 @@ struct Login {
 async fn begin_session(
     app: AppState,
     Extension(peer): Extension<Peer>,
+    headers: HeaderMap,
     JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
     guard::wait_for_cluster(&app).await?;
     let user = guard::verify_credentials(&app, &key, peer.address)?;
     let token = new_secret(SECRET_DIGITS)
         .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
-    let cookie = guard::cookie(peer, &token);
+    let cookie = guard::cookie(app.backend.id(), peer, &headers, &token);
     app.sessions.begin(token, user, Instant::now());
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }
@@ -182,8 +183,10 @@ async fn end_session(
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
 ) -> Response {
-    guard::session_token(&headers).iter().for_each(|token| app.sessions.end(token));
-    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, guard::cookie(peer, ""))]).into_response()
+    let node = app.backend.id();
+    guard::session_token(node, &headers).iter().for_each(|token| app.sessions.end(token));
+    let cookie = guard::cookie(node, peer, &headers, "");
+    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response()
 }
 
 #[derive(Serialize, ToSchema)]

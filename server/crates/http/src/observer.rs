@@ -196,7 +196,8 @@ async fn live(
     let stop = Box::pin(stopped(app.stop.clone()));
     // End the stream with its session, or if the user's permission is revoked.
     let has_session = move |app: &AppState| {
-        let (token, users) = (guard::session_token(&headers), app.backend.users().get());
+        let token = guard::session_token(app.backend.id(), &headers);
+        let users = app.backend.users().get();
         token.and_then(|token| app.sessions.authenticate(token, &users, Instant::now())).is_some()
     };
     let needs_session = has_session(&app);
