@@ -503,6 +503,8 @@ async fn status_of(app: &AppState) -> Result<Status, Problem> {
 #[serde(rename_all = "camelCase")]
 struct Topology {
     clustered: bool,
+    /// Whether a new node needs the cluster secret. Without one, all nodes are on one host.
+    has_secret: bool,
     /// The name of the primary of all groups, while primaries are together.
     primary: Option<String>,
     /// Why some nodes are standbys.
@@ -556,6 +558,7 @@ async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
     });
     Ok(Json(Topology {
         clustered: app.config.is_clustered(),
+        has_secret: app.config.cluster_secret.is_some(),
         primary: status.primary,
         standby_reason: status.standby_reason,
         leader: status.leader,

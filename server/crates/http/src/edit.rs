@@ -3,6 +3,7 @@
 //! A script does it, but the caller needs only the permissions for the commands that it stands for.
 
 use axum::Json;
+use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -34,7 +35,8 @@ enum Kind {
 }
 
 impl Kind {
-    /// The command that reads the old value, those that the change stands for, and the change in Lua.
+    /// The command that reads the old value, those that the change stands for, and the change in Lua, which returns -1
+    /// if it would merge two members.
     fn steps(self) -> (&'static str, &'static [&'static str], &'static str) {
         match self {
             Self::Field => {
@@ -50,7 +52,8 @@ impl Kind {
             Self::Member => (
                 "SISMEMBER",
                 &["SADD", "SREM"],
-                "call('SADD', key, new) if new ~= name then call('SREM', key, name) end",
+                "if new ~= name then \
+                 if call('SADD', key, new) == 0 then return -1 end call('SREM', key, name) end",
             ),
             Self::Score => ("ZSCORE", &["ZADD"], "call('ZADD', key, new, name)"),
             Self::Document => ("JSON.GET", &["JSON.SET"], "call('JSON.SET', key, name, new)"),
@@ -105,5 +108,8 @@ async fn edit(app: AppState, JsonBody(edit): JsonBody<Edit>) -> Result<Json<Edit
     );
     let eval = [b"EVAL", script.as_bytes(), b"1", &key, &name, &old, &new];
     let reply = app.gateway.call_unchecked(&eval).await?;
+    if matches!(reply.value(), Value::Integer(-1)) {
+        return Err(Problem::new(StatusCode::CONFLICT, "The set already has this member"));
+    }
     Ok(Json(Edited { changed: reply.value().as_count() == Some(1) }))
 }
