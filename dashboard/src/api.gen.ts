@@ -1270,6 +1270,12 @@ export interface components {
             /** @description One for each command: a string in Base64, a number, `null`, `{"error": …}`, or a list of these. */
             replies: components["schemas"]["Value"][];
         };
+        ChangedSettings: {
+            /** @description With `cluster=true`: the nodes that keep their old values, because they are down. */
+            missedNodes: string[];
+            /** @description This node's settings afterwards. */
+            settings: components["schemas"]["Setting"][];
+        };
         Checked: {
             message: string;
             results: components["schemas"]["HealthResult"][];
@@ -1415,6 +1421,8 @@ export interface components {
              * @description The time since it last asked for entries.
              */
             idleMs: number;
+            /** @description Whether it has pending entries and has been idle for 30 s. */
+            isStuck: boolean;
             /** @description Its name. */
             name: string;
             /**
@@ -1430,7 +1438,7 @@ export interface components {
              * @description The number of its consumers.
              */
             consumerCount: number;
-            /** @description Its first consumers, by name. */
+            /** @description Some of them. Those with pending entries come first, by descending idle time. */
             consumers: components["schemas"]["Consumer"][];
             /**
              * Format: int64
@@ -2290,7 +2298,12 @@ export interface components {
              * @description Its database.
              */
             db: number;
-            /** @description The first consumer groups of a stream. */
+            /**
+             * Format: int64
+             * @description The number of a stream's consumer groups.
+             */
+            groupCount: number;
+            /** @description Some of them: those with a stuck consumer, then those with the largest backlog. */
             groups: components["schemas"]["ConsumerGroup"][];
             /** @description Its key. */
             key: string;
@@ -2305,7 +2318,9 @@ export interface components {
             type: string;
         };
         Queues: {
-            /** @description Those with blocked clients or consumer groups, then the longest. */
+            /** @description Whether there are more than the list can have. */
+            isCut: boolean;
+            /** @description Those with a stuck consumer, then the longest. */
             queues: components["schemas"]["Queue"][];
         };
         Removed: {
@@ -2663,6 +2678,8 @@ export interface components {
             /** @description The shard that owns each group on its primary. */
             coresOf: number[];
             groups: number;
+            /** @description Whether a new node needs the cluster secret. Without one, all nodes are on one host. */
+            hasSecret: boolean;
             leader?: string | null;
             misplaced: number;
             moving: number;
@@ -5715,7 +5732,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Settings"];
+                    "application/json": components["schemas"]["ChangedSettings"];
                 };
             };
             /** @description Bad Request */

@@ -1,5 +1,5 @@
-// A snippet for each common client that connects to this node and sets a key.
-import type { Addresses } from "./api";
+// Snippets to copy: for each common client one that connects to this node and sets a key, and one that adds a node.
+import type { Addresses, Topology } from "./api";
 
 export type Example = { client: string; code: string };
 type Page = Pick<URL, "hostname" | "origin">;
@@ -78,4 +78,21 @@ cache.set("greeting", "hello")`,
     "Rust: redis-rs": `let mut cache = redis::Client::open(${url})?.get_connection()?;
 redis::cmd("SET").arg("greeting").arg("hello").exec(&mut cache)?;`,
   };
+}
+
+/** The command that adds a node. It joins through the node that serves the page, which is known to be running. */
+export function joinCommand({ nodes, thisNode, hasSecret }: Topology, needsPassword: boolean): string {
+  const seed = nodes.find(({ name }) => name === thisNode)?.peerAddress ?? "";
+  const isLoopback = /^(127\.|\[::1\])/.test(seed);
+  // On one host, an address of its own lets the new node use the default ports.
+  const loopbacks = Array.from({ length: nodes.length + 1 }, (_, i) => `127.0.0.${i + 2}`);
+  const unused = loopbacks.find(
+    (host) => !nodes.some(({ peerAddress }) => peerAddress.startsWith(`${host}:`)),
+  );
+  return joinArgs(
+    `velodrome --bind ${isLoopback ? unused : "0.0.0.0"}`,
+    needsPassword ? `--requirepass ${PASSWORD}` : !isLoopback && "--insecure",
+    hasSecret && "--cluster-secret-file SECRET_FILE",
+    `--join ${shellQuote(seed)}`,
+  );
 }

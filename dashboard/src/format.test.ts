@@ -61,3 +61,19 @@ test("durations are formatted with two units, and parsed", () => {
     null,
   ]);
 });
+
+test.each([
+  ["86 400", 86_400_000],
+  ["86\u202f400 s", 86_400_000],
+  ["2 hours", 7_200_000],
+  ["1 Day 30 minutes", 88_200_000],
+  ["86 40", null],
+  ["86,400", null],
+  ["1 h 30", null],
+  ["1 s 1 s", null],
+  ["2 M", null],
+  ["1 constructor", null],
+  ["9".repeat(20), null],
+])("the duration %s is understood as it is meant, or rejected", (text, ms) =>
+  expect(parseDuration(text)).toBe(ms),
+);

@@ -72,25 +72,30 @@ export function dayOf(ms: number): string {
   return `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, `;
 }
 
-const UNIT_MS: Record<string, number> = {
-  ms: 1,
-  s: 1000,
-  m: 60_000,
-  min: 60_000,
-  h: 3_600_000,
-  d: 86_400_000,
-};
+/** Largest first. A single `M` could mean months, so only words may have capitals. */
+const TYPED_UNITS: [symbol: string, word: RegExp, ms: number][] = [
+  ["w", /^weeks?$/i, 604_800_000],
+  ["d", /^days?$/i, 86_400_000],
+  ["h", /^(hour|hr)s?$/i, 3_600_000],
+  ["m", /^min(ute)?s?$/i, 60_000],
+  ["s", /^sec(ond)?s?$/i, 1000],
+  ["ms", /^milliseconds?$/i, 1],
+];
 
-/** Parses `90`, `90 s`, `1.5h` or `1 d 4 h` into milliseconds. A bare number is seconds. Null if invalid. */
+/**
+ * Parses `90 s`, `1.5h`, `2 hours` or `1 d 4 h` into milliseconds. A number by itself is seconds, and spaces may
+ * separate its thousands. Null if the text is invalid or ambiguous, such as `1 h 30`.
+ */
 export function parseDuration(text: string): number | null {
-  const parts = [...text.trim().matchAll(/(\d+(?:\.\d+)?)\s*([a-z]*)\s*/gy)];
-  const parsedLength = parts.reduce((length, [part]) => length + part.length, 0);
-  if (parts.length === 0 || parsedLength !== text.trim().length) return null;
-  let sum = 0;
+  const full = /[a-z]/i.test(text) ? text.trim() : `${text.trim()} s`;
+  const parts = [...full.matchAll(/((?:\d{1,3}(?:\s\d{3})+|\d+)(?:\.\d+)?)\s*([a-z]+)\s*/giy)];
+  if (parts.map(([part]) => part).join("") !== full) return null;
+  let [sumMs, previousMs] = [0, Number.POSITIVE_INFINITY];
   for (const [, number, unit] of parts) {
-    const unitMs = UNIT_MS[unit || "s"];
-    if (!unitMs) return null;
-    sum += Number(number) * unitMs;
+    const unitMs = TYPED_UNITS.find(([symbol, word]) => unit === symbol || word.test(unit))?.[2];
+    if (!unitMs || unitMs >= previousMs) return null;
+    sumMs += Number(number.replace(/\s/g, "")) * unitMs;
+    previousMs = unitMs;
   }
-  return Math.round(sum);
+  return sumMs <= Number.MAX_SAFE_INTEGER ? Math.round(sumMs) : null;
 }

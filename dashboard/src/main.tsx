@@ -3,8 +3,10 @@ import { createRoot } from "react-dom/client";
 import "./base.css";
 import { startLive } from "./live";
 import { router } from "./routes";
+import { isRestarting, watchHistory } from "./session";
 
-// The browser may keep a page that was left, and show it again after its session has ended.
-addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
-startLive();
-createRoot(document.getElementById("root") as HTMLElement).render(<RouterProvider router={router} />);
+watchHistory();
+if (!isRestarting()) {
+  startLive();
+  createRoot(document.getElementById("root") as HTMLElement).render(<RouterProvider router={router} />);
+}

@@ -1,7 +1,8 @@
-import { type ReactNode, useState } from "react";
+import { type ReactNode, useRef, useState } from "react";
 import type { Role } from "../api";
 import { errorMessage } from "../http";
 import { usePermissionError } from "../shell/node";
+import css from "./Action.module.css";
 
 type Props = {
   needs: Role;
@@ -15,7 +16,7 @@ type Props = {
   label?: string;
 };
 
-/** A button that acts on the node. If not permitted, it is disabled and its tooltip gives the reason. */
+/** A button that acts on the node. If not permitted, it is disabled, and pressing it shows the reason. */
 export function Action({
   needs,
   run,
@@ -26,12 +27,15 @@ export function Action({
   label,
 }: Props) {
   const permissionError = usePermissionError(needs);
-  const [state, setState] = useState<"idle" | "busy" | { failed: string }>("idle");
+  const [state, setState] = useState<"idle" | "busy" | "refused" | { failed: string }>("idle");
+  const button = useRef<HTMLButtonElement>(null);
   const reason = permissionError ?? disabledReason;
+  if (state === "refused" && !reason) setState("idle");
   const failed = typeof state === "object" ? state.failed : null;
 
   const click = async () => {
-    if (reason || state === "busy") return;
+    if (state === "busy") return;
+    if (reason) return setState("refused");
     setState("busy");
     try {
       await run();
@@ -43,11 +47,12 @@ export function Action({
   return (
     <>
       {failed && (
-        <span role="alert" className="bad">
+        <span role="alert" className={css.failure}>
           {failed}{" "}
         </span>
       )}
       <button
+        ref={button}
         type={submits ? "submit" : "button"}
         className={kind}
         aria-disabled={!!reason || state === "busy"}
@@ -57,6 +62,17 @@ export function Action({
       >
         {children}
       </button>
+      {state === "refused" && (
+        <span
+          role="alert"
+          popover="auto"
+          className={css.reason}
+          ref={(popover) => popover?.showPopover({ source: button.current ?? undefined })}
+          onToggle={({ newState }) => newState === "closed" && setState("idle")}
+        >
+          {reason}
+        </span>
+      )}
     </>
   );
 }

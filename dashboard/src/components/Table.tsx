@@ -16,7 +16,7 @@ export type Column<T> = {
   wide?: boolean;
   /** The row's title. On narrow screens it gets its own line. */
   title?: boolean;
-  /** Hidden on narrow screens. */
+  /** On narrow screens it moves below the other values, with its heading as a label. */
   minor?: boolean;
 };
 
@@ -90,8 +90,8 @@ export function Table<T>({ label, rows: loadedRows, id, columns, sort, empty, ev
           {sorted.map((row) => (
             <tr key={id(row)}>
               {columns.map((column) => (
-                <td key={column.name} className={style(column)}>
-                  {column.show ? column.show(row) : column.value(row)}
+                <td key={column.name} className={style(column)} data-label={column.heading ?? column.name}>
+                  <div>{column.show ? column.show(row) : column.value(row)}</div>
                 </td>
               ))}
               {actions && <td className={css.actions}>{actions(row)}</td>}

@@ -37,7 +37,7 @@ export default function Clients() {
         sort="-commands"
         empty={all?.length ? "No clients match the filter." : "No clients are connected."}
         columns={[
-          { name: "address", value: (c) => c.address, show: (c) => <code>{c.address}</code> },
+          { name: "address", title: true, value: (c) => c.address, show: (c) => <code>{c.address}</code> },
           ...nodeColumn,
           { name: "name", value: (c) => c.name },
           { name: "user", value: (c) => c.user, minor: true },

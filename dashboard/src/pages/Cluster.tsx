@@ -3,9 +3,10 @@ import type { ClusterNode, ClusterStats, KeyLocation, NodeSummary, ReplicaLag, T
 import { Notice } from "../components/Notice";
 import { ReplicationStatus } from "../components/ReplicationStatus";
 import { type Column, Table } from "../components/Table";
+import { joinCommand } from "../examples";
 import { bytes, count, exact, micros, percent, rate } from "../format";
 import { useResource, useResources } from "../resource";
-import { downText, useOverview } from "../shell/node";
+import { downText, useNode, useOverview } from "../shell/node";
 import { inDatabase, useView } from "../view";
 import css from "./cluster/Cluster.module.css";
 import { NodeActions } from "./cluster/NodeActions";
@@ -290,7 +291,7 @@ function Nodes({ topology }: { topology: Topology }) {
           { name: "keys", value: (n) => n.items, show: (n) => formatOrDash(n.items, count) },
           { name: "memory", value: (n) => n.memoryBytes, show: (n) => formatOrDash(n.memoryBytes, bytes) },
         ]}
-        actions={topology.clustered ? (node) => <NodeActions node={node} /> : undefined}
+        actions={topology.clustered ? (node) => <NodeActions node={node} topology={topology} /> : undefined}
       />
     </>
   );
@@ -304,12 +305,13 @@ function badgesOf(node: ClusterNode, topology: Topology): string {
 }
 
 function ScaleOutHint({ topology }: { topology: Topology }) {
+  const needsPassword = useNode().data?.needsKey ?? false;
   return (
     <p className={css.scaleOut}>
       {topology.clustered ? (
         <>
-          To add a node, start it with the cluster's secret:{" "}
-          <code>velodrome --cluster-secret-file secret --join {topology.nodes[0]?.peerAddress}</code>
+          To add a node, start it with the other nodes' settings, but with <code>--join</code> instead of{" "}
+          <code>--peers</code>: <code>{joinCommand(topology, needsPassword)}</code>
         </>
       ) : (
         <>

@@ -1,5 +1,5 @@
 import { useState } from "react";
-import type { Setting, SettingPreview } from "../api";
+import type { ChangedSettings, Setting, SettingPreview } from "../api";
 import { Action } from "../components/Action";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
@@ -7,7 +7,8 @@ import { bytes, exact } from "../format";
 import { send } from "../http";
 import { refresh, refreshAll, useResource } from "../resource";
 import { confirm } from "../shell/Confirmation";
-import { useNode } from "../shell/node";
+import { downText, useNode } from "../shell/node";
+import { useUnsavedEdit } from "../shell/unsaved";
 import { useView } from "../view";
 import css from "./configuration/Configuration.module.css";
 import { DIFFERENCES_PATH, Differences, useDifferences } from "./configuration/Differences";
@@ -52,12 +53,15 @@ function SettingRow({ setting, clustered }: { setting: Setting; clustered: boole
   const { name, value, help, changeable, clusterWide } = setting;
   const [draft, setDraft] = useState<string>();
   const [onAllNodes, setOnAllNodes] = useState(false);
+  const [outcome, setOutcome] = useState("");
+  useUnsavedEdit(!!draft && draft !== value);
   const save = async () => {
     const [query, change] = [`?cluster=${onAllNodes}`, { [name]: draft }];
     const preview = await send<SettingPreview>("POST", `${PATH}/preview${query}`, change);
     const text = consequences(name, draft ?? "", preview);
     if (text && !(await confirm({ title: `Change ${name}?`, text, action: "Apply" }))) return;
-    await send("PATCH", PATH + query, change);
+    const { missedNodes } = await send<ChangedSettings>("PATCH", PATH + query, change);
+    setOutcome(clustered && clusterWide ? "" : outcomeOf(onAllNodes, missedNodes));
     await Promise.all([refresh(PATH), refreshAll(DIFFERENCES_PATH)]);
     setDraft(undefined);
   };
@@ -105,11 +109,23 @@ function SettingRow({ setting, clustered }: { setting: Setting; clustered: boole
             On all nodes, not only this one
           </label>
         )}
+        {outcome && draft === undefined && (
+          <p role="status" className="warn">
+            {outcome}
+          </p>
+        )}
         {value !== setting.default && <p className={css.changed}>default: {setting.default || "(empty)"}</p>}
       </div>
       <p className="dim">{help}</p>
     </div>
   );
+}
+
+/** The limits of a change that is not part of the cluster's state. */
+function outcomeOf(onAllNodes: boolean, missedNodes: string[]): string {
+  const where = missedNodes.length > 0 ? "the nodes that are up" : onAllNodes ? "all nodes" : "this node";
+  const lifetime = "A restart ends it: to keep it, change the flags or the configuration file too.";
+  return `${downText(missedNodes)} The value is set on ${where}. ${lifetime}`.trim();
 }
 
 /** What to confirm first. Empty if the value is understood as it was typed, and evicts nothing. */

@@ -1,9 +1,9 @@
 import { useLayoutEffect, useRef, useState } from "react";
 import type { CommandHelp } from "../api";
 import { useResource } from "../resource";
-import { splitArgs } from "./console/args";
+import { splitCommands } from "./console/args";
 import css from "./console/Console.module.css";
-import { clear, type Entry, helpFor, print, run, useConsole } from "./console/console";
+import { clear, type Entry, helpFor, print, run, stop, useConsole } from "./console/console";
 import { Forms } from "./console/Forms";
 import { Timing } from "./console/Timing";
 
@@ -14,7 +14,7 @@ const REPLY_CHARS_MAX = 100_000;
 /** A redis-cli style console, with a form for the most common commands. */
 export default function Console() {
   const { data } = useResource<{ commands: CommandHelp[] }>("/commands", 0);
-  const { entries } = useConsole();
+  const { entries, unfinished } = useConsole();
   const [line, setLine] = useState("");
   const commands = data?.commands ?? [];
   const help = helpFor(line.trim().split(/\s+/), commands);
@@ -23,25 +23,27 @@ export default function Console() {
   // Scroll each new entry into view.
   useLayoutEffect(() => {
     end.current?.scrollIntoView({ block: "nearest" });
-  }, [entries]);
+  }, [entries, unfinished]);
 
-  const submit = async () => {
-    const args = splitArgs(line);
-    if (args?.length === 0) return;
+  const submit = () => {
+    const typed = splitCommands(line);
     setLine("");
-    if (!args)
-      print({
+    if (!typed)
+      return print({
         line,
-        failure: "Invalid argument(s): a quote is open, or no space follows one. Put JSON in '…'.",
+        failure:
+          "Invalid argument(s): a quote is open at the end of a line, or no space follows one. Put JSON in '…'.",
       });
-    else if (args[0].toUpperCase() === "CLEAR") clear();
-    else await run(args, commands, line.trim());
+    for (const { args, line } of typed) {
+      if (args[0].toUpperCase() === "CLEAR") clear();
+      else run(args, commands, line);
+    }
   };
   return (
     <div className={css.page}>
       <section className={css.console} aria-label="Console">
         <div className={css.output} role="log" aria-label="Replies" tabIndex={0}>
-          {entries.length === 0 && (
+          {entries.length + unfinished.length === 0 && (
             <p className="dim">
               Type any command, for example <code>SET greeting hello EX 60</code>. Each reply shows the shard
               that executed the command, its queue time and its execution time.
@@ -50,6 +52,7 @@ export default function Console() {
           {entries.map((entry) => (
             <OutputEntry key={entry.id} entry={entry} />
           ))}
+          {unfinished.length > 0 && <Running lines={unfinished} />}
           <div ref={end} />
         </div>
         <Prompt line={line} setLine={setLine} submit={submit} commands={commands} />
@@ -94,6 +97,22 @@ function OutputEntry({ entry }: { entry: Entry }) {
   );
 }
 
+function Running({ lines: [first, ...waiting] }: { lines: string[] }) {
+  return (
+    <div className={css.entry}>
+      <div className={css.line}>
+        <code>{first}</code>
+      </div>
+      <p className="dim">
+        Running…{waiting.length > 0 && ` ${waiting.length} more will run afterwards.`}{" "}
+        <button type="button" onClick={stop}>
+          Stop
+        </button>
+      </p>
+    </div>
+  );
+}
+
 type PromptProps = {
   line: string;
   setLine: (line: string) => void;
@@ -113,9 +132,11 @@ function Prompt({ line, setLine, submit, commands }: PromptProps) {
         .slice(0, CANDIDATES_MAX)
     : [];
 
-  const onKeyDown = (event: React.KeyboardEvent) => {
+  const onKeyDown = (event: React.KeyboardEvent<HTMLTextAreaElement>) => {
     const step = event.key === "ArrowUp" ? 1 : event.key === "ArrowDown" ? -1 : 0;
-    if (step) {
+    if (event.key === "Enter" && !event.shiftKey && !event.nativeEvent.isComposing)
+      event.currentTarget.form?.requestSubmit();
+    else if (step && !line.includes("\n")) {
       const next = Math.max(0, Math.min(history.length, historyOffset + step));
       setHistoryOffset(next);
       setLine(next ? history[history.length - next] : "");
@@ -136,8 +157,11 @@ function Prompt({ line, setLine, submit, commands }: PromptProps) {
         db{db}
         {queued && "(TX)"}&gt;
       </label>
-      <input
+      {/* An input would join pasted lines into one command. */}
+      <textarea
         id="prompt"
+        rows={1}
+        enterKeyHint="send"
         data-search
         autoComplete="off"
         autoCapitalize="off"

@@ -1,6 +1,6 @@
 import { Link } from "@tanstack/react-router";
 import { useState } from "react";
-import type { ConsumerGroup, Queue } from "../api";
+import type { ConsumerGroup, Queue, QueueList } from "../api";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
 import { MissingSlots } from "../components/PartialNote";
@@ -10,10 +10,6 @@ import { useResource } from "../resource";
 import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
 
-/** The node lists no more than this. */
-const QUEUES_MAX = 200;
-/** A consumer that has held entries for this long without a sign is shown as stuck. */
-const STUCK_MS = 30_000;
 /** The period over which growth is measured. */
 const GROWTH_MS = 30_000;
 
@@ -46,7 +42,7 @@ function growthText(perS: number): string {
 }
 
 function StuckConsumers({ group }: Row) {
-  const stuck = group?.consumers.filter(({ pending, idleMs }) => pending > 0 && idleMs >= STUCK_MS);
+  const stuck = group?.consumers.filter(({ isStuck }) => isStuck);
   return stuck?.map(({ name, pending, idleMs }) => (
     <div key={name} className="warn">
       {name} is stuck: {exact(pending)} pending, idle {duration(idleMs)}
@@ -65,25 +61,21 @@ function groupColumn(name: string, hint: string, select: (group: ConsumerGroup) 
 
 export default function Queues() {
   const [view] = useView();
-  const { data, error, fetchedMs } = useResource<{ queues: Queue[] }>("/queues", 2000);
+  const { data, error, fetchedMs } = useResource<QueueList>("/queues", 2000);
   const nodeColumn = useNodeColumn<Row>();
   const all = data?.queues.flatMap(rowsOf);
   const growthOf = useGrowth(all ?? [], fetchedMs);
   const rows = all?.filter((row) => matches(view.filter, [row.key, row.node, row.group?.name ?? ""]));
   return (
     <>
-      <Filter shown={rows?.length ?? 0} all={all?.length} what="queues">
-        {data?.queues.length === QUEUES_MAX && (
-          <span className="warn">Only the first {QUEUES_MAX} are listed.</span>
-        )}
-      </Filter>
+      <Filter shown={rows?.length ?? 0} all={all?.length} what="queues" />
+      {data && <Omissions {...data} />}
       <Notice error={error} stale={!!data} />
       {!error && <MissingSlots />}
       <Table<Row>
         label="Queues"
         rows={rows}
         id={idOf}
-        sort="-length"
         empty={all?.length ? "No queues match the filter." : "No list or stream is in use."}
         columns={[
           {
@@ -119,12 +111,25 @@ export default function Queues() {
             wide: true,
             minor: true,
             value: ({ group }) => describeConsumers(group),
-            show: ({ group }) => <span title={describeConsumers(group)}>{describeConsumers(group)}</span>,
+            show: ({ group }) =>
+              group && <span title={describeConsumers(group)}>{describeConsumers(group)}</span>,
           },
         ]}
       />
     </>
   );
+}
+
+function Omissions({ queues, isCut }: QueueList) {
+  const cutStreams = queues.filter(({ groups, groupCount }) => groups.length < groupCount);
+  const sentences = [
+    ...(isCut ? ["There are more queues than this list shows."] : []),
+    ...cutStreams.map(
+      (it) => `${it.key} has ${exact(it.groupCount)} groups, of which ${it.groups.length} are listed.`,
+    ),
+  ];
+  if (sentences.length === 0) return null;
+  return <p className="warn">{sentences.join(" ")} The stuck and the longest come first.</p>;
 }
 
 function describeConsumers(group: ConsumerGroup | undefined): string {

@@ -1,4 +1,4 @@
-import type { PrefixStats, SizingReport } from "../api";
+import type { NodeSummary, PrefixStats, SizingReport } from "../api";
 import { Choice } from "../components/Choice";
 import { Notice } from "../components/Notice";
 import { Table } from "../components/Table";
@@ -12,11 +12,15 @@ import css from "./sizing/Sizing.module.css";
 
 export default function Sizing() {
   const { data, error } = useResource<SizingReport>("/memory/sizes", 5000);
+  const [node, overview] = [useNode(), useOverview()];
   return (
     <>
       <Notice error={error} stale={!!data} />
-      {data && (
+      {data && node.data && overview.fetchedMs > 0 && (
         <>
+          {node.data.clustered && !overview.data?.primary && (
+            <Share name={node.data.name} nodes={overview.data?.nodes ?? []} />
+          )}
           <h2 className={css.advice}>{data.advice}</h2>
           {data.byBytes.length > 0 && <HitRatioEstimate report={data} />}
           <h2 className={css.heading}>Memory and hits by key prefix</h2>
@@ -25,6 +29,23 @@ export default function Sizing() {
         </>
       )}
     </>
+  );
+}
+
+/** With spread primaries, each node knows only its own keys. */
+function Share({ name, nodes }: { name: string; nodes: NodeSummary[] }) {
+  const others = nodes.filter((node) => node.url && !node.isDown && node.name !== name);
+  return (
+    <p className={css.share}>
+      <strong>This page shows only the share of {name}</strong>, because the primaries are spread over the
+      cluster.
+      {others.length > 0 && " Other shares:"}
+      {others.map((node) => (
+        <a key={node.name} href={`${node.url}/ui/sizes`}>
+          {node.name}
+        </a>
+      ))}
+    </p>
   );
 }
 

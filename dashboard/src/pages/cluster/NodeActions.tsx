@@ -1,38 +1,14 @@
-import type { ClusterNode } from "../../api";
+import type { ClusterNode, Topology } from "../../api";
 import { Action } from "../../components/Action";
 import { get, send } from "../../http";
 import { refreshAll } from "../../resource";
 import { confirm } from "../../shell/Confirmation";
-
-const OPERATIONS = {
-  failover: {
-    name: "Fail over",
-    text: "Replicas on other nodes are promoted for its slots. It stays a replica. If primaries are spread, the slots fail back after a minute.",
-  },
-  leave: {
-    name: "Remove",
-    text: "Its primaries and replicas migrate to the other nodes, then it leaves the cluster. Stop it once it is no longer listed.",
-  },
-  stay: {
-    name: "Keep",
-    text: "Cancels the removal. The node stays in the cluster, and its primaries and replicas migrate back.",
-  },
-  forget: {
-    name: "Forget",
-    text: "The cluster drops the node and rebuilds its replicas on other nodes. If it comes back, it must rejoin.",
-  },
-};
-
-function operationsFor({ state, primaries }: ClusterNode): (keyof typeof OPERATIONS)[] {
-  if (state === "down") return ["forget"];
-  if (state === "leaving") return ["stay"];
-  return primaries > 0 ? ["failover", "leave"] : ["leave"];
-}
+import { effectOf, OPERATION_NAMES, type Operation, operationsFor } from "./operations";
 
 /** The buttons that change a node's membership. Each asks first, with the server's warnings. */
-export function NodeActions({ node }: { node: ClusterNode }) {
-  const confirmAndRun = async (operation: keyof typeof OPERATIONS) => {
-    const { name, text } = OPERATIONS[operation];
+export function NodeActions({ node, topology }: { node: ClusterNode; topology: Topology }) {
+  const confirmAndRun = async (operation: Operation) => {
+    const [name, text] = [OPERATION_NAMES[operation], effectOf(operation, node, topology)];
     const path = `/cluster/nodes/${encodeURIComponent(node.name)}/${operation}`;
     const { message } = await get<{ message: string }>(path);
     const lines = [text, ...message.split("\n").filter(Boolean)].map((line) => (
@@ -52,9 +28,9 @@ export function NodeActions({ node }: { node: ClusterNode }) {
       key={operation}
       needs="admin"
       run={() => confirmAndRun(operation)}
-      label={`${OPERATIONS[operation].name} ${node.name}`}
+      label={`${OPERATION_NAMES[operation]} ${node.name}`}
     >
-      {OPERATIONS[operation].name}…
+      {OPERATION_NAMES[operation]}…
     </Action>
   ));
 }

@@ -18,6 +18,17 @@ export function splitArgs(line: string): Bytes[] | null {
   return args;
 }
 
+/** The commands of a text, one on each line. Null if any line is invalid, so that no part of a script runs. */
+export function splitCommands(text: string): { line: string; args: Bytes[] }[] | null {
+  const commands = [];
+  for (const line of text.split(/[\r\n]/)) {
+    const args = splitArgs(line);
+    if (!args) return null;
+    if (args.length > 0) commands.push({ line: line.trim(), args });
+  }
+  return commands;
+}
+
 function unescaped(text: Bytes): Bytes {
   return text.replace(/\\(?:x([0-9a-fA-F]{2})|(.))/gs, (_, hex, char) =>
     hex ? String.fromCharCode(Number.parseInt(hex, 16)) : (ESCAPES[char] ?? char),

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import type { Sample } from "../../api";
-import { joinArgs, splitArgs } from "./args";
+import { joinArgs, splitArgs, splitCommands } from "./args";
 import { replyText } from "./reply";
 import { warningFor } from "./warnings";
 
@@ -18,6 +18,15 @@ test("a line is split like in redis-cli", () => {
   expect(splitArgs("")).toEqual([]);
   expect(splitArgs('GET "open')).toBeNull();
   expect(splitArgs('GET "a"b')).toBeNull();
+});
+
+test("each line is a command, and one invalid line refuses all", () => {
+  expect(splitCommands("DEL a\r\n\n  SET b 1\nGET c\n")?.map(({ args }) => args)).toEqual([
+    ["DEL", "a"],
+    ["SET", "b", "1"],
+    ["GET", "c"],
+  ]);
+  expect(splitCommands("SET a 'one\nDEL b\n'")).toBeNull();
 });
 
 test("joinArgs and splitArgs round-trip", () => {

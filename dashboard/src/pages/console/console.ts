@@ -20,6 +20,8 @@ export type Entry = {
   note?: ReactNode;
 };
 
+type Outcome = Omit<Entry, "id" | "line">;
+
 const ENTRIES_MAX = 200;
 const HISTORY_MAX = 100;
 const STORAGE_KEY = "velodrome-console-state";
@@ -28,6 +30,8 @@ const SECRET = /^(auth|hello|migrate|acl setuser|config set.* (requirepass|maste
 
 type ConsoleState = {
   entries: Entry[];
+  /** The line that is running, followed by those that wait for it. */
+  unfinished: string[];
   history: string[];
   db: number;
   /** The commands since MULTI. Each HTTP request has its own connection, so they are sent together with EXEC. */
@@ -38,6 +42,7 @@ type ConsoleState = {
 export const useConsole = create<ConsoleState>(() => ({
   queued: null,
   entries: [],
+  unfinished: [],
   history: [],
   db: 0,
   ...JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "{}"),
@@ -60,21 +65,45 @@ export function clear(): void {
 }
 
 let running = Promise.resolve();
+let controller = new AbortController();
+
+/** Abandons the running command, which ends a blocking one, and drops those that wait for it. */
+export function stop(): void {
+  controller.abort();
+  controller = new AbortController();
+}
 
 /** Runs a command after the earlier ones, and prints its reply. Dangerous commands require confirmation. */
 export function run(args: Bytes[], commands: CommandHelp[], line = joinArgs(args)): Promise<void> {
   const others = useConsole.getState().history.filter((old) => old !== line);
   if (!SECRET.test(args.join(" "))) remember({ history: [...others, line].slice(-HISTORY_MAX) });
-  running = running
-    .then(() => execute(args, commands, line))
-    .then(
-      (outcome) => print({ line, ...outcome }),
-      (error) => print({ line, failure: errorMessage(error) }),
-    );
+  const { signal } = controller;
+  useConsole.setState(({ unfinished }) => ({ unfinished: [...unfinished, line] }));
+  running = running.then(async () => {
+    print({ line, ...(await attempt(() => execute(args, commands, line, signal), signal)) });
+    useConsole.setState(({ unfinished }) => ({ unfinished: unfinished.slice(1) }));
+  });
   return running;
 }
 
-async function execute(args: Bytes[], commands: CommandHelp[], line: string): Promise<Partial<Entry>> {
+/** A command without a reply stops those that wait for it, because they may depend on it. */
+async function attempt(start: () => Promise<Outcome>, signal: AbortSignal): Promise<Outcome> {
+  if (signal.aborted) return { note: "Not run." };
+  try {
+    return await start();
+  } catch (error) {
+    if (signal.aborted) return { note: "Stopped. Unless it was blocked, it may have run." };
+    stop();
+    return { failure: errorMessage(error) };
+  }
+}
+
+async function execute(
+  args: Bytes[],
+  commands: CommandHelp[],
+  line: string,
+  signal: AbortSignal,
+): Promise<Outcome> {
   const { queued, db } = useConsole.getState();
   const command = args[0].toUpperCase();
   const acknowledge = (output: string, next: Bytes[][] | null) => {
@@ -89,8 +118,10 @@ async function execute(args: Bytes[], commands: CommandHelp[], line: string): Pr
   if (command === "EXEC" && queued?.length === 0) return acknowledge("(empty array)", null);
   if (command === "WATCH") return { failure: "WATCH needs a connection of its own: use redis-cli." };
   const warning = warningFor(args, db, useLive.getState().node.at(-1), helpFor(args, commands));
-  if (warning && !(await confirm({ title: `Run ${line}?`, text: warning, action: "Run it" })))
+  if (warning && !(await confirm({ title: `Run ${line}?`, text: warning, action: "Run it" }))) {
+    stop();
     return { note: "Cancelled." };
+  }
   if (queued && command !== "EXEC") {
     const [, error] = await errorsInMulti([["MULTI"], args], db);
     return acknowledge(error ?? "QUEUED", [...queued, args]);
@@ -104,7 +135,7 @@ async function execute(args: Bytes[], commands: CommandHelp[], line: string): Pr
     base64: true,
     resp2: true,
   };
-  const result = await send<CommandResult>("POST", "/command", body);
+  const result = await send<CommandResult>("POST", "/command", body, {}, signal);
   if (!queued) followSelect([args], [result.reply]);
   else if (result.reply.type === "list") followSelect(queued.filter(isQueued), result.reply.items);
   return { output: replyText(result.reply, args), result };

@@ -5,6 +5,7 @@ import { Choice } from "../../components/Choice";
 import { bytes as size } from "../../format";
 import { errorMessage } from "../../http";
 import { refresh } from "../../resource";
+import { useUnsavedEdit } from "../../shell/unsaved";
 import { type Bytes, bytesOf, textOf } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import tree from "./Document.module.css";
@@ -92,7 +93,9 @@ export function Document({ item, info }: { item: Key; info: KeyInfo }) {
 }
 
 function Editor({ item, old, close }: { item: Key; old: Bytes; close: () => void }) {
-  const [draft, setDraft] = useState(() => formatJson(textOf(old) ?? "", 2) ?? textOf(old) ?? "");
+  const [initial] = useState(() => formatJson(textOf(old) ?? "", 2) ?? textOf(old) ?? "");
+  const [draft, setDraft] = useState(initial);
+  useUnsavedEdit(draft !== initial);
   const save = async () => {
     if (formatJson(draft, 0) === null) throw new Error("This is not valid JSON.");
     if (!(await editUnlessChanged(item, "document", ".", old, bytesOf(draft))))

@@ -4,6 +4,7 @@ import { Dialog } from "../../components/Dialog";
 import dialogCss from "../../components/Dialog.module.css";
 import { errorMessage } from "../../http";
 import { confirm } from "../../shell/Confirmation";
+import { useUnsavedEdit } from "../../shell/unsaved";
 import { labelOf, nameOf, unescaped } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import type { Collection, Element } from "./collections";
@@ -20,6 +21,7 @@ export function ElementForm({ item, collection, old, close }: Props) {
   const [failure, setFailure] = useState("");
   const [noun] = collection.noun;
   const isImmutable = !!old && !collection.change;
+  useUnsavedEdit(value !== (old?.value ?? ""));
 
   const attempt = async (change: () => unknown) => {
     try {

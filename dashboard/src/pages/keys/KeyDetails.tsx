@@ -5,6 +5,7 @@ import { Notice } from "../../components/Notice";
 import { bytes, duration, parseDuration } from "../../format";
 import { refresh, useResource } from "../../resource";
 import { confirm } from "../../shell/Confirmation";
+import { usePermissionError } from "../../shell/node";
 import { useView } from "../../view";
 import { BLOOM_TYPE, BloomFilter } from "./BloomFilter";
 import { type Bytes, labelOf } from "./bytes";
@@ -24,6 +25,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
   const item = useMemo(() => ({ db, name }), [db, name]);
   const { data: info, error } = useResource<KeyInfo>(keyInfoRoute(item), 2000);
   const collection = info && COLLECTIONS[info.type];
+  const writeError = usePermissionError("write");
   const isMissing = error?.status === 404;
   const close = () => setView({ key: undefined });
 
@@ -72,6 +74,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
             <Property name="slot">{info.slot}</Property>
             <Property name="version">{info.version}</Property>
           </dl>
+          {writeError && <p className="dim">You cannot edit keys. {writeError}</p>}
           <Expiry key={String(info.ttlMs < 0)} item={item} ttlMs={info.ttlMs} />
           {collection ? (
             <Elements key={info.type} item={item} info={info} collection={collection} />
@@ -115,7 +118,7 @@ function Expiry({ item, ttlMs }: { item: Key; ttlMs: number }) {
         needs="write"
         submits
         run={() => change(enteredMs ?? 0)}
-        disabledReason={enteredMs ? null : "Enter a duration first, such as 2 h."}
+        disabledReason={enteredMs ? null : "Enter a duration above zero, such as 90 s, 2 hours or 1 d 4 h."}
       >
         Set
       </Action>

@@ -23,8 +23,8 @@ export function MemoryMap() {
   return (
     <section className={css.map} aria-label="Memory map" tabIndex={0}>
       <p className={css.caption}>
-        Items are stored in segments of up to 1 MiB. Each tile is a segment: its fill shows the live bytes,
-        and older segments are fainter.
+        This node stores items in segments of up to 1 MiB. Each tile is a segment: its fill shows the live
+        bytes, and older segments are fainter.
       </p>
       <Notice error={error} stale={!!data} />
       <output className={css.legend}>

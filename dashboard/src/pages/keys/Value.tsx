@@ -5,6 +5,7 @@ import { Choice } from "../../components/Choice";
 import { bytes as size } from "../../format";
 import { errorMessage } from "../../http";
 import { refresh } from "../../resource";
+import { useUnsavedEdit } from "../../shell/unsaved";
 import { arrayOf, type Bytes, bytesOf, escaped, textOf, unescaped } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import { type Item, type Key, keyInfoRoute, runOnKey } from "./database";
@@ -36,10 +37,12 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
   const [failure, setFailure] = useState("");
   const [chosen, setChosen] = useState<Format>();
   const [draft, setDraft] = useState<string>();
+  const [isChanged, setChanged] = useState(false);
   /** The server's value after a conflicting write during editing; null if the key no longer exists. */
   const [theirs, setTheirs] = useState<VersionedValue | null>();
   const [shouldLoad, setShouldLoad] = useState(info.valueBytes <= READ_BYTES_MAX);
   const editing = draft !== undefined;
+  useUnsavedEdit(editing && isChanged);
 
   const reload = useCallback(
     () =>
@@ -73,14 +76,12 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
     (format) => format !== false,
   ) as Format[];
   const format = formats.find((candidate) => candidate === chosen) ?? formats[0];
-  // A text area would drop carriage returns.
-  const hasEscapes = format === "hex" || value.bytes.includes("\r");
   // Only minified JSON can be edited with indentation and still be saved byte for byte.
   const isIndented = format === "json" && text !== null && formatJson(text, 0) === text;
 
   /** Writes the draft with compare-and-set against `expected`; null expects the key to be absent. */
   const save = async (expected: VersionedValue | null) => {
-    const typed = hasEscapes ? unescaped(draft ?? "") : bytesOf(draft ?? "");
+    const typed = unescaped(draft ?? "");
     const minified = formatJson(textOf(typed) ?? "", 0);
     if (format === "json" && minified === null)
       throw new Error("This is not valid JSON. Correct it, or edit it as text.");
@@ -96,17 +97,20 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
     setTheirs(undefined);
     await Promise.all([reload(), refresh(keyInfoRoute(item))]);
   };
+  const edit = () => {
+    setDraft(escaped(isIndented && json ? bytesOf(json) : value.bytes));
+    setChanged(false);
+  };
   const cancel = () => {
     setDraft(undefined);
     setTheirs(undefined);
   };
 
   const render = (bytes: Bytes) => {
-    const head = arrayOf(bytes.slice(0, format === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX));
-    if (format === "hex") return hexDump(head);
-    const whole =
-      format === "json" && head.length === bytes.length ? formatJson(textOf(bytes) ?? "", 2) : null;
-    return whole ?? new TextDecoder().decode(head);
+    if (format === "hex") return hexDump(arrayOf(bytes.slice(0, SHOWN_BYTES_MAX / 4)));
+    const head = bytes.slice(0, SHOWN_BYTES_MAX);
+    const indented = format === "json" && head === bytes ? formatJson(textOf(bytes) ?? "", 2) : null;
+    return escaped(indented === null ? head : bytesOf(indented));
   };
   const isTruncated = value.bytes.length > (format === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX);
 
@@ -114,7 +118,7 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
     <div className={css.value}>
       <div className={css.bar}>
         {editing ? (
-          <span>{hasEscapes ? "Escape bytes as \\x00 to \\xff" : `Editing as ${FORMAT_LABELS[format]}`}</span>
+          <span>{format === "json" && "Editing as JSON. "}Escape bytes as \x00 to \xff.</span>
         ) : (
           <Choice
             label="Show the value as"
@@ -137,10 +141,7 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
         ) : (
           <span>
             <CopyBytes what="value" bytes={value.bytes} />{" "}
-            <Action
-              needs="write"
-              run={() => setDraft(hasEscapes ? escaped(value.bytes) : (isIndented && json) || (text ?? ""))}
-            >
+            <Action needs="write" run={edit}>
               Edit
             </Action>
           </span>
@@ -174,7 +175,10 @@ export function Value({ item, info }: { item: Key; info: KeyInfo }) {
           rows={18}
           spellCheck={false}
           value={draft}
-          onChange={(event) => setDraft(event.target.value)}
+          onChange={(event) => {
+            setDraft(event.target.value);
+            setChanged(true);
+          }}
         />
       ) : (
         <pre tabIndex={0} data-format={format}>

@@ -19,6 +19,8 @@ type Panel = {
   /** Replaces `series` at per-minute resolution, where peaks by themselves would mislead. */
   byMinute?: Series[];
   clusterOnly?: boolean;
+  /** Replaces the title while it has something to say about the displayed time. */
+  finding?: (point: Point) => string | undefined;
 };
 
 /** At least 0.1 µs, because a logarithmic axis has no zero. */
@@ -26,6 +28,21 @@ const latency =
   (quantile: keyof Latency): Selector =>
   ({ total }) =>
     total ? Math.max(total[quantile], 0.1) : null;
+
+const DELAY_CAUSES: Record<string, string> = {
+  queue: "shard or lock",
+  execution: "execution",
+  disk: "disk",
+  replicas: "replicas",
+  primary: "primary",
+  pause: "pause or join",
+};
+
+/** What the requests that were slower than `alert-p99-ms` have spent most of their time on. */
+function mainDelay({ delays }: Point & { delays?: { cause: string }[] }): string | undefined {
+  const cause = delays?.[0]?.cause;
+  return cause && `Slow p99: ${DELAY_CAUSES[cause] ?? cause}`;
+}
 
 const PANELS: Panel[] = [
   {
@@ -67,7 +84,7 @@ const PANELS: Panel[] = [
   },
   {
     title: "Latency",
-    hint: "Server-side time from receiving a request to its reply. Logarithmic scale.",
+    hint: "Server-side time from a request's arrival until its reply can be sent. Logarithmic scale.",
     format: micros,
     top: 1000,
     scale: "logarithmic",
@@ -79,12 +96,13 @@ const PANELS: Panel[] = [
   },
   {
     title: "p99 breakdown",
-    hint: "p99 latency, split into queue time and execution time",
+    hint: "p99 latency, split into execution and waiting: for a shard, the disk, the replicas or the primary",
+    finding: mainDelay,
     format: micros,
     top: 50,
     series: [
       {
-        name: "queued",
+        name: "waiting",
         colour: "accent",
         fill: "accent-faint",
         select: (s) => s.total?.p99Us ?? null,
@@ -193,6 +211,7 @@ function PanelRow({
   marks: Mark[];
 }) {
   const { format } = panel;
+  const finding = range.at && panel.finding?.(range.at);
   const series = (range.byMinute && panel.byMinute) || panel.series;
   const data = useMemo(
     () =>
@@ -205,7 +224,7 @@ function PanelRow({
   return (
     <div className={css.panel}>
       <div className={css.legend} title={panel.hint}>
-        <h2>{panel.title}</h2>
+        <h2>{finding ? <span className="warn">{finding}</span> : panel.title}</h2>
         <dl data-count={series.length}>
           {series.map((line) => {
             const value = range.at ? (line.legendValue ?? line.select)(range.at) : null;

@@ -74,7 +74,7 @@ export function Commands({ node }: { node: NodeInfo }) {
           {
             ...quantile("p99 running", "executed", "p99Us"),
             heading: "p99 execution",
-            hint: "Excludes queue time",
+            hint: "Excludes waiting for a shard, the disk, the replicas and the primary",
           },
           {
             name: "time",

@@ -1,1 +1,0 @@
-import{Q as e,X as t,Z as n}from"./index-Dwb__-Fa.js";var r=e(n(),1),i=t();function a({label:e,value:t=``,change:n,className:a,hint:o}){let[s,c]=r.useState();return i.jsx(`input`,{"data-search":!0,type:`search`,className:a,placeholder:e,"aria-label":e,title:o,value:s??t,onFocus:()=>c(t),onBlur:()=>c(void 0),onChange:e=>{c(e.target.value),n(e.target.value)}})}export{a as t};
