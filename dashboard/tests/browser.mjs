@@ -83,3 +83,23 @@ export const put = (page, key, value) =>
   api(page, "PUT", `/cache/${encodeURIComponent(key)}`, { value, ttl: 600 });
 /** Runs a command, as the console does. */
 export const command = async (page, ...args) => (await api(page, "POST", "/command", { args })).json();
+
+/** Repeats an assertion until it holds. */
+export async function eventually(page, assertion) {
+  for (let tries = 0; tries < 100; tries++) {
+    if (
+      await assertion().then(
+        () => true,
+        () => false,
+      )
+    )
+      return;
+    await page.waitForTimeout(200);
+  }
+  await assertion();
+}
+
+export async function enter(input, text) {
+  await input.fill(text);
+  await input.press("Enter");
+}

@@ -5,10 +5,25 @@
 // They write and delete only keys that start with "dashboard-check:" or "test:", and the empty key in database 9 if it
 // does not exist. If the node requires an API key, set VELODROME_API_KEY to one with the admin role. Set CHROMIUM if
 // the browser is not /usr/bin/chromium.
+import { deepEqual, equal, ok } from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { connect } from "node:net";
-import { api, base, check, click, command, controls, finish, open, put, see, used } from "./browser.mjs";
+import {
+  api,
+  base,
+  check,
+  click,
+  command,
+  controls,
+  enter,
+  eventually,
+  finish,
+  open,
+  put,
+  see,
+  used,
+} from "./browser.mjs";
 
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 const FOLDER = "dashboard-check:";
@@ -138,6 +153,23 @@ await check("a transaction in the console runs only at EXEC", async (page) => {
   await see(page, "1) (integer) 77");
 });
 
+await check("pasted lines are separate commands, and a blocked one is stopped", async (page) => {
+  const [a, b, jobs] = ["a", "b", "jobs"].map((name) => `${FOLDER}pasted:${name}`);
+  await command(page, "SET", b, "kept", "EX", "600");
+  await open(page, "test");
+  await enter(page.locator("#prompt"), `DEL ${a}\nGET ${b}\nBLPOP ${jobs} 0\nDEL ${b}`);
+  await see(page, "Running… 1 more will run afterwards.");
+  const isBlocked = async () => (await (await api(page, "GET", "/queues")).text()).includes(jobs);
+  await eventually(page, async () => equal(await isBlocked(), true));
+  await click(page, "Stop");
+  await see(page, "Not run.");
+  await eventually(page, async () => equal(await isBlocked(), false));
+  await enter(page.locator("#prompt"), `GETDEL ${b}`);
+  const outputs = page.getByRole("log").locator("pre");
+  await outputs.nth(2).waitFor();
+  deepEqual(await outputs.allTextContents(), ["(integer) 0", '"kept"', '"kept"']);
+});
+
 await check("a key is created, and an existing one is kept", async (page) => {
   await command(page, "DEL", `${FOLDER}created`);
   for (const [type, outcome] of [
@@ -238,6 +270,30 @@ await check("slow commands are listed and cleared", async (page) => {
   await click(page, "duration");
   await click(page, "Reset slow log");
   await see(page, /The slow log is empty/);
+});
+
+await check("long names and narrow windows hide nothing", async (page) => {
+  const { respPort } = await (await api(page, "GET", "/node")).json();
+  const name = "n".repeat(100);
+  const client = connect(respPort, new URL(base).hostname).resume();
+  const threshold = (us) => `CONFIG SET slowlog-log-slower-than ${us}`;
+  const lines = [`CLIENT SETNAME ${name}`, threshold(0), `BLPOP ${FOLDER}${name} 0.01`, threshold(10000)];
+  client.write(`${lines.join("\r\n")}\r\nBLPOP ${FOLDER}${name} 0\r\n`);
+  for (const [path, text] of [
+    ["clients", "Inspect"],
+    ["slow-log", /^[\d.]+:\d+$/],
+    ["queues", "steady"],
+  ]) {
+    await open(page, `${path}?filter=${name}`);
+    for (const width of [1280, 390]) {
+      await page.setViewportSize({ width, height: 800 });
+      const element = page.getByRole("table").getByText(text).first();
+      await element.waitFor();
+      const box = await element.boundingBox();
+      ok(box.x + box.width <= width, `${text} has left ${path} at ${width} px`);
+    }
+  }
+  client.destroy();
 });
 
 await check("a setting is changed and restored", async (page) => {

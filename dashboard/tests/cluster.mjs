@@ -136,6 +136,11 @@ if (dead) {
     worker.destroy();
   });
 
+  await check("Sizing says whose share it shows", async (page) => {
+    await open(page, "sizes");
+    await see(page, "This page shows only the share of node-1");
+  });
+
   await check("a sorted set opens at its highest score, or at any other", async (page) => {
     await open(page, "keys");
     await click(page, "New key…");
@@ -187,6 +192,7 @@ if (dead) {
     await see(page, "handing over");
     // Cancel: the removal would complete at once, because the other nodes replicate all slots.
     await click(page, `Remove ${other}`);
+    await see(page, /every key has only 2 of 3 .* then stops/);
     await see(page, "Warning: automatic failover needs three nodes");
     await click(page, "Cancel");
   });

@@ -7,7 +7,7 @@ import { deepEqual, equal, ok } from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { connect } from "node:net";
-import { api, check, click, command, finish, open, see } from "./browser.mjs";
+import { api, check, click, command, enter, eventually, finish, open, see } from "./browser.mjs";
 
 const json = async (page, path) => (await api(page, "GET", path)).json();
 const value = async (page, ...args) => (await command(page, ...args)).reply.value;
@@ -16,26 +16,6 @@ const field = (page, name) => page.getByRole("textbox", { name, exact: true });
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 const repeat = (page, times, call) =>
   command(page, "EVAL", `for i = 1, ${times} do redis.call(${call}) end`, "0");
-
-/** Repeats an assertion until it holds. */
-async function eventually(page, assertion) {
-  for (let tries = 0; tries < 100; tries++) {
-    if (
-      await assertion().then(
-        () => true,
-        () => false,
-      )
-    )
-      return;
-    await page.waitForTimeout(200);
-  }
-  await assertion();
-}
-
-async function enter(input, text) {
-  await input.fill(text);
-  await input.press("Enter");
-}
 
 /** Runs a line in the Console, and returns its output. */
 async function type(page, line) {
@@ -221,10 +201,13 @@ await check("a queue shows its database, its stuck consumer and its growth", asy
     await run(line);
   await page.route(/:\d+\/queues$/, async (route) => {
     const text = await (await route.fetch()).text();
-    await route.fulfill({ body: text.replace(/"idleMs":\d+/, '"idleMs":90000') });
+    await route.fulfill({
+      body: text.replace('"isStuck":false', '"isStuck":true').replace('"isCut":false', '"isCut":true'),
+    });
   });
   await open(page, "queues");
   await row(page, /^jobs ann is stuck: 1 pending, idle .* 4 stream .* steady/);
+  await see(page, "There are more queues than this list shows.");
   await run("XADD jobs * n 2");
   await row(page, /^jobs .* growing/);
   await page.unrouteAll({ behavior: "wait" });

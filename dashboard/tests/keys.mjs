@@ -1,7 +1,7 @@
 // Tests of the Keys page. check.mjs imports them.
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { createRequire } from "node:module";
-import { api, check, click, command, open, put, see } from "./browser.mjs";
+import { api, check, click, command, enter, open, put, see } from "./browser.mjs";
 
 const FOLDER = "dashboard-check:";
 
@@ -59,7 +59,9 @@ await check("a key's TTL is changed and removed", async (page) => {
   const key = `${FOLDER}expiring`;
   await put(page, key, "x");
   await open(page, `keys?key=${encodeURIComponent(key)}`);
-  await page.getByLabel("New TTL").fill("5 h");
+  await enter(page.getByLabel("New TTL"), "1 h 30");
+  await page.getByRole("alert").getByText("Enter a duration").waitFor();
+  await page.getByLabel("New TTL").fill("5 hours");
   await page.getByRole("button", { name: "Set", exact: true }).click();
   await see(page, /Expires in (5|4).h/);
   await page.getByRole("button", { name: "Remove TTL" }).click();
@@ -230,6 +232,28 @@ await checkIsolated("binary key names are distinguished, copied, found and delet
   deepEqual(await run("KEYS", `${FOLDER}*`), [`${FOLDER}\xff:\0`]);
 });
 
+await checkIsolated(
+  "text follows the rule for escapes, and an edit is not lost unasked",
+  async (page, run) => {
+    await run("MSET", KEY, "a\0b\\x41", `${KEY}2`, "other");
+    await visit(page, { folder: FOLDER, key: KEY });
+    await see(page, "a\\x00b\\x5cx41");
+    await click(page, "Edit");
+    const draft = page.getByRole("textbox", { name: "Value" });
+    await draft.fill(`${await draft.inputValue()}\\x21`);
+    await treeRow(page, "key2").click();
+    await click(page.getByRole("dialog", { name: "Discard your edit?" }), "Cancel");
+    await click(page, "Save");
+    await draft.waitFor({ state: "detached" });
+    equal(await run("GET", KEY), "a\0b\\x41!");
+    await click(page, "Edit");
+    await draft.fill("unwanted");
+    await treeRow(page, "key2").click();
+    await button(page, "Discard").click();
+    await page.getByText("other", { exact: true }).waitFor();
+  },
+);
+
 await checkIsolated("editing the empty key preserves its flags and TTL", async (page, run) => {
   equal(await run("SET", "", "nameless", "NX", "EX", 600, "FLAGS", 7), "OK");
   await visit(page);
@@ -310,10 +334,12 @@ await checkIsolated(
     await save(page, "only", { Member: "\\xff" });
     await save(page, "Add member…", { Member: "mine" });
     await run("SADD", KEY, "theirs");
+    await save(page, "theirs", { Member: "mine" }, "already has this member");
     await remove(page, "theirs");
     deepEqual((await run("SMEMBERS", KEY)).sort(), ["mine", "\xff"]);
     ok((await run("TTL", KEY)) > 0);
   },
+  { expected: /409/ },
 );
 
 await checkIsolated("the scores of a sorted set are edited", async (page, run) => {

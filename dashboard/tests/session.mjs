@@ -43,6 +43,39 @@ for (const [name, end] of Object.entries(ENDINGS)) {
   await check(`${name} leaves nothing`, leaveNothing, UNAUTHORISED);
 }
 
+const goBack = async (page) => {
+  await command(page, "MSET", "private-1", "x", "private-2", "x");
+  await open(page, "keys");
+  for (const key of ["private-1", "private-2"]) {
+    await click(page, key);
+    await page.getByRole("heading", { name: key }).waitFor();
+  }
+  await page.getByRole("link", { name: "Queues" }).click();
+  await click(page, "Log out");
+  await see(page, "Log in to this node");
+  for (const index of [2, 1]) {
+    await page.evaluate(() => void setTimeout(() => history.back()));
+    await page.waitForFunction(
+      (index) =>
+        navigation.currentEntry.index === index && !location.search && document.querySelector("dialog"),
+      index,
+    );
+  }
+};
+await check("Back after logging out shows no key name", goBack, UNAUTHORISED);
+
+const tryToEdit = async (page) => {
+  await command(page, "ACL", "SETUSER", "eve", "on", ">a:secret", "~*", "+@all", "-@write", "-@admin");
+  await command(page, "SET", "readable", "x");
+  await logIn(page, "eve", "keys?key=readable");
+  await see(page, "You cannot edit keys.");
+  await page.getByRole("button", { name: "Edit" }).press("Enter");
+  await page.getByRole("alert").getByText("This requires the “write” role").waitFor();
+};
+await check("a link survives the login, and a reader sees why it cannot edit", tryToEdit, {
+  expected: /40[13]/,
+});
+
 const endStream = async (page) => {
   await open(page, "nothing");
   await page.route("**/node", () => {});

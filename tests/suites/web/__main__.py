@@ -5,25 +5,29 @@ test. Set VELODROME_SCREENSHOTS to a directory to keep screenshots of all pages.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import pathlib
+import re
 import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from cluster import growth
 from harness import Skipped, Tally, eventually
-from node import Cluster, Node, NodeConfig, free_port
+from node import Cluster, Node, NodeConfig, ServerProcess, clean_environment, free_port
 from raw_client import RawClient
 from web import api_docs, sample_data
 
 HERE = pathlib.Path(__file__).parent
 DASHBOARD = HERE.parents[2] / "dashboard"
+PROXY_EXAMPLE = HERE.parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 TOKEN = "correct-horse-battery"
 
 
@@ -118,6 +122,59 @@ def the_dashboard_is_right_through_a_follower(velodrome):
         run_browser_test("follower", cluster[1].http_url, str(cluster[0].process.pid))
 
 
+def the_dashboard_works_behind_a_proxy(velodrome: str) -> None:
+    require_browser()
+    with Cluster(velodrome, http=True, password=TOKEN) as cluster, reverse_proxy(cluster) as url:
+        run_browser_test("proxy", url, TOKEN, cluster[0].http_url, cluster[1].http_url)
+
+
+@contextlib.contextmanager
+def reverse_proxy(cluster: Cluster) -> Iterator[str]:
+    """Runs the HTTP section of the example for HAProxy, and yields its URL."""
+    text = re.sub(r"listen (redis|memcached)\n.*?\n\n", "", PROXY_EXAMPLE.read_text(), flags=re.DOTALL)
+    address = f"127.0.0.1:{free_port()}"
+    text = text.replace(" port 8080", "").replace("bind :8080", f"bind {address}")
+    for number, node in enumerate(cluster.nodes, 1):
+        text = text.replace(f"10.0.0.{number}:8080", f"{node.host}:{node.http_port}")
+    config = cluster[0].directory / "haproxy.cfg"
+    config.write_text(text)
+    process = ServerProcess(["haproxy", "-db", "-n", "1000", "-f", config], config.with_suffix(".log"))
+    try:
+        process.wait_until_ready(lambda: is_served(f"http://{address}/serving"))
+        yield f"http://{address}"
+    finally:
+        process.kill()
+
+
+def is_served(url: str) -> bool:
+    with contextlib.suppress(OSError):
+        return bool(get_json(url))
+    return False
+
+
+def the_dashboard_is_right_during_faults(velodrome: str) -> None:
+    require_browser()
+    for scenario in ("partition", "import", "delete"):
+        with Cluster(velodrome, http=True) as cluster:
+            pids = (str(node.process.pid) for node in cluster.nodes[:2])
+            output = run_browser_test("faults", cluster[2].http_url, scenario, *pids)
+            if scenario == "delete":
+                [join_flags] = re.findall(r"^velodrome (.*)$", output, re.MULTILINE)
+                check_that_a_node_joins([velodrome, *shlex.split(join_flags)], cluster)
+
+
+def check_that_a_node_joins(command: list[str], cluster: Cluster) -> None:
+    # The ports of a running node stand for the default ones, which a node on the same host must be able to use.
+    node = cluster[2]
+    ports = {"RESP": node.port, "HTTP": node.http_port, "MEMCACHED": node.memcached_port, "PEER": free_port()}
+    env = clean_environment() | {f"VELODROME_{name}_PORT": str(port) for name, port in ports.items()}
+    process = ServerProcess(command, node.directory / "newcomer.log", env=env, cwd=node.directory)
+    try:
+        process.wait_until_ready(lambda: len((cluster.status(2) or {}).get("nodes", [])) == 4, 60)
+    finally:
+        process.kill()
+
+
 def the_dashboard_shows_a_standby(velodrome):
     require_browser()
     with Cluster(velodrome, http=True) as cluster, growth.busy_queue(cluster[0]):
@@ -188,6 +245,7 @@ def run_browser_test(program, *words, **variables):
     command = ["node", DASHBOARD / "tests" / f"{program}.mjs", *words]
     done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
+    return done.stdout
 
 
 # Longest first.
@@ -196,9 +254,11 @@ CHECKS = [
     responses_match_the_openapi_schema,
     the_dashboard_is_right_through_a_follower,
     the_dashboard_shows_a_cluster,
+    the_dashboard_is_right_during_faults,
     the_dashboard_keeps_sessions_apart_over_https,
     the_dashboard_onboards_a_new_user,
     the_dashboard_shows_a_standby,
+    the_dashboard_works_behind_a_proxy,
     curl_requests_in_a_cluster,
     curl_requests_standalone,
     upstash_client,
