@@ -279,6 +279,11 @@ impl<E: Effects> Engine<E> {
         Some(self.policy.idle_ms(access, now_ms))
     }
 
+    /// Whether `maintain` must be called within a second, for the idle time of the next access.
+    pub fn needs_clock(&self) -> bool {
+        self.policy.lru.is_tick_open()
+    }
+
     /// The key's logarithmic LFU counter, as for `OBJECT FREQ`. Does not count as an access.
     pub fn frequency(&self, key: &Key<'_>) -> Option<u32> {
         let access = self.segments.record(self.find(key)?).shape().access();

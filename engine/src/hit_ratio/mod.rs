@@ -4,6 +4,7 @@
 //! *reuse distance*. The engine measures that for a sample of the keys, which it keeps tracking
 //! after they are evicted (SHARDS: Waldspurger et al., FAST '15). Deleted and expired keys miss at
 //! any size. Kept databases hit at any size, and their memory adds to every other key's distance.
+//! Reserves and other policies deviate from LRU, so each distance is made to agree with what the read has found.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -30,6 +31,7 @@ use crate::change::{Cause, Effects};
 use crate::engine::Engine;
 use crate::index::Directory;
 use crate::key::{Key, KeyHash};
+use crate::limits::INDEX_SHARE_BYTES;
 use crate::memory::Address;
 use crate::stats::Stats;
 
@@ -164,6 +166,14 @@ impl<E: Effects> Engine<E> {
         self.policy.kept_stores().iter().map(size_of_store).fold(Size::default(), Size::plus)
     }
 
+    /// The items of all databases, excluding replica slots.
+    fn cached_size(&self) -> Size {
+        let (items, all_items) = (self.index.primary_items(), self.index.items().max(1));
+        let bytes = self.segments.totals().live_bytes + self.large.bytes();
+        let item_bytes = bytes as f64 / all_items as f64 + INDEX_SHARE_BYTES as f64;
+        Size { items, bytes: (item_bytes * items as f64) as u64 }
+    }
+
     /// Records a write or other non-read access for the hit-ratio curves, if the key is sampled.
     #[inline(always)]
     pub(crate) fn track_access(&mut self, key: &Key<'_>, now_ms: u64) {
@@ -180,18 +190,19 @@ impl<E: Effects> Engine<E> {
         if self.is_replica(hash.slot) || self.policy.kept_stores().contains(hash.store) {
             return;
         }
-        let kept = self.kept_size();
+        let (kept, cached) = (self.kept_size(), self.cached_size());
         let bytes = self.find_live_by_hash(hash, now_ms).map(|at| self.bytes_at(at));
         let ReuseTracker { stack, by_bytes, by_items, prefixes, .. } = &mut self.reuse_tracker;
         if is_read {
             let is_hit = bytes.is_some();
-            let distance =
-                stack.distance(hash, is_hit, now_ms).map(|it| it.plus(kept)).or_else(|| {
-                    // The key was inserted untracked, for example from disk. All that is known is that
-                    // the current size was enough.
-                    let bytes = self.segments.totals().live_bytes + self.large.bytes();
-                    is_hit.then(|| Size { items: self.index.primary_items(), bytes })
-                });
+            let distance = stack.distance(hash, is_hit, now_ms).map(|it| it.plus(kept));
+            let distance = if is_hit {
+                // A key that was inserted untracked, for example from disk, has no distance.
+                Some(distance.map_or(cached, |it| it.combine(cached, u64::min)))
+            } else {
+                let reserved = || stack.cached_before(hash, self.policy.reserved_stores);
+                distance.map(|it| it.plus(reserved()).combine(cached, u64::max))
+            };
             by_bytes.add(distance.map(|it| it.bytes), is_hit, stack.weight());
             by_items.add(distance.map(|it| it.items), is_hit, stack.weight());
         }

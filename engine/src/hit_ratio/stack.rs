@@ -6,6 +6,7 @@
 
 use core::num::NonZeroU64;
 
+use crate::databases::DatabaseSet;
 use crate::key::KeyHash;
 use crate::limits::FRAGMENT_BITS;
 
@@ -99,6 +100,14 @@ impl Stack {
         let blocks = self.block_sums[at / BLOCK_LEN + 1..].iter().copied();
         let others = in_block.map(Entry::size).chain(blocks).fold(Size::default(), Size::plus);
         Some(others.scaled(self.weight()).plus(self.entries[at].size()))
+    }
+
+    /// The cached items of these stores that were last used before this key.
+    pub(super) fn cached_before(&self, hash: KeyHash, stores: DatabaseSet) -> Size {
+        let end = self.find(hash).filter(|_| !stores.is_empty()).unwrap_or(0);
+        let older = self.entries[..end].iter();
+        let cached = older.filter(|it| stores.contains(it.store) && !it.is_evicted());
+        cached.map(Entry::size).fold(Size::default(), Size::plus).scaled(self.weight())
     }
 
     /// Makes this the most recently used key. `prefix` is called only for a new key.
@@ -233,6 +242,10 @@ impl Entry {
 impl Size {
     pub(super) fn plus(self, other: Size) -> Size {
         Size { items: self.items + other.items, bytes: self.bytes + other.bytes }
+    }
+
+    pub(super) fn combine(self, other: Size, choose: fn(u64, u64) -> u64) -> Size {
+        Size { items: choose(self.items, other.items), bytes: choose(self.bytes, other.bytes) }
     }
 
     pub(super) fn scaled(self, factor: f32) -> Size {

@@ -102,3 +102,26 @@ fn prefixes_report_memory_and_hits_after_many_insignificant_ones() {
     assert!(pages.hits == 0.0 && (19_000_000..23_000_000).contains(&pages.bytes), "{pages:?}");
     assert!((17e3..23e3).contains(&flags.hits) && flags.bytes < 2000, "{flags:?}");
 }
+
+#[test]
+fn a_reserve_keeps_its_hits_and_takes_memory_from_the_other_databases() {
+    let mut engine = cache(1000);
+    engine.set_reserves(std::array::from_fn(|db| if db == 1 { 1 << 20 } else { 0 }));
+    let (hasher, sessions) = (hasher(), || (0..400_u32).map(u32::to_le_bytes));
+    for name in sessions() {
+        engine.set(&key(&hasher, 1, &name), Write::plain(b"session"), START_MS).unwrap();
+    }
+    // These would fit without the reserve.
+    let crawl = |engine: &mut Engine<()>| {
+        (0..800).for_each(|number| fetch(engine, &number.to_string(), 20, START_MS));
+    };
+    crawl(&mut engine);
+    engine.reset_stats();
+    crawl(&mut engine);
+    sessions().for_each(|name| assert!(engine.get(&key(&hasher, 1, &name), START_MS).is_some()));
+    let curves = engine.hit_ratio_curves();
+    let measured = curves.hits / curves.reads;
+    let [same, more] = [1025, 1400].map(|items| ratio_with(&mut engine, items));
+    assert!(measured < 0.9 && (same - measured).abs() < 0.03, "{same} instead of {measured}");
+    assert!(more > 0.99, "{more}");
+}

@@ -196,3 +196,23 @@ fn idle_times_are_reported() {
     engine.maintain(START_MS + 10_000, 1);
     assert_eq!(engine.idle_ms(&key, START_MS + 11_000), Some(1000));
 }
+
+#[test]
+fn a_key_written_after_a_pause_is_not_idle_in_a_large_dataset() {
+    let mut engine = Engine::new(config(64 << 20, None), ()).expect("starts");
+    let hasher = engine.hasher().clone();
+    let write = |engine: &mut Engine<()>, number: u32, now_ms| {
+        let name = number.to_le_bytes();
+        engine.set(&key(&hasher, 0, &name), Write::plain(b"v"), now_ms).expect("stores");
+        engine.maintain(now_ms, 1);
+    };
+    (0..20_000).for_each(|number| write(&mut engine, number, START_MS));
+    for number in 1..10 {
+        let now_ms = START_MS + u64::from(number) * 60_000;
+        engine.maintain(now_ms - 59_000, 1);
+        assert!(!engine.needs_clock());
+        write(&mut engine, number, now_ms);
+        let idle_ms = |number: u32| engine.idle_ms(&key(&hasher, 0, &number.to_le_bytes()), now_ms);
+        assert_eq!([idle_ms(number), idle_ms(number - 1)], [Some(0), Some(60_000)]);
+    }
+}

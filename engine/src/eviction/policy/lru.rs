@@ -2,7 +2,8 @@
 //!
 //! In a small dataset the access clock ticks on every access, so that no two accesses share a tick.
 //! In a large one it ticks about 4096 times per turnover (as many accesses as there are items). At
-//! that rate, the 20 bits of the record's access field last for hundreds of turnovers.
+//! that rate, the 20 bits of the record's access field last for hundreds of turnovers. A tick also ends
+//! after a second, because all its accesses report one idle time.
 //!
 //! Under a memory limit, the oldest segment of new items is evacuated first. Items accessed since
 //! it was written are copied to queues by age class, so that those segments also contain items that
@@ -18,7 +19,7 @@ const TURNOVER_TICKS_BITS: u32 = 12;
 const HOT_TICKS: u32 = 64;
 /// Ticks between two walks over all ages.
 const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
-/// A checkpoint this close to the previous one replaces it.
+/// A checkpoint this close to the previous one replaces it. No tick lasts longer.
 const CHECKPOINT_GAP_MS: u64 = 1000;
 /// Two checkpoints closer to each other than 1/N of their age are merged.
 const CHECKPOINT_MERGE_SHARE: u64 = 6;
@@ -122,10 +123,18 @@ impl Lru {
         (age * classes / self.horizon.max(1)).min(classes - 1)
     }
 
+    /// Whether the next access would share the current tick.
+    pub(crate) fn is_tick_open(&self) -> bool {
+        self.accesses_left > 0
+    }
+
     /// Records the wall time of the current tick.
     pub(super) fn advance(&mut self, now_ms: u64) {
         let (tick, len) = (self.ticks, self.checkpoints.len());
         if len > 0 && self.checkpoints[len - 1].0 == tick {
+            if now_ms >= self.checkpoints[len - 1].1 + CHECKPOINT_GAP_MS {
+                self.accesses_left = 0;
+            }
             return;
         }
         if len > 1 && now_ms.saturating_sub(self.checkpoints[len - 2].1) < CHECKPOINT_GAP_MS {

@@ -171,7 +171,7 @@ pub(crate) struct PolicyState {
     /// The stores of the kept databases.
     kept_stores: DatabaseSet,
     /// The stores of the databases that are within their reserves.
-    pub(super) reserved_stores: DatabaseSet,
+    pub(crate) reserved_stores: DatabaseSet,
     /// Up to this serial, segments of `Queue::Kept` may have records that are no longer kept.
     pub(super) unkept_serial: u64,
     /// Whether there are replica slots or kept databases, which have queues of their own.
