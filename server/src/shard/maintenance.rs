@@ -53,6 +53,7 @@ impl Shard {
         self.worker.clients().count > 0
             || self.served_other_shard
             || self.store.wants_ticks(&self.env)
+            || self.store.engine().needs_clock()
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.all.is_empty()
             || !self.env.streams.all.is_empty()
