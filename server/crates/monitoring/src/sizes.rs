@@ -1,6 +1,6 @@
 //! Sizing advice: merges the shards' hit-ratio curves into one for the node.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,8 @@ const GOALS: [f32; 3] = [0.9, 0.95, 0.99];
 const READS_MIN: f32 = 100.0;
 /// The fraction of a memory limit that items can occupy.
 const FILL_FACTOR: f32 = 0.95;
+/// A node whose items take this fraction of its memory limit has the hit ratio of that limit.
+const FULL_SHARE_MIN: f32 = 0.7;
 const SIZES_PER_DOUBLING: usize = 8;
 /// A curve starts at the current size divided by this. Below that, too few keys are sampled.
 const SCALE_MAX: f32 = 32.0;
@@ -209,8 +211,13 @@ impl SizingReport {
 
     fn of(shards: &[HitRatioCurves], limit_bytes: u64) -> Self {
         let reads: f32 = shards.iter().map(|it| it.reads).sum();
-        let by_bytes =
+        let hit_ratio = shards.iter().map(|it| it.hits).sum::<f32>() / reads.max(1.0);
+        let mut by_bytes =
             merge_curves(shards, FILL_FACTOR, |it| (&it.by_bytes, it.bytes, it.working_set_bytes));
+        let used_bytes: u64 = shards.iter().map(|it| it.bytes).sum();
+        if used_bytes as f32 >= limit_bytes as f32 * FULL_SHARE_MIN {
+            anchor(&mut by_bytes, SizePoint { size: limit_bytes, hit_ratio });
+        }
         let by_items =
             merge_curves(shards, 1.0, |it| (&it.by_items, it.items, it.working_set_items));
         let goals = GOALS.map(|hit_ratio| {
@@ -218,7 +225,6 @@ impl SizingReport {
                 [&by_bytes, &by_items].map(|curve| Some(first_reaching(curve, hit_ratio)?.size));
             SizeGoal { hit_ratio, bytes, items }
         });
-        let hit_ratio = shards.iter().map(|it| it.hits).sum::<f32>() / reads.max(1.0);
         let mut report = Self {
             reads: reads as u64,
             hit_ratio,
@@ -271,6 +277,18 @@ fn merge_curves(
         SizePoint { size, hit_ratio: hits / reads }
     });
     points.collect()
+}
+
+/// Makes a curve pass through a measured point. The estimate misses it by as much as the node's
+/// overhead differs from [`FILL_FACTOR`].
+fn anchor(curve: &mut [SizePoint], measured: SizePoint) {
+    for point in curve {
+        point.hit_ratio = match point.size.cmp(&measured.size) {
+            Ordering::Less => point.hit_ratio.min(measured.hit_ratio),
+            Ordering::Equal => measured.hit_ratio,
+            Ordering::Greater => point.hit_ratio.max(measured.hit_ratio),
+        };
+    }
 }
 
 /// The smallest cache size on the hit-ratio curve that reaches `hit_ratio`.
@@ -364,6 +382,16 @@ mod tests {
             SizingReport::of(&[shard(2000), shard(2000)], 32 << 20).goals[0].bytes,
             Some(192 << 20)
         );
+    }
+
+    #[test]
+    fn the_curve_of_a_full_node_rises_through_the_measured_hit_ratio() {
+        for hits in [460.0, 700.0] {
+            let report = SizingReport::of(&[HitRatioCurves { hits, ..shard(0) }], 16 << 20);
+            let current = report.by_bytes.iter().find(|it| it.size == 16 << 20).unwrap();
+            assert_eq!(current.hit_ratio, hits / 1000.0);
+            assert!(report.by_bytes.is_sorted_by_key(|it| it.hit_ratio), "{report:?}");
+        }
     }
 
     #[test]
