@@ -721,7 +721,8 @@ fn driver_config(config: &Config) -> DriverConfig {
 /// Writes the startup notices and the "is ready" line to the server log.
 fn announce(context: &NodeContext, plan: &Plan) {
     let node_state = &context.node_state;
-    plan.notes.iter().for_each(|notice| tracing::info!("{notice}"));
+    tracing::info!("{}", plan.notes.join("; "));
+    tracing::info!("{}", velodrome_config::retention::describe(&context.config));
     tracing::info!(
         shards = node_state.shard_count(),
         connection_shards =

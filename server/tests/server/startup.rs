@@ -21,6 +21,14 @@ on_every_topology! {
     shutdown_command_stops_the_node,
 }
 
+#[test]
+fn a_node_says_that_it_evicts_and_persists_nothing() {
+    let mut node = Node::start(Topology::DEFAULT, &[]);
+    node.signal(Signal::TERM);
+    let log = node.wait_with_output().stdout;
+    assert!(log.contains("keys are evicted") && log.contains("nothing is persisted"), "{log}");
+}
+
 fn signals_stop_a_node(topology: Topology) {
     for signal in [Signal::TERM, Signal::INT] {
         let mut node = Node::start(topology, &[]);

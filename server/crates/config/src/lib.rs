@@ -31,6 +31,7 @@ mod redis_directives;
 mod redis_files;
 pub mod redis_names;
 mod reserves;
+pub mod retention;
 mod rewrite;
 pub mod rules;
 mod save;
