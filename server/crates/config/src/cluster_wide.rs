@@ -138,7 +138,7 @@ pub fn compared(config: &Config) -> Values {
     values(config, |Setting { name, kind, .. }| {
         let is_mutable = redis_names::mutable_name(name).is_some();
         COMPARED_IMMUTABLE.contains(name)
-            || is_mutable && !kind.is_secret() && !name.ends_with("-file")
+            || is_mutable && !kind.is_secret() && !name.ends_with("-file") && *name != "bind"
     })
 }
 
@@ -179,7 +179,8 @@ mod tests {
         for name in wanted.chain(["max-memory", "appendfsync"]) {
             assert!(values.contains_key(name), "{name}");
         }
-        for name in ["requirepass", "cluster-secret", "resp-port", "tls-key-file", "shards"] {
+        for name in ["requirepass", "cluster-secret", "bind", "resp-port", "tls-key-file", "shards"]
+        {
             assert!(!values.contains_key(name), "{name}");
         }
     }
