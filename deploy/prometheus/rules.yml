@@ -39,7 +39,7 @@ groups:
           severity: warning
         annotations:
           summary: 'High p99 latency: {{ printf "%.1f" $value }} ms'
-          description: 'Server-side p99 latency, including queue time, is above 5 ms on {{ $labels.instance }}. Check the slow log and hot keys.'
+          description: 'The p99 latency, until replies can be sent, is above 5 ms on {{ $labels.instance }}. velodrome doctor says what requests wait for.'
 
       # With an allkeys-* eviction policy, full memory is normal.
       - alert: HighMemory
@@ -135,13 +135,21 @@ groups:
           summary: '{{ $labels.instance }} cannot write a snapshot'
           description: 'The server log has the cause. Check the space and the permissions of --data-dir, then run BGSAVE.'
 
+      - alert: WritesRefused
+        expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="writes-refused"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} refuses every write, because of min-replicas-to-write'
+          description: 'Start the missing replicas, or run CONFIG SET min-replicas-to-write 0. After a cutover, do that only if the applications are to write here again.'
+
       - alert: RequestsFailing
         expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="requests-failing"} == 1)
         labels:
           severity: critical
         annotations:
           summary: 'Requests fail on {{ $labels.instance }}; velodrome_errors_total has the codes'
-          description: 'Cure the other alerts first. For OOM, raise --max-memory or delete keys; for BUSY, run SCRIPT KILL.'
+          description: 'Cure the other alerts first. velodrome doctor has the cure for each code.'
 
       - alert: QueuesEvicted
         expr: max by (namespace, job, instance) (velodrome_alert_firing{alert="queue-eviction"} == 1)

@@ -42,7 +42,7 @@ tests:
           - exp_labels: {severity: warning, job: velodrome, instance: a}
             exp_annotations:
               summary: 'High p99 latency: 7.8 ms'
-              description: 'Server-side p99 latency, including queue time, is above 5 ms on a. Check the slow log and hot keys.'
+              description: 'The p99 latency, until replies can be sent, is above 5 ms on a. velodrome doctor says what requests wait for.'
       - eval_time: 12m
         alertname: HighMemory
         exp_alerts:

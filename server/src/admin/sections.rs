@@ -430,8 +430,11 @@ pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
         if *calls == 0 || executed.calls() == 0 || !context.shard.env.config.latency_tracking {
             continue;
         }
-        // Redis's field is execution time only; `total_` includes queueing.
+        // Redis's field is execution time only; `total_` includes all waits.
         for (prefix, times) in [("", executed), ("total_", total)] {
+            if times.calls() == 0 {
+                continue;
+            }
             let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| times.quantile_us(share));
             let value = format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
             field(text, &format!("{prefix}latency_percentiles_usec_{}", spec.full_name), value);

@@ -59,8 +59,8 @@ impl Monitor {
         let cluster = self.node_state.cluster(&config);
         let observation = self.observe(&config, &cluster);
         let now = self.node_state.read_metrics(self.clock.now_ms());
-        for transition in self.health.update((&self.reading, &now), observation, &cluster, &config)
-        {
+        let place = (&*cluster, self.node_state.node);
+        for transition in self.health.update((&self.reading, &now), observation, place, &config) {
             match transition {
                 Transition::Fired(alert) => {
                     tracing::warn!(alert = alert.name, cure = alert.cure, "{}", alert.text);
@@ -108,6 +108,7 @@ impl Monitor {
             vitals,
             awaits_cluster: config.is_clustered() && !is_member && !node_state.is_loading(),
             lacks_leader: is_member && lacks_leader,
+            live_replicas: node_state.live_replicas(),
             unclean_failovers: control.unclean_failovers,
             recently_unclean_groups: control.recently_unclean_groups,
             standby_reason: cluster.standby_reason(),

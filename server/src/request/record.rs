@@ -13,6 +13,7 @@ use velodrome_commands::ZeroCopyValue;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;
+use velodrome_metrics::errors::error_in;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
 use velodrome_protocol::command::{Command, CommandLog, Route, Spec, find_full, flags};
@@ -110,7 +111,7 @@ impl Shard {
     /// Like [`reply`], for one that has been assembled for a client of shard `to`.
     #[inline]
     pub(crate) fn record_reply(&mut self, to: u16, spec: &'static Spec, assembled: &Reply) {
-        if let [b'-', error @ ..] = &assembled.bytes[..] {
+        if let Some(error) = error_in(&assembled.bytes) {
             self.record_error(to, Counted::Failed(Name(Some(spec))), error);
         }
         self.env.metrics.reply_bytes = assembled.len_bytes();
@@ -129,7 +130,7 @@ impl Shard {
         let bytes = &self.env.mail.outbox[to].reply_bytes[start..];
         self.env.metrics.reply_bytes = bytes.len() + tail.map_or(0, |tail| tail.value.len());
         self.env.budget.add_output(bytes.len());
-        if let [b'-', error @ ..] = bytes {
+        if let Some(error) = error_in(bytes) {
             self.record_error(to, Counted::Failed(Name(Some(spec))), &error_prefix(error));
         }
     }
@@ -245,8 +246,11 @@ impl Shard {
         session: &mut Session,
         wire: &impl Wire,
     ) {
-        let id = self.env.id;
-        let measured = self.measure(id, session.db(), timed, (spec, args), wire);
+        let (id, ended) = (self.env.id, timed.map(|it| (it, wire.now_ns())));
+        let measured = self.measure(id, session.db(), ended, (spec, args));
+        if let Some(ended) = ended {
+            self.time_request(session, (spec, args), ended);
+        }
         if let (Some(timed), Some(user)) = (timed, session.user()) {
             // A script is charged where it runs. The time of any other forwarded command is a guess.
             let times = &mut self.env.metrics.command_times;
@@ -279,15 +283,13 @@ impl Shard {
         &mut self,
         to: u16,
         db: u8,
-        timed: Option<TimingSample>,
+        ended: Option<(TimingSample, u64)>,
         (spec, args): (&'static Spec, Args<'_>),
-        wire: &impl Wire,
     ) -> Option<Measured> {
         let reply_bytes = self.env.metrics.reply_bytes;
-        let Some(TimingSample { began_ns, weight }) = timed else {
+        let Some((TimingSample { began_ns, weight }, now_ns)) = ended else {
             return Some(Measured { took_ns: 0, reply_bytes });
         };
-        let now_ns = wire.now_ns();
         // Fast commands finish their batch, which would otherwise be parsed and prefetched again.
         if weight == 1 {
             self.env.budget.check_time(now_ns);
@@ -499,7 +501,8 @@ impl Shard {
         if (timed.is_some()
             || self.env.metrics.reply_bytes > self.env.thresholds_of(from).reply_bytes)
             && let args = packed_exec::command_of(spec, args)
-            && let Some(measured) = self.measure(from, request.caller.db, timed, (spec, args), wire)
+            && let ended = timed.map(|it| (it, wire.now_ns()))
+            && let Some(measured) = self.measure(from, request.caller.db, ended, (spec, args))
         {
             let client = Identity::anonymous(request.reply_place().0, request.caller.client);
             self.record_if_notable((from, &client), spec, measured, args);

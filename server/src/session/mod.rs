@@ -12,6 +12,7 @@ mod progress;
 pub(crate) mod received;
 pub(crate) mod replies;
 pub(crate) mod sent_reads;
+pub(crate) mod timed;
 mod wait;
 pub(crate) mod wire;
 pub(crate) mod write_order;
@@ -41,6 +42,7 @@ use crate::session::notice::Notice;
 use crate::session::parser::Parser;
 use crate::session::replies::ReplyQueue;
 use crate::session::sent_reads::SentReads;
+use crate::session::timed::TimedRequests;
 use crate::session::wait::Wait;
 use crate::session::write_order::WriteOrder;
 use crate::tracking::Tracking;
@@ -282,6 +284,7 @@ pub(crate) struct Session {
     /// [`Session::drain`].
     is_draining: bool,
     replies: ReplyQueue,
+    timed: TimedRequests,
     pipeline: Pipeline,
     options: Options,
     /// `None` until the client has authenticated.
@@ -329,6 +332,7 @@ impl Session {
             wait: Wait::None,
             is_draining: false,
             replies: ReplyQueue::default(),
+            timed: TimedRequests::default(),
             pipeline: Pipeline::default(),
             options: Options { proto, ..Options::default() },
             user: None,
@@ -609,6 +613,11 @@ impl Session {
     #[inline]
     pub(crate) fn replies_mut(&mut self) -> &mut ReplyQueue {
         &mut self.replies
+    }
+
+    #[inline]
+    pub(crate) fn timed_mut(&mut self) -> &mut TimedRequests {
+        &mut self.timed
     }
 
     #[inline]

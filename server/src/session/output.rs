@@ -129,6 +129,9 @@ fn send_part(conn: ConnId, wire: &mut impl Wire, bytes: &[u8], tail: Option<Zero
 /// Sends the replies that are ready, and closes the connection if it waited only for them.
 pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
     send_ready(session, wire);
+    if session.timed.is_running() {
+        session.timed.end(|index| session.replies.has_left(index), || wire.now_ns());
+    }
     if session.replies.is_empty() {
         session.end_wait_for_replies();
         // A client that waits for each reply has no request on its way now.

@@ -82,6 +82,19 @@ impl ReplyQueue {
         matches!(entry, Some(Entry::Waiting { .. }))
     }
 
+    /// Whether a reply that was queued has been sent.
+    pub(crate) fn has_left(&self, index: u32) -> bool {
+        index.wrapping_sub(self.front) as usize >= self.entries.len()
+    }
+
+    /// The shard that the last reply waits for: its own, or else that of the first.
+    pub(crate) fn awaited_shard(&self) -> Option<u16> {
+        let from = |entry: &Entry| {
+            if let Entry::Waiting { from, .. } = entry { Some(*from) } else { None }
+        };
+        self.entries.back().and_then(from).or_else(|| self.entries.front().and_then(from))
+    }
+
     /// The outstanding replies of the `lost` shards: their indexes, and whether their requests may have
     /// changed data.
     pub(crate) fn awaited_from(&self, lost: &Range<u16>) -> Vec<(u32, bool)> {

@@ -89,6 +89,10 @@ impl Session {
         self.begin_wait(Wait::Parked(reason));
     }
 
+    pub(crate) fn parked_for(&self) -> Option<Reason> {
+        if let Wait::Parked(reason) = self.wait { Some(reason) } else { None }
+    }
+
     pub(crate) fn is_delayed(&self) -> bool {
         matches!(self.wait, Wait::Parked(reason) if reason.is_long())
     }

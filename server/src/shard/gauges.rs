@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
+use velodrome_metrics::errors::MAXCLIENTS;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::command::find;
 
@@ -40,6 +41,8 @@ impl Shard {
 
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
+        self.record_latencies();
+        *self.env.metrics.calls.known_errors.of_code(MAXCLIENTS) = self.worker.clients().rejected;
         let counts = std::mem::take(&mut self.env.cross_group_writes);
         for (sum, count) in self.env.node_state.cross_group_writes.iter().zip(counts) {
             sum.fetch_add(count, Relaxed);
@@ -101,6 +104,8 @@ impl Shard {
             queued_us: metrics.command_times.queued_ns / 1000,
             cpu_us: metrics.poll_times.cpu_ns / 1000,
             total: metrics.command_times.latencies.total,
+            total_us: metrics.command_times.total_us,
+            delays: metrics.command_times.delays,
             executed: metrics.command_times.latencies.executed,
             errors: metrics.calls.known_errors,
             ..Snapshot::from_engine(self.store.engine())

@@ -27,6 +27,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::client_memory::input_bytes_max;
 use crate::shard::env::Env;
+use crate::shard::latency::note_stall;
 use crate::shard::loans::AcquiredStores;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
@@ -153,6 +154,9 @@ impl Shard {
         // Complete requests may have arrived.
         inbound.awaits_bytes = false;
         inbound.leftover.advance(0, inbound.pending.len(), poll);
+        if is_stalled {
+            note_stall(&self.env, &self.store, session);
+        }
         self.recount(conn);
         self.pause_if_full(conn, wire);
     }
@@ -523,6 +527,9 @@ impl Shard {
         if session.is_closing() {
             return self.store.release_input(input.bytes);
         }
+        if input.executed_len.get() < input.bytes.len() && session.is_stalled() {
+            note_stall(&self.env, &self.store, session);
+        }
         let inbound = session.inbound_mut();
         if input.executed_len.get() < input.parsed_len {
             // The rest will be parsed again from its start.
@@ -610,6 +617,7 @@ impl Shard {
     /// Cleans up after a closed connection.
     pub(crate) fn closed(&mut self, conn: ConnId) {
         let Some(mut session) = self.worker.take_session(conn) else { return };
+        self.record_last_latencies(&mut session);
         self.unwatch(&mut session);
         session.transaction().into_iter().for_each(|id| self.worker.end_wait(id, None));
         self.discount(&session);

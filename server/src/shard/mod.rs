@@ -32,6 +32,7 @@ pub(crate) mod host;
 pub(crate) mod input;
 pub(crate) mod kept;
 pub(crate) mod key_counts;
+mod latency;
 pub(crate) mod links;
 pub(crate) mod loans;
 mod log;

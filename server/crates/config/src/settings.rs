@@ -798,7 +798,7 @@ const OBSERVABILITY: [Setting; 12] = [
     Setting::new(
         "alert-p99-ms",
         "MS",
-        "Alert if p99 latency, including queueing time, exceeds this many milliseconds; 0 \
+        "Alert if p99 latency, until replies can be sent, exceeds this many milliseconds; 0 \
          disables the alert",
         field!(alerts.p99_us, parse_fractional_ms, show_fractional_ms),
     ),

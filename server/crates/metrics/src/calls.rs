@@ -9,13 +9,16 @@ use std::fmt::Write;
 
 use velodrome_protocol::command::{SPEC_COUNT, Spec};
 
-use crate::errors::ErrorCounts;
+use crate::errors::{ErrorCounts, cure_of, error_in};
 
 /// Maximum number of distinct error codes that are counted.
 pub const ERROR_CODES_MAX: usize = 64;
 
 /// Longest error code in bytes; Redis has the same limit.
 const CODE_LEN_MAX: usize = 32;
+
+/// How the error of a refused `EXEC` begins. The refusal follows, with its own code.
+const REFUSED_EXEC: &[u8] = b"EXECABORT Transaction discarded because of: ";
 
 /// Commands that count as sets.
 pub const SETS: [&str; 7] = ["set", "setex", "psetex", "setnx", "getset", "mset", "msetnx"];
@@ -79,7 +82,7 @@ impl Calls {
     /// Counts the command as failed if its reply is an error. A prefix of `reply` is enough.
     #[inline]
     pub fn record_reply(&mut self, spec: &Spec, reply: &[u8]) {
-        if let [b'-', error @ ..] = reply {
+        if let Some(error) = error_in(reply) {
             self.failed(spec, error);
         }
     }
@@ -119,7 +122,7 @@ impl Calls {
     /// Counts an error by its code (the first word), for INFO errorstats.
     pub fn error(&mut self, error: &[u8]) {
         let code = code_of(error);
-        *self.known_errors.of_code(&code) += 1;
+        *self.known_errors.of_code(&refusal_of_exec(error).unwrap_or_else(|| code.clone())) += 1;
         if self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(&*code) {
             *self.errors.entry(code.into_owned()).or_default() += 1;
         }
@@ -151,7 +154,15 @@ impl Calls {
 
 /// As much of an error as its statistics need.
 pub fn error_prefix(error: &[u8]) -> Vec<u8> {
-    [code_of(error).as_bytes(), b" "].concat()
+    match refusal_of_exec(error) {
+        Some(code) => [REFUSED_EXEC, code.as_bytes(), b" "].concat(),
+        None => [code_of(error).as_bytes(), b" "].concat(),
+    }
+}
+
+/// The code of the server error for which an `EXEC` was refused. Alerts count that, not `EXECABORT`.
+fn refusal_of_exec(error: &[u8]) -> Option<Cow<'_, str>> {
+    error.strip_prefix(REFUSED_EXEC).map(code_of).filter(|code| cure_of(code).is_some())
 }
 
 fn code_of(error: &[u8]) -> Cow<'_, str> {
@@ -174,8 +185,29 @@ pub fn merge_errors(errors: &mut BTreeMap<String, u64>, text: &str) {
 #[cfg(test)]
 mod tests {
     use velodrome_protocol::command::find;
+    use velodrome_protocol::memcached::ReplyFormat;
+    use velodrome_protocol::resp::{Encoder, Proto};
 
     use super::*;
+    use crate::errors::MAXCLIENTS;
+
+    #[test]
+    fn every_server_error_is_counted_in_every_protocol_and_in_exec() {
+        let codes = ErrorCounts::default().by_code().map(|(code, _)| code);
+        for code in codes.filter(|code| cure_of(code).is_some() && *code != MAXCLIENTS) {
+            let (mut calls, error) = (Calls::default(), format!("{code} it has not run"));
+            let formats = [ReplyFormat::Text, ReplyFormat::Binary { opcode: 1, opaque: 7 }];
+            for proto in formats.map(Proto::Memcached).into_iter().chain([Proto::Resp2]) {
+                let mut reply = Vec::new();
+                Encoder::new(&mut reply, proto).error(&error);
+                calls.record_reply(find(b"set").unwrap(), &reply);
+            }
+            calls.error(&error_prefix(&[REFUSED_EXEC, error.as_bytes()].concat()));
+            calls.record_reply(find(b"set").unwrap(), b"SERVER_ERROR object too large\r\n");
+            assert_eq!(calls.known_errors.server_errors().collect::<Vec<_>>(), [(code, 4)]);
+            assert_eq!(calls.errors["EXECABORT"], 1, "as in Redis");
+        }
+    }
 
     #[test]
     fn errors_are_counted_by_command_and_by_code() {

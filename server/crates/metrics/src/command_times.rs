@@ -1,4 +1,5 @@
-//! Command latency: execution time and queue time.
+//! The execution time of commands, and the latency of requests: from their arrival until their
+//! replies can be sent.
 //!
 //! Timing every command would slow most of them by over 10 %, so only potentially slow commands are
 //! always timed. Fast ones are sampled: a busy shard times the first call and then one in N, with
@@ -7,10 +8,11 @@
 
 use std::sync::Arc;
 
-use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
+use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, Spec, find, find_full, flags};
 use velodrome_protocol::resp::Args;
 
 use crate::buckets::Buckets;
+use crate::delays::Delays;
 
 /// Writing a value of at least this many bytes may take long, so it is always timed.
 pub const HEAVY_VALUE_BYTES: usize = 16 << 10;
@@ -43,6 +45,18 @@ const FAST_COMMANDS: [(u8, &str); 3] = [
     (2, "mget lpop rpop spop zpopmin zpopmax"),
 ];
 
+/// The commands of monitoring and backups that lack the flag `admin`. They ask all shards or nodes, or
+/// come in long pipelines, so their latency says nothing about the application's.
+const OPERATOR_COMMANDS: &str =
+    "bigkeys cluster dumpitem export gauges hotkeys info keytree latency memory queues";
+
+/// Whether a command such as `config|set` is one of operators, and not of applications.
+pub fn is_for_operators(full_name: &str) -> bool {
+    let family = full_name.split_once('|').map_or(full_name, |(family, _)| family);
+    OPERATOR_COMMANDS.split(' ').any(|name| name == family)
+        || find_full(full_name.as_bytes()).is_some_and(|it| it.flags.contains(flags::ADMIN))
+}
+
 #[derive(Debug, Default)]
 struct Times {
     sum_ns: u64,
@@ -54,23 +68,22 @@ struct Times {
 pub struct Latencies {
     /// Execution time.
     pub executed: Buckets,
-    /// Execution time plus queue time.
+    /// From a request's arrival until its reply can be sent, on its client's shard.
     pub total: Buckets,
-}
-
-impl Latencies {
-    fn add(&mut self, queued_ns: u64, took_ns: u64, calls: u64) {
-        self.executed.add((took_ns / 1000).max(1), calls);
-        self.total.add(((queued_ns + took_ns) / 1000).max(1), calls);
-    }
 }
 
 /// How long the commands of one shard take.
 #[derive(Debug)]
 pub struct CommandTimes {
     by_id: Vec<Option<Box<Times>>>,
-    /// All commands together.
+    /// All commands together. `total` leaves out those of operators.
     pub latencies: Latencies,
+    /// The sum of `latencies.total`.
+    pub total_us: u64,
+    /// What the slow ones of those requests have waited for.
+    pub delays: Delays,
+    /// [`is_for_operators`], by `Spec::id`.
+    is_for_operators: Box<[bool]>,
     /// Total queue time.
     pub queued_ns: u64,
     /// The sampling period for fast commands.
@@ -106,7 +119,14 @@ impl Default for CommandTimes {
             let specs = names.split(' ').filter_map(|name| find(name.as_bytes()));
             specs.for_each(|spec| fast_args_max[usize::from(spec.id)] = args_max);
         }
+        let mut for_operators = vec![false; SPEC_COUNT].into_boxed_slice();
+        for spec in COMMANDS.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands)) {
+            for_operators[usize::from(spec.id)] = is_for_operators(spec.full_name);
+        }
         Self {
+            total_us: 0,
+            delays: Delays::default(),
+            is_for_operators: for_operators,
             by_id: (0..SPEC_COUNT).map(|_| None).collect(),
             latencies: Latencies::default(),
             queued_ns: 0,
@@ -207,17 +227,30 @@ impl CommandTimes {
     /// Records a command's queue time and execution time, as a sample that represents `weight`
     /// calls.
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
-        let calls = u64::from(weight);
+        let (calls, took_us) = (u64::from(weight), (took_ns / 1000).max(1));
         self.queued_ns += queued_ns * calls;
         // The long pipelines of a backup say nothing about the latency of clients.
         if spec.name != "dumpitem" {
-            self.latencies.add(queued_ns, took_ns, calls);
+            self.latencies.executed.add(took_us, calls);
         }
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();
         times.sum_ns += took_ns * calls;
-        times.latencies.add(queued_ns, took_ns, calls);
+        times.latencies.executed.add(took_us, calls);
         let recent_ns = &mut self.recent_ns[usize::from(spec.id)];
         *recent_ns = *recent_ns - *recent_ns / 4 + u32::try_from(took_ns).unwrap_or(u32::MAX) / 4;
+    }
+
+    /// Records the latency of a request, as a sample that represents `weight` requests. Returns whether
+    /// it counts as an application's.
+    #[inline]
+    pub fn add_request(&mut self, spec: &Spec, total_ns: u64, weight: u32) -> bool {
+        let (id, calls, us) = (usize::from(spec.id), u64::from(weight), (total_ns / 1000).max(1));
+        self.by_id[id].get_or_insert_default().latencies.total.add(us, calls);
+        if !self.is_for_operators[id] {
+            self.latencies.total.add(us, calls);
+            self.total_us += us * calls;
+        }
+        !self.is_for_operators[id]
     }
 
     /// How long the next call of a command is likely to take.
@@ -244,7 +277,7 @@ impl CommandTimes {
     pub fn reset(&mut self) {
         self.by_id.fill_with(|| None);
         self.latencies = Latencies::default();
-        self.queued_ns = 0;
+        (self.queued_ns, self.total_us, self.delays) = Default::default();
         self.sampled_args_max.fill(0);
     }
 
@@ -302,9 +335,13 @@ mod tests {
     }
 
     #[test]
-    fn queue_time_counts_only_towards_the_total() {
+    fn waiting_counts_only_towards_the_total_and_operators_not_at_all() {
         let (mut times, get) = (CommandTimes::default(), find(b"get").unwrap());
         times.add(get, 8_000, 2_000, 3);
+        assert!(times.add_request(get, 10_000, 3));
+        for name in OPERATOR_COMMANDS.split(' ').chain(["save"]) {
+            assert!(!times.add_request(find(name.as_bytes()).expect(name), 10_000, 3));
+        }
         assert_eq!((times.queued_ns, times.sums_us().sum::<u64>()), (24_000, 6));
         let Latencies { executed, total } = times.latencies;
         assert_eq!((executed.quantile_us(0.5), total.calls()), (2, 3));

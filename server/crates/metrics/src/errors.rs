@@ -5,41 +5,96 @@
 
 use serde::{Deserialize, Serialize};
 
+use self::Blame::{Client, Server};
 use crate::buckets::counter_delta;
 
 /// The length of [`ErrorCounts`], which nodes of different releases exchange.
 pub const CODES_MAX: usize = 32;
 
-/// The codes by the index of their counter, so new ones go last. `true` marks a server error: the
-/// request was valid, and the node could not serve it.
-const CODES: [(&str, bool); 26] = [
-    ("other", false),
-    ("BUSY", true),
-    ("BUSYGROUP", false),
-    ("BUSYKEY", false),
-    ("CLUSTERDOWN", true),
-    ("ERR", false),
-    ("EXECABORT", false),
-    ("INVALIDOBJ", false),
-    ("ISOLATED", true),
-    ("LIMITED", false),
-    ("LOADING", true),
-    ("MISCONF", true),
-    ("MOVED", false),
-    ("NOAUTH", false),
-    ("NOGROUP", false),
-    ("NOPERM", false),
-    ("NOPROTO", false),
-    ("NOQUORUM", true),
-    ("NOSCRIPT", false),
-    ("OOM", true),
-    ("TRYAGAIN", true),
-    ("UNBLOCKED", false),
-    ("UNCERTAIN", true),
-    ("UNKILLABLE", false),
-    ("WRONGPASS", false),
-    ("WRONGTYPE", false),
+/// Connections that were rejected at `maxclients`. Their error has the code `ERR`, as in Redis.
+pub const MAXCLIENTS: &str = "maxclients";
+
+/// Whose fault an error is.
+#[derive(Clone, Copy)]
+enum Blame {
+    Client,
+    /// The request was valid, and the node could not serve it. The text says what to do.
+    Server(&'static str),
+}
+
+const SEE_STATUS: &str = "velodrome cluster status shows which nodes are down, sick or behind";
+
+/// Every code that Velodrome replies with, by the index of its counter, so new ones go last. A test
+/// compares them with the error reference, which is generated from the source.
+const CODES: [(&str, Blame); 31] = [
+    ("other", Client),
+    ("BUSY", Server("run SCRIPT KILL")),
+    ("BUSYGROUP", Client),
+    ("BUSYKEY", Client),
+    ("CLUSTERDOWN", Server(SEE_STATUS)),
+    ("ERR", Client),
+    ("EXECABORT", Client),
+    ("INVALIDOBJ", Client),
+    ("ISOLATED", Server(SEE_STATUS)),
+    ("LIMITED", Client),
+    ("LOADING", Server("wait until velodrome ready succeeds")),
+    ("MISCONF", Server("free space on the disk of --data-dir, or repair it")),
+    ("MOVED", Client),
+    ("NOAUTH", Client),
+    ("NOGROUP", Client),
+    ("NOPERM", Client),
+    ("NOPROTO", Client),
+    ("NOQUORUM", Server(SEE_STATUS)),
+    ("NOSCRIPT", Client),
+    ("OOM", Server("raise --max-memory or delete keys")),
+    ("TRYAGAIN", Server(SEE_STATUS)),
+    ("UNBLOCKED", Client),
+    ("UNCERTAIN", Server(SEE_STATUS)),
+    ("UNKILLABLE", Client),
+    ("WRONGPASS", Client),
+    ("WRONGTYPE", Client),
+    ("INPROG", Client),
+    ("NOGOODSLAVE", Client),
+    ("NOREPLICAS", Server("start the missing replicas, or lower min-replicas-to-write")),
+    ("NOTBUSY", Client),
+    (MAXCLIENTS, Server("raise maxclients, or find the connection leak with velodrome top")),
 ];
+
+const _: () = assert!(CODES.len() <= CODES_MAX);
+
+/// What to do about a server error; `None` for any other code.
+pub fn cure_of(code: &str) -> Option<&'static str> {
+    match CODES.iter().find(|(known, _)| *known == code)?.1 {
+        Server(cure) => Some(cure),
+        Client => None,
+    }
+}
+
+/// The error in a reply, beginning with its code. Of memcached's errors, only the server's have one.
+#[inline(always)]
+pub fn error_in(reply: &[u8]) -> Option<&[u8]> {
+    // One comparison settles RESP's strings and arrays.
+    if *reply.first()? < b'-' {
+        return None;
+    }
+    match reply {
+        [b'-', error @ ..] => Some(error),
+        [b'S', b'E', ..] | [0x81, _, _, _, _, _, 0, 0x80..=0xff, ..] => memcached_error_in(reply),
+        _ => None,
+    }
+}
+
+#[cold]
+fn memcached_error_in(reply: &[u8]) -> Option<&[u8]> {
+    const BINARY_HEADER_LEN: usize = 24;
+    let text = if reply.starts_with(b"S") { reply } else { reply.get(BINARY_HEADER_LEN..)? };
+    let error = text.strip_prefix(b"SERVER_ERROR ").unwrap_or(text);
+    if error.starts_with(b"out of memory") || error.starts_with(b"Out of memory") {
+        return Some(b"OOM ");
+    }
+    let code = error.split(|byte| *byte == b' ').next()?;
+    cure_of(str::from_utf8(code).ok()?).map(|_| error)
+}
 
 /// A counter for each error code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,15 +124,26 @@ impl ErrorCounts {
     /// The codes of server errors that have occurred, with their counts.
     pub fn server_errors(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let all = CODES.into_iter().zip(self.0);
-        all.filter_map(|((code, is_server), count)| {
-            (is_server && count > 0).then_some((code, count))
+        all.filter_map(|((code, blame), count)| {
+            (matches!(blame, Server(_)) && count > 0).then_some((code, count))
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    #[test]
+    fn every_code_of_the_error_reference_is_classified() {
+        let reference = include_str!("../../../../docs/reference/errors.md");
+        let section = reference.split("\n## ").find(|it| it.starts_with("Redis protocol")).unwrap();
+        let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        let expected: BTreeSet<&str> = rows.chain(["other", MAXCLIENTS]).collect();
+        assert_eq!(BTreeSet::from(CODES.map(|(code, _)| code)), expected);
+    }
 
     #[test]
     fn unknown_codes_share_a_counter_and_are_no_server_errors() {

@@ -13,6 +13,7 @@ use velodrome_protocol::command::SPEC_COUNT;
 use crate::buckets::{BUCKET_COUNT, Buckets};
 use crate::calls::Calls;
 use crate::command_times::{CommandTimes, Latencies};
+use crate::delays::{CAUSES_MAX, Delays};
 use crate::errors::{CODES_MAX, ErrorCounts};
 
 /// Shortest time over which a rate is measured.
@@ -41,12 +42,14 @@ macro_rules! metrics {
             pub took_us: CallGauges,
             /// How long the calls of each command took.
             pub times: TimeGauges,
-            /// Command latency, including queue time.
+            /// The latency of applications' requests, until their replies can be sent.
             total: BucketGauges,
             /// Execution time only.
             executed: BucketGauges,
             /// Error replies by code.
             errors: Counters<CODES_MAX>,
+            /// What slow requests have waited for.
+            delays: Counters<CAUSES_MAX>,
             /// CPU time of the turns.
             turn_times: BucketGauges,
             /// Start of the current rate measurement: its time and the number of commands by then.
@@ -60,12 +63,14 @@ macro_rules! metrics {
             $($(#[$doc])* pub $name: u64,)+
             $($(#[$doc_max])* pub $max: u64,)+
             $($(#[$doc_db])* pub $by_db: [u64; DATABASES_MAX],)+
-            /// Command latency, including queue time.
+            /// The latency of applications' requests, until their replies can be sent.
             pub total: Buckets,
             /// Execution time only.
             pub executed: Buckets,
             /// Error replies by code.
             pub errors: ErrorCounts,
+            /// What the requests above `alert-p99-ms` have waited for.
+            pub delays: Delays,
         }
 
         impl Gauges {
@@ -79,6 +84,7 @@ macro_rules! metrics {
                 self.total.publish(metrics.total.0);
                 self.executed.publish(metrics.executed.0);
                 self.errors.publish(metrics.errors.0);
+                self.delays.publish(metrics.delays.0);
             }
 
             /// The metrics as last published.
@@ -90,6 +96,7 @@ macro_rules! metrics {
                     total: Buckets(self.total.read()),
                     executed: Buckets(self.executed.read()),
                     errors: ErrorCounts(self.errors.read()),
+                    delays: Delays(self.delays.read()),
                 }
             }
         }
@@ -106,6 +113,7 @@ macro_rules! metrics {
                 self.total.merge(&other.total);
                 self.executed.merge(&other.executed);
                 self.errors.merge(&other.errors);
+                self.delays.merge(&other.delays);
             }
         }
     };
@@ -259,6 +267,8 @@ metrics! {
     cross_slot_commands,
     /// Microseconds that requests were queued before they ran here.
     queued_us,
+    /// The sum of the histogram `total`, in microseconds.
+    total_us,
     /// CPU time of the shard's thread in microseconds.
     cpu_us,
     ;

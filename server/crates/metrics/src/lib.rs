@@ -5,6 +5,7 @@ pub mod buckets;
 pub mod calls;
 pub mod command_times;
 pub mod costs;
+pub mod delays;
 pub mod errors;
 pub mod gauges;
 pub mod hot_keys;

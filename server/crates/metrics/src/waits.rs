@@ -13,7 +13,8 @@ const TURN_DIVISOR: u64 = 16;
 /// One poll for input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PollTime {
-    at_ns: u64,
+    /// When it ended.
+    pub at_ns: u64,
     /// When the requests that it found started queueing.
     pub since_ns: u64,
 }

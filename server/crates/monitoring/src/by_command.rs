@@ -4,6 +4,7 @@ use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_metrics::buckets::Buckets;
+pub use velodrome_metrics::command_times::is_for_operators;
 use velodrome_metrics::gauges::{CallGauges, Gauges};
 use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, Spec};
 
@@ -24,7 +25,7 @@ pub struct CommandStats {
     pub took_us: u64,
     /// Histogram of execution time.
     pub executed: Buckets,
-    /// Histogram of queueing plus execution time.
+    /// Histogram of the time from arrival until the reply can be sent.
     pub total: Buckets,
 }
 
@@ -73,8 +74,8 @@ pub struct CommandLatency {
     pub calls: u64,
     /// Executed calls that returned an error.
     pub failed: u64,
-    /// Server-side latency, including queueing. `null` if the command never ran as a single-shard
-    /// command.
+    /// Latency from arrival until the reply can be sent. `null` if the command has only blocked, or
+    /// run within transactions and scripts.
     pub total: Option<Latency>,
     /// Execution time, excluding queueing.
     pub executed: Option<Latency>,
@@ -111,6 +112,7 @@ mod tests {
             let (mut calls, mut times) = (Calls::default(), CommandTimes::default());
             (0..5).for_each(|_| calls.count(get));
             times.add(get, 37_000, 3_000, 5);
+            times.add_request(get, 40_000, 5);
             gauges.publish_commands(&calls, &times);
         }
         let mut calls = Calls::default();

@@ -83,7 +83,7 @@ impl Health {
         &mut self,
         (before, now): (&MetricsReading, &MetricsReading),
         observation: Observation,
-        cluster: &Cluster,
+        (cluster, me): (&Cluster, NodeId),
         config: &Config,
     ) -> Vec<Transition> {
         // An isolated node would blame the others.
@@ -101,6 +101,13 @@ impl Health {
             observation: &observation,
             failovers: &self.failovers,
             thresholds: config.alert_thresholds(),
+            min_replicas_to_write: config.min_replicas_to_write,
+            node: cluster
+                .nodes
+                .get(&me)
+                .filter(|_| cluster.nodes.len() > 1)
+                .map(|it| &*it.info.name),
+            slowest_primary_disk: self.slowest_primary_disk(cluster),
         };
         let transitions = self.alerts.evaluate(&second);
         (self.at_ms, self.observation) = (now.at_ms, observation);
@@ -134,6 +141,15 @@ impl Health {
             backup: backup.clone(),
             has_workers: self.has_workers,
         }
+    }
+
+    fn slowest_primary_disk<'a>(&self, cluster: &'a Cluster) -> Option<(&'a str, u64)> {
+        let disks = self.peers.iter().filter_map(|(id, report)| {
+            let node = cluster.nodes.get(id).filter(|it| cluster.is_primary(it.info.member))?;
+            let disk = report.persistence.as_ref().filter(|it| it.has_aof)?;
+            Some((&*node.info.name, disk.slowest_write_us))
+        });
+        disks.max_by_key(|(_, write_us)| *write_us)
     }
 
     /// Queues look up missing keys all the time, so that the hit ratio says nothing about the cache.

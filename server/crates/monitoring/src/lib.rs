@@ -4,6 +4,7 @@ pub mod alerts;
 pub mod backup;
 pub mod by_command;
 pub mod cluster_stats;
+pub mod delays;
 pub mod failovers;
 pub mod health;
 pub mod history;

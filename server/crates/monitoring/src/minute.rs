@@ -13,7 +13,7 @@ const ROWS_MAX: usize = 32;
 #[serde(rename_all = "camelCase")]
 pub struct Minute {
     /// The maximum of each metric over the minute. `hits` is taken from the second with the most
-    /// `misses`.
+    /// `misses`, and `delays` from that with the highest p99.
     pub peak: Sample,
     /// Adjacent shards per entry of `peak.cores`: 1 for up to 32 shards.
     pub cores_per_row: usize,
@@ -37,6 +37,8 @@ impl Minute {
         self.cores_per_row = second.cores.cpu.len().div_ceil(ROWS_MAX).max(1);
         let peak = &self.peak;
         let (misses, hits) = (peak.misses, peak.hits).max((second.misses, second.hits));
+        let p99_us = |sample: &Sample| sample.total.map(|it| it.p99_us);
+        let slowest_second = if p99_us(second) > p99_us(peak) { second } else { peak };
         self.peak = Sample {
             at_ms: second.at_ms,
             ops: peak.ops.max(second.ops),
@@ -54,6 +56,7 @@ impl Minute {
             memory_max_bytes: peak.memory_max_bytes.max(second.memory_max_bytes),
             client_bytes: peak.client_bytes.max(second.client_bytes),
             total: peak.total.into_iter().chain(second.total).reduce(slowest),
+            delays: slowest_second.delays.clone(),
             executed: peak.executed.into_iter().chain(second.executed).reduce(slowest),
             replication_lag: peak.replication_lag.max(second.replication_lag),
             replication_lag_ms: peak.replication_lag_ms.max(second.replication_lag_ms),

@@ -30,6 +30,8 @@ pub struct Observation {
     pub awaits_cluster: bool,
     /// The node is a member, and has no contact with a Raft leader.
     pub lacks_leader: bool,
+    /// The replicas that count for `min-replicas-to-write`.
+    pub live_replicas: usize,
     /// The failovers of groups that may have lost writes, which the node has decided as Raft leader.
     pub unclean_failovers: u64,
     /// The number of groups that have had one in the last 10 minutes.

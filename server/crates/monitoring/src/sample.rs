@@ -6,7 +6,10 @@ use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_metrics::buckets::{Buckets, counter_delta};
+use velodrome_metrics::delays::Delays;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
+
+use crate::delays::Delay;
 
 /// How often an idle shard of a cluster node publishes its metrics.
 pub const IDLE_PUBLISH_MS: u64 = 200;
@@ -134,8 +137,12 @@ pub struct Sample {
     pub memory_max_bytes: u64,
     /// Memory used by client buffers.
     pub client_bytes: u64,
-    /// Server-side latency, including queueing. `null` if no command ran.
+    /// Latency from a request's arrival until its reply can be sent. It leaves out blocked commands and
+    /// those of operators, and is `null` if there were no others.
     pub total: Option<Latency>,
+    /// What the requests above `--alert-p99-ms` have spent their time on, the largest part first.
+    #[serde(default)]
+    pub delays: Vec<Delay>,
     /// Execution time, excluding queueing.
     pub executed: Option<Latency>,
     /// Writes not yet acknowledged by enough replicas.
@@ -168,7 +175,9 @@ impl Sample {
         };
         let (mut sum, mut total, mut executed) =
             (Snapshot::default(), Buckets::default(), Buckets::default());
+        let mut delays = Delays::default();
         for ShardDelta { before, now, .. } in &deltas {
+            delays.merge(&now.delays.since(&before.delays));
             sum.add(now);
             total.merge(&now.total.since(&before.total));
             executed.merge(&now.executed.since(&before.executed));
@@ -190,6 +199,7 @@ impl Sample {
             memory_max_bytes: readings.iter().map(|(_, now)| now.memory_max_bytes).sum(),
             client_bytes: sum.client_bytes,
             total: Latency::of(&total),
+            delays: Delay::shares(&delays),
             executed: Latency::of(&executed),
             replication_lag: sum.unconfirmed_effects,
             replication_lag_ms: sum.replication_lag_ms,
@@ -232,7 +242,7 @@ impl ShardDelta<'_> {
 
     /// The mean queue time per command, in microseconds.
     fn queued_us(&self) -> f32 {
-        let calls = self.now.total.since(&self.before.total).calls().max(1);
+        let calls = self.now.executed.since(&self.before.executed).calls().max(1);
         rounded(self.increase(|it| it.queued_us) / calls as f64, 10.0)
     }
 

@@ -6,12 +6,17 @@ use std::time::Duration;
 
 use crate::clock::boot_ns;
 
+/// For how long [`WriteTimer::recent_peak`] reports a write after its end.
+const PEAK_HELD_NS: u64 = 500_000_000;
+
 /// The duration of the slowest recent write.
 #[derive(Debug, Default)]
 pub struct WriteTimer {
     /// 0 while no write is in progress.
     began_ns: AtomicU64,
     slowest_ns: AtomicU64,
+    peak_ns: AtomicU64,
+    peak_ended_ns: AtomicU64,
 }
 
 impl WriteTimer {
@@ -24,8 +29,19 @@ impl WriteTimer {
 
     /// Ends the write.
     pub fn end(&self) {
-        self.slowest_ns.fetch_max(self.elapsed_ns(), Relaxed);
+        let took_ns = self.elapsed_ns();
+        let ended_ns = self.began_ns.load(Relaxed) + took_ns;
+        self.slowest_ns.fetch_max(took_ns, Relaxed);
+        if took_ns > self.peak_ns_at(ended_ns) {
+            self.peak_ns.store(took_ns, Relaxed);
+            self.peak_ended_ns.store(ended_ns, Relaxed);
+        }
         self.began_ns.store(0, Relaxed);
+    }
+
+    /// The longest write of about the last half second, including the one in progress.
+    pub fn recent_peak(&self) -> Duration {
+        Duration::from_nanos(self.peak_ns_at(boot_ns()).max(self.elapsed_ns()))
     }
 
     /// The slowest write since the last call, including the one in progress, in microseconds.
@@ -36,6 +52,11 @@ impl WriteTimer {
     /// How long the write in progress has taken so far; zero if there is none.
     pub fn elapsed(&self) -> Duration {
         Duration::from_nanos(self.elapsed_ns())
+    }
+
+    fn peak_ns_at(&self, now_ns: u64) -> u64 {
+        let is_held = now_ns < self.peak_ended_ns.load(Relaxed) + PEAK_HELD_NS;
+        if is_held { self.peak_ns.load(Relaxed) } else { 0 }
     }
 
     fn elapsed_ns(&self) -> u64 {
@@ -59,5 +80,8 @@ mod tests {
         timer.end();
         assert!(timer.take_slowest_us() >= 5_000);
         assert_eq!(timer.take_slowest_us(), 0);
+        let ended_ns = timer.peak_ended_ns.load(Relaxed);
+        assert!(timer.peak_ns_at(ended_ns + PEAK_HELD_NS - 1) >= 5_000_000);
+        assert_eq!(timer.peak_ns_at(ended_ns + PEAK_HELD_NS), 0);
     }
 }

@@ -404,6 +404,17 @@ impl Aof {
         self.write_timer.elapsed().max(self.fsync_timer.elapsed())
     }
 
+    /// The longest recent write or fsync of those that replies wait for.
+    pub(crate) fn recent_delay(&self) -> Duration {
+        match self.promise() {
+            None => Duration::ZERO,
+            Some(Durability::Written) => self.write_timer.recent_peak(),
+            Some(Durability::Synced) => {
+                self.write_timer.recent_peak() + self.fsync_timer.recent_peak()
+            }
+        }
+    }
+
     /// The slowest write or fsync since the last call, in microseconds.
     pub(crate) fn take_slowest_us(&self) -> u64 {
         self.write_timer.take_slowest_us().max(self.fsync_timer.take_slowest_us())

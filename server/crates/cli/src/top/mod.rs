@@ -101,14 +101,14 @@ fn print_lines(top: &Top, mut feed: Feed, interval: Duration) -> Result<(), Fail
 }
 
 const HEADING: &str =
-    "      ops/s   hits  p99 incl. queued  evicted/s     memory        keys  clients";
+    "      ops/s   hits        p99 (cause)  evicted/s     memory        keys  clients";
 
 fn line(sample: &Sample) -> String {
     format!(
-        "{:>11} {:>6} {:>17} {:>10} {:>10} {:>11} {:>8}",
+        "{:>11} {:>6} {:>18} {:>10} {:>10} {:>11} {:>8}",
         number(sample.ops),
         hits(sample),
-        p99(sample.total),
+        p99_with_cause(sample),
         number(sample.evicted),
         bytes(sample.memory_bytes),
         number(sample.items),
@@ -126,6 +126,14 @@ fn hits(sample: &Sample) -> String {
 
 fn p99(latency: Option<Latency>) -> String {
     latency.map_or("-".into(), |latency| micros(latency.p99_us))
+}
+
+/// The p99 of all requests, with what the slow ones have mostly waited for.
+fn p99_with_cause(sample: &Sample) -> String {
+    match sample.delays.first() {
+        Some(delay) => format!("{} ({})", p99(sample.total), delay.cause.name()),
+        None => p99(sample.total),
+    }
 }
 
 fn micros(us: u64) -> String {

@@ -225,10 +225,13 @@ impl View {
         let (used, limit) = (sample.memory_bytes, sample.memory_max_bytes);
         let full = used as f64 / limit.max(1) as f64;
         let memory = format!("{} of {} ({:.0} %)", bytes(used), bytes(limit), full * 100.0);
+        let delays = sample.delays.iter().take(2);
+        let delays = delays.map(|it| format!("; {:.0} % {}", it.share * 100.0, it.cause.name()));
+        let parts = format!("{} execution{}", p99(sample.executed), delays.collect::<String>());
         let metrics = [
             ("ops/s", number(sample.ops)),
             ("hits", hits(sample)),
-            ("p99", format!("{} ({} execution)", p99(sample.total), p99(sample.executed))),
+            ("p99", format!("{} ({parts})", p99(sample.total))),
             ("memory", memory),
             ("evicted/s", number(sample.evicted)),
             ("keys", number(sample.items)),
@@ -376,6 +379,7 @@ mod tests {
             client_bytes: 0,
             total: None,
             executed: None,
+            delays: Vec::new(),
             replication_lag: 0,
             cores: Cores {
                 cpu: (0..cores).map(|core| core as f32 / 100.0).collect(),

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use velodrome_metrics::errors::ErrorCounts;
+use velodrome_metrics::errors::{ErrorCounts, cure_of};
 use velodrome_ring::vitals::SyncState;
 use velodrome_ring::{GROUP_COUNT, SLOT_COUNT};
 
 use super::Second;
+use crate::delays::{self, Cause, Delay};
 use crate::failovers::FAILURE_MEMORY_MS;
 use crate::observation::{ClusterHealth, DiskSpace, NetworkPath, Persistence};
 
@@ -23,6 +24,9 @@ const READS_DECAY: f64 = 29.0 / 30.0;
 /// last `WINDOW_SECONDS`.
 const WINDOW_SECONDS: usize = 10;
 const BAD_SECONDS_MIN: usize = 3;
+/// A latency counts for this many seconds unless there is a newer one, because slow requests may end
+/// in none of them.
+const LATENCY_HELD_SECONDS: usize = 4;
 /// The share of their limit beyond which kept databases raise an alert.
 const KEPT_USAGE_MAX: f64 = 0.8;
 /// A node that has recently failed this often is flapping.
@@ -41,8 +45,18 @@ pub(super) struct Trends {
     /// Exponentially decaying counts of hits and of all reads.
     hits: f64,
     reads: f64,
-    /// The errors and the slowest write of each second in the window.
-    window: VecDeque<(ErrorCounts, u64)>,
+    /// The newest second first.
+    window: VecDeque<PastSecond>,
+}
+
+#[derive(Clone, Debug)]
+struct PastSecond {
+    errors: ErrorCounts,
+    slowest_write_us: u64,
+    /// `None` if no request has ended.
+    p99_us: Option<u64>,
+    is_slow: bool,
+    main_delay: Option<Delay>,
 }
 
 impl Trends {
@@ -51,8 +65,31 @@ impl Trends {
         self.hits = self.hits * READS_DECAY + sample.hits as f64;
         self.reads = self.reads * READS_DECAY + (sample.hits + sample.misses) as f64;
         let slowest_write_us = persistence(second).map_or(0, |it| it.slowest_write_us);
-        self.window.push_front((second.errors, slowest_write_us));
+        let (p99_us, us_max) = (sample.total.map(|it| it.p99_us), second.thresholds.p99_us);
+        self.window.push_front(PastSecond {
+            errors: second.errors,
+            slowest_write_us,
+            p99_us,
+            is_slow: us_max > 0 && p99_us.is_some_and(|us| us > us_max),
+            main_delay: sample.delays.first().copied(),
+        });
         self.window.truncate(WINDOW_SECONDS);
+    }
+
+    pub(super) fn is_often_slow(&self) -> bool {
+        self.window.iter().filter(|it| it.is_slow).count() >= BAD_SECONDS_MIN
+    }
+
+    /// The latest p99 in microseconds, and its main cause if it is high.
+    fn p99(&self) -> (u64, Option<Delay>) {
+        let mut recent = self.window.iter().take(LATENCY_HELD_SECONDS);
+        recent.find_map(|it| Some((it.p99_us?, it.main_delay))).unwrap_or_default()
+    }
+
+    fn errors(&self) -> ErrorCounts {
+        let mut sum = ErrorCounts::default();
+        self.window.iter().for_each(|it| sum.merge(&it.errors));
+        sum
     }
 }
 
@@ -251,7 +288,7 @@ pub(super) fn disk_space(second: &Second<'_>, trends: &Trends) -> Option<String>
 
 pub(super) fn slow_disk(second: &Second<'_>, trends: &Trends) -> Option<String> {
     let us_max = Some(second.thresholds.disk_write_us).filter(|us| *us > 0)?;
-    let slow = trends.window.iter().map(|(_, us)| *us).filter(|us| *us > us_max);
+    let slow = trends.window.iter().map(|it| it.slowest_write_us).filter(|us| *us > us_max);
     let slowest_ms = slow.clone().max()? / 1000;
     (slow.count() >= BAD_SECONDS_MIN)
         .then(|| format!("Slow disk: a write with its fsync takes up to {slowest_ms} ms."))
@@ -272,15 +309,28 @@ fn persistence<'a>(second: &Second<'a>) -> Option<&'a Persistence> {
 
 // What clients see.
 
+pub(super) fn writes_refused(second: &Second<'_>, _: &Trends) -> Option<String> {
+    let (wanted, live) = (second.min_replicas_to_write, second.observation.live_replicas);
+    (live < wanted && !second.observation.awaits_cluster).then(|| {
+        format!(
+            "Every write is refused with NOREPLICAS: min-replicas-to-write is {wanted}, and \
+             {live} replicas are live beside the primary."
+        )
+    })
+}
+
 pub(super) fn requests_failing(_: &Second<'_>, trends: &Trends) -> Option<String> {
-    let (mut sum, mut bad_seconds) = (ErrorCounts::default(), 0);
-    for (errors, _) in &trends.window {
-        sum.merge(errors);
-        bad_seconds += usize::from(errors.server_errors().next().is_some());
-    }
-    let codes = list(sum.server_errors().map(|(code, count)| format!("{count} {code}")))?;
-    (bad_seconds >= BAD_SECONDS_MIN)
+    let bad_seconds = trends.window.iter().filter(|it| it.errors.server_errors().next().is_some());
+    let codes =
+        list(trends.errors().server_errors().map(|(code, count)| format!("{count} {code}")))?;
+    (bad_seconds.count() >= BAD_SECONDS_MIN)
         .then(|| format!("Requests fail. Errors in the last {WINDOW_SECONDS} s: {codes}."))
+}
+
+pub(super) fn cure_of_errors(_: &Second<'_>, trends: &Trends) -> Option<String> {
+    let describe = |(code, _)| Some(format!(" {code}: {}.", cure_of(code)?));
+    let cures: String = trends.errors().server_errors().filter_map(describe).collect();
+    Some(format!("Cure the other alerts first.{cures}"))
 }
 
 pub(super) fn queue_eviction(second: &Second<'_>, _: &Trends) -> Option<String> {
@@ -338,11 +388,31 @@ pub(super) fn memory(second: &Second<'_>, _: &Trends) -> Level {
     Level::at_most(text, used, f64::from(second.thresholds.memory_permille) / 1000.0)
 }
 
-/// The p99 latency, including queue time.
-pub(super) fn p99(second: &Second<'_>, _: &Trends) -> Level {
-    let ms = second.sample.total.map_or(0, |it| it.p99_us) as f64 / 1000.0;
-    let text = format!("High p99 latency: {ms:.1} ms");
+/// The p99 latency, until replies can be sent.
+pub(super) fn p99(second: &Second<'_>, trends: &Trends) -> Level {
+    let (us, delay) = trends.p99();
+    let ms = us as f64 / 1000.0;
+    let mut text = format!("High p99 latency: {ms:.1} ms");
+    text.extend(delay.map(|it| format!(", {}", it.text())));
+    if let Some((node, write_us)) = slow_disk_of_primary(second, trends) {
+        text += &format!("; a write to the disk of {node} takes {} ms", write_us / 1000);
+    }
     Level::at_most(text, ms, second.thresholds.p99_us as f64 / 1000.0)
+}
+
+pub(super) fn cure_of_p99(second: &Second<'_>, trends: &Trends) -> Option<String> {
+    Some(match slow_disk_of_primary(second, trends) {
+        Some((primary, _)) => delays::cure(Cause::Disk, Some(primary)),
+        None => delays::cure(trends.p99().1?.cause, second.node),
+    })
+}
+
+/// The primary whose disk explains why requests wait for it. It may have no clients, and so no alert.
+fn slow_disk_of_primary<'a>(second: &Second<'a>, trends: &Trends) -> Option<(&'a str, u64)> {
+    let (p99_us, delay) = trends.p99();
+    let waits_for_primary = delay?.cause == Cause::Primary;
+    // A request may wait for the write in progress, and then for its own.
+    second.slowest_primary_disk.filter(|(_, write_us)| waits_for_primary && write_us * 3 > p99_us)
 }
 
 /// The moving average of the hit ratio.

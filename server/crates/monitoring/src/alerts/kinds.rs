@@ -23,19 +23,28 @@ pub struct Kind {
     pub(super) check: Check,
     /// What to do. If one node is down, its name replaces `NODE`.
     pub cure: &'static str,
+    /// Replaces `cure` if it knows the cause.
+    pub(super) specific_cure: Option<Describe>,
 }
 
+/// Puts something into words, if it applies.
+type Describe = fn(&Second<'_>, &Trends) -> Option<String>;
+
 const fn critical(name: &'static str, scope: Scope, check: Check) -> Kind {
-    Kind { name, severity: Severity::Critical, scope, check, cure: "" }
+    Kind { name, severity: Severity::Critical, scope, check, cure: "", specific_cure: None }
 }
 
 const fn warning(name: &'static str, scope: Scope, check: Check) -> Kind {
-    Kind { name, severity: Severity::Warning, scope, check, cure: "" }
+    Kind { name, severity: Severity::Warning, scope, check, cure: "", specific_cure: None }
 }
 
 impl Kind {
     const fn with_cure(self, cure: &'static str) -> Self {
         Self { cure, ..self }
+    }
+
+    const fn with_specific_cure(self, describe: Describe) -> Self {
+        Self { specific_cure: Some(describe), ..self }
     }
 }
 
@@ -51,7 +60,7 @@ pub(super) enum Scope {
 #[derive(Clone, Copy)]
 pub(super) enum Check {
     /// Something is broken. The function describes it.
-    Fault(fn(&Second<'_>, &Trends) -> Option<String>, Delay),
+    Fault(Describe, Delay),
     /// A metric is beyond its threshold.
     Level(fn(&Second<'_>, &Trends) -> checks::Level),
 }
@@ -105,10 +114,13 @@ pub static KINDS: &[Kind] = &[
         "The server log has the cause. Check the space and the permissions of --data-dir, then \
          run BGSAVE.",
     ),
-    critical("requests-failing", Node, Fault(checks::requests_failing, Seconds(0))).with_cure(
-        "Cure the other alerts first. For OOM, raise --max-memory or delete keys; for BUSY, run \
-         SCRIPT KILL.",
+    critical("writes-refused", Node, Fault(checks::writes_refused, Seconds(2))).with_cure(
+        "Start the missing replicas, or run CONFIG SET min-replicas-to-write 0. After a cutover, \
+         do that only if the applications are to write here again.",
     ),
+    critical("requests-failing", Node, Fault(checks::requests_failing, Seconds(0)))
+        .with_cure("Cure the other alerts first. velodrome doctor has the cure for each code.")
+        .with_specific_cure(checks::cure_of_errors),
     critical("queue-eviction", Node, Fault(checks::queue_eviction, Seconds(0)))
         .with_cure(EVICTION_CURE),
     critical("certificate-expired", Node, Fault(checks::certificate_expired, Seconds(0)))
@@ -169,7 +181,8 @@ pub static KINDS: &[Kind] = &[
     warning("memory", Node, Level(checks::memory))
         .with_cure("Raise --max-memory, or find what grows with velodrome keys --tree."),
     warning("p99-latency", Node, Level(checks::p99))
-        .with_cure("velodrome top shows the busy shards, the hot keys and the slow log."),
+        .with_cure("velodrome top shows the busy shards, the hot keys and the slow log.")
+        .with_specific_cure(checks::cure_of_p99),
     warning("hit-ratio", Node, Level(checks::hit_ratio)).with_cure(
         "If keys are evicted, velodrome top --sizes shows what more memory would gain. Otherwise \
          check the TTLs, or lower --alert-hit-ratio.",

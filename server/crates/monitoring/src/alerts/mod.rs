@@ -149,6 +149,11 @@ pub(crate) struct Second<'a> {
     pub(crate) observation: &'a Observation,
     pub(crate) failovers: &'a Failovers,
     pub(crate) thresholds: Thresholds,
+    pub(crate) min_replicas_to_write: usize,
+    /// This node's name; `None` if it is standalone.
+    pub(crate) node: Option<&'a str>,
+    /// The other primary with the slowest disk, and its slowest write in microseconds.
+    pub(crate) slowest_primary_disk: Option<(&'a str, u64)>,
 }
 
 /// The alert state of a node.
@@ -186,10 +191,13 @@ impl Alerts {
         })
     }
 
-    /// The faults whose alerts are delayed or disabled.
+    /// The faults whose alerts are delayed or disabled, and a high latency that is more than a spike.
     pub(crate) fn pending(&self) -> impl Iterator<Item = &Alert> {
         self.states.iter().filter_map(|state| match state {
             State::Pending(alert) if alert.is_fault => Some(alert),
+            State::Pending(alert) if alert.name == "p99-latency" && self.trends.is_often_slow() => {
+                Some(alert)
+            }
             _ => None,
         })
     }
@@ -220,14 +228,15 @@ fn measure(
 ) -> Measurement {
     let at_ms = second.sample.at_ms;
     let since_ms = since_ms.unwrap_or(at_ms);
+    let specific_cure = || kind.specific_cure.and_then(|cure| cure(second, trends));
     let alert = |text, value, threshold| Alert {
         name: kind.name.to_owned(),
         severity: kind.severity,
         text,
-        cure: match &second.observation.cluster.down[..] {
+        cure: specific_cure().unwrap_or_else(|| match &second.observation.cluster.down[..] {
             [only] => kind.cure.replace("NODE", only),
             _ => kind.cure.to_owned(),
-        },
+        }),
         is_fault: matches!(kind.check, Check::Fault(..)),
         since_ms,
         value,
@@ -309,6 +318,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delays::{Cause, Delay};
     use crate::observation::{ClusterHealth, DiskSpace, NetworkPath, Persistence};
     use crate::sample::Latency;
 
@@ -320,6 +330,8 @@ mod tests {
         errors: ErrorCounts,
         observation: Observation,
         thresholds: Thresholds,
+        min_replicas_to_write: usize,
+        slowest_primary_disk: Option<(&'static str, u64)>,
     }
 
     impl Node {
@@ -336,6 +348,9 @@ mod tests {
                     observation: &self.observation,
                     failovers: &Failovers::default(),
                     thresholds: self.thresholds,
+                    min_replicas_to_write: self.min_replicas_to_write,
+                    node: Some("a"),
+                    slowest_primary_disk: self.slowest_primary_disk,
                 };
                 transitions.extend(self.alerts.evaluate(&second).into_iter().map(|it| match it {
                     Transition::Fired(alert) => (s, alert.text),
@@ -372,8 +387,10 @@ mod tests {
     #[test]
     fn alerts_fire_and_resolve_with_hysteresis() {
         let mut node = Node::default();
-        assert_eq!(node.with_p99(9_000).run(0..9), []);
+        assert_eq!(node.with_p99(9_000).run(0..2), []);
         assert_eq!(node.alerts.pending().count(), 0, "a short spike is no fault");
+        assert_eq!(node.run(2..9), []);
+        assert_eq!(node.alerts.pending().count(), 1, "doctor need not wait for the alert");
         assert_eq!(node.with_p99(100).run(9..10), []);
         assert_eq!(node.with_p99(7_250).run(10..30), one(20, "High p99 latency: 7.2 ms"));
         assert_eq!(node.with_p99(4_900).run(30..200), [], "within the margin");
@@ -388,6 +405,54 @@ mod tests {
         );
         let json = serde_json::to_string(resolved).unwrap();
         assert!(json.contains(r#""severity":"warning""#) && json.contains(r#""endedMs":261000"#));
+    }
+
+    #[test]
+    fn a_slow_p99_names_its_cause_although_some_seconds_have_no_reply() {
+        for (cause, disk_us, text, cure) in [
+            (Cause::Disk, 0, "90 % of it waiting for the disk", "cluster failover a "),
+            (Cause::Replicas, 0, "waiting for replicas", "disk of the replicas"),
+            (Cause::Primary, 1_000, "waiting for the primary", "doctor against the primary"),
+            (Cause::Primary, 1_500_000, "a write to the disk of b takes 1500 ms", "failover b "),
+        ] {
+            let mut node = Node { slowest_primary_disk: Some(("b", disk_us)), ..Node::default() };
+            node.sample.delays = vec![Delay { cause, share: 0.9 }];
+            for s in (0..12).step_by(2) {
+                node.with_p99(2_000_000).run(s..s + 1);
+                node.sample.total = None;
+                node.run(s + 1..s + 2);
+            }
+            let alert = node.alerts.active().next().expect("it fires");
+            assert!(alert.text.contains(text) && alert.cure.contains(cure), "{alert:?}");
+        }
+    }
+
+    #[test]
+    fn every_server_error_fires_an_alert_with_its_cure() {
+        for (code, _) in ErrorCounts::default().by_code() {
+            let mut node = Node::default();
+            *node.errors.of_code(code) = 1;
+            node.run(0..5);
+            match (node.alerts.active().next(), velodrome_metrics::errors::cure_of(code)) {
+                (Some(alert), Some(cure)) => {
+                    assert!(alert.text.contains(code) && alert.cure.contains(cure), "{alert:?}")
+                }
+                (alert, cure) => assert_eq!((alert, cure), (None, None), "{code}"),
+            }
+        }
+    }
+
+    #[test]
+    fn too_few_replicas_for_writes_alert_without_any_request() {
+        let mut node = Node { min_replicas_to_write: 2, ..Node::default() };
+        node.observation.live_replicas = 2;
+        assert_eq!(node.run(0..10), []);
+        node.min_replicas_to_write = 1000;
+        let fired = node.run(10..20);
+        assert!(
+            fired.len() == 1 && fired[0].1.contains("min-replicas-to-write is 1000"),
+            "{fired:?}"
+        );
     }
 
     #[test]

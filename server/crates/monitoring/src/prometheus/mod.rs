@@ -27,6 +27,7 @@ use self::family::{Families, Family, Labels};
 pub use self::http::HttpCounters;
 use self::http::HttpTotals;
 use crate::by_command::{CommandStats, called_or_rejected};
+use crate::delays::Cause;
 use crate::health::Health;
 use crate::observation::ClusterHealth;
 use crate::queues::Queue;
@@ -331,19 +332,22 @@ const REDIS_QUANTILES: [(&str, f64); 3] = [("50", 0.5), ("99", 0.99), ("99.9", 0
 fn add_commands(all: &mut Families, sum: &Snapshot, commands: &[CommandStats]) {
     let executed_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
     let commands = &by_name("command", commands);
-    let help = "Server-side latency of all commands, including queueing";
+    let help = "Time from the arrival of an application's request until its reply can be sent";
     let total = all.add("velodrome_request_duration_seconds", Histogram, help);
-    total.histogram(&Vec::new(), &sum.total, executed_s + seconds(sum.queued_us), STEP_ALL);
+    total.histogram(&Vec::new(), &sum.total, seconds(sum.total_us), STEP_ALL);
+    let delay = |(cause, us): (Cause, u64)| (vec![("cause", cause.name().to_owned())], seconds(us));
+    let help = "Time of the requests that took longer than --alert-p99-ms, by what they waited for";
+    all.counter("velodrome_slow_request_seconds_total", help)
+        .series(sum.delays.by_cause().map(delay));
     let help = "Execution time of all commands, excluding queueing";
     let executed = all.add("velodrome_execution_duration_seconds", Histogram, help);
     executed.histogram(&Vec::new(), &sum.executed, executed_s, STEP_ALL);
-    let help = "Server-side latency of a command, including queueing";
+    let help = "Time from the arrival of a command until its reply can be sent";
     let times = all.add("velodrome_command_duration_seconds", Histogram, help);
     for (labels, it) in commands {
         times.histogram(labels, &it.total, seconds(it.total.sum_us()), STEP_EACH);
     }
-    let help =
-        "Latency quantiles of a command, including queueing, since startup or CONFIG RESETSTAT";
+    let help = "Latency quantiles of a command, including waits, since startup or CONFIG RESETSTAT";
     let quantiles = all.add("velodrome_command_latency_seconds", Summary, help);
     for (labels, it) in commands {
         quantiles.summary(labels, &it.total, seconds(it.total.sum_us()), &QUANTILES);
@@ -523,9 +527,11 @@ mod tests {
         (0..30).for_each(|_| calls.count(get));
         calls.rejected(find(b"set"), "NOPERM no");
         times.add(get, 8_000, 2_000, 30);
+        times.add_request(get, 10_000, 30);
         let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
         (busy.total, busy.executed) = (times.latencies.total, times.latencies.executed);
         busy.keys[3] = 7;
+        busy.delays.add(Cause::Disk, 250_000);
         busy.errors = calls.known_errors;
         gauges[0].publish(&busy, 5_000);
         gauges[0].publish_commands(&calls, &times);
@@ -575,6 +581,7 @@ mod tests {
                 "velodrome_request_duration_seconds_bucket{le=\"+Inf\"} 30",
                 "velodrome_command_calls_total{command=\"get\"} 30",
                 "velodrome_command_rejections_total{command=\"set\"} 1",
+                "velodrome_slow_request_seconds_total{cause=\"disk\"} 0.25",
                 "velodrome_http_failures_total 0",
                 "velodrome_errors_total{code=\"NOPERM\"} 1",
                 "velodrome_errors_total{code=\"MISCONF\"} 0",
