@@ -1,11 +1,14 @@
 //! Tests the node's metrics: command latency, per-client activity and the hit-ratio curve.
 
+use velodrome_launcher::raw::RawClient;
 use velodrome_launcher::{
     Node, Topology, binary, eventually, info, info_number, on_every_topology, send_command,
 };
 
 on_every_topology! {
     latency_metrics_include_queue_time,
+    latency_includes_a_pause_but_no_wait_that_the_client_has_asked_for,
+    doctor_names_refused_writes_and_a_hot_key_with_its_client,
     info_is_current_after_each_command,
     client_cost_reports_where_commands_ran,
     busy_client_is_identified_and_throttled,
@@ -29,6 +32,49 @@ fn latency_metrics_include_queue_time(topology: Topology) {
     let fields = info(&mut client, "latencystats");
     assert!(fields["latency_percentiles_usec_set"].starts_with("p50="), "{fields:?}");
     assert!(fields["total_latency_percentiles_usec_set"].contains(",p99.9="), "{fields:?}");
+}
+
+fn latency_includes_a_pause_but_no_wait_that_the_client_has_asked_for(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut admin, mut client) = (node.connect(), RawClient::connect(node.address()));
+    let mut total_us = |command: &str| {
+        let (name, mut us) = (format!("total_latency_percentiles_usec_{command}"), None);
+        eventually("it is measured", || {
+            us = info(&mut admin, "latencystats").remove(&name);
+            us.is_some()
+        });
+        us.and_then(|it| it.rsplit('=').next()?.parse::<f64>().ok()).expect("a percentile")
+    };
+    client.send(b"CLIENT PAUSE 400 WRITE\r\nSET a 1\r\n");
+    client.expect(b"+OK\r\n+OK\r\n");
+    assert!(total_us("set") > 300_000.0);
+    // A host that stalls may spoil one attempt.
+    eventually("the command behind a blocked one is fast", || {
+        client.send(b"CONFIG RESETSTAT\r\nBLPOP jobs 0.3\r\nSTRLEN a\r\n");
+        client.expect(b"+OK\r\n*-1\r\n:1\r\n");
+        total_us("strlen") < 150_000.0
+    });
+    let fields = info(&mut admin, "latencystats");
+    assert!(!fields.contains_key("total_latency_percentiles_usec_blpop"), "{fields:?}");
+}
+
+fn doctor_names_refused_writes_and_a_hot_key_with_its_client(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut client = node.connect();
+    let doctor = || {
+        let args = ["doctor", "--json", "--connect", &node.address().to_string()];
+        String::from_utf8(binary().args(args).output().expect("it runs").stdout).expect("JSON")
+    };
+    assert_eq!(send_command(&mut client, "CLIENT SETNAME crawler"), "+OK");
+    let mut reads = redis::pipe();
+    (0..10_000).for_each(|_| _ = reads.cmd("GET").arg("front-page"));
+    eventually("the key and its client are named", || {
+        reads.exec(&mut client).expect("replies");
+        let report = doctor();
+        report.contains("'front-page' in database 0 is hot") && report.contains("(crawler)")
+    });
+    assert_eq!(send_command(&mut client, "CONFIG SET min-replicas-to-write 1000"), "+OK");
+    eventually("the setting is named", || doctor().contains("min-replicas-to-write is 1000"));
 }
 
 fn info_is_current_after_each_command(topology: Topology) {

@@ -35,7 +35,8 @@ def nodes_get_shares_by_size(velodrome: str) -> None:
     with Cluster(velodrome, 5, shards=1, flags=flags) as cluster:
         eventually(lambda: shares()[0] * 3.5 < min(shares()[1:]), WAIT_MAX_S, "the small node has a quarter")
         cluster.wait_until_healthy()
-        assert "limits the cluster" not in doctor(velodrome, cluster[1])
+        report = doctor(velodrome, cluster[1])
+        assert "limits the cluster" not in report and "differ" not in report, report
     with Cluster(velodrome, 3, shards=1, flags=flags) as cluster:
         assert "node-1, with 64" in doctor(velodrome, cluster[1])
 

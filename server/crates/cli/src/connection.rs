@@ -395,6 +395,12 @@ pub(crate) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
+/// The value of `name=value` in a line of CLIENT LIST.
+pub(crate) fn client_field<'a>(line: &'a str, name: &str) -> &'a str {
+    let mut pairs = line.split(' ').filter_map(|pair| pair.split_once('='));
+    pairs.find(|(known, _)| *known == name).map_or("", |(_, value)| value)
+}
+
 /// Decodes bytes as UTF-8, lossily.
 pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

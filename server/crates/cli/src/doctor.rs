@@ -2,7 +2,7 @@
 //!
 //! Faults are the node's alerts. The checks here add advice on settings and workload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -14,9 +14,11 @@ use velodrome_control::settings::{Difference, SECRET, SettingsReport};
 use velodrome_control::status::{Status, WAITING};
 use velodrome_monitoring::alerts::kinds::KINDS;
 use velodrome_monitoring::alerts::{self, Alert, NOT_JOINED};
-use velodrome_monitoring::by_command::CommandLatency;
+use velodrome_monitoring::by_command::{CommandLatency, is_for_operators};
 use velodrome_monitoring::cluster_stats::ClusterStats;
+use velodrome_monitoring::delays::{self, Delay};
 use velodrome_monitoring::health::{Diagnosis, GaugesReply};
+use velodrome_monitoring::sample::{Latency, MetricsReading};
 use velodrome_monitoring::sizes::{SizingReport, UNREAD_PREFIX_CURE};
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
@@ -24,6 +26,7 @@ use velodrome_tuning::{self as tuning, Verdict};
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, text_of};
 use crate::hot_transactions::HotTransaction;
 use crate::table::{has_colour, number, sanitise};
+use crate::workload::{self, SlowCall};
 use crate::{Failure, Output, busy_primary, memory_advice, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
@@ -34,6 +37,10 @@ const SLOW_CALLS_MIN: u64 = 5;
 const NEAR_PERCENT: u64 = 90;
 /// A cluster that can use less than this percentage of its memory is reported.
 const USABLE_PERCENT_MIN: u64 = 80;
+/// The nodes of a cluster may have different sizes. `smallest_node` reports where that does harm.
+const SIZE_SETTINGS: [&str; 3] = ["max-memory", "max-items", "client-memory-max"];
+/// Of an alert that fires on many nodes, this many different texts are shown.
+const ALERT_TEXTS_MAX: usize = 3;
 /// A node evaluates its alerts once a second. The doctor waits for the next time, within these limits.
 const DIAGNOSIS_POLLS_MAX: usize = 20;
 const DIAGNOSIS_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -105,18 +112,28 @@ pub(crate) fn run(doctor: &Doctor) -> Result<Output, Failure> {
 /// Returns the findings, and the commands that the user lacks permission to run.
 fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), Failure> {
     let mut connection = node.open()?;
-    let node_info = NodeInfo::query(&mut connection)?;
+    let mut node_info = NodeInfo::query(&mut connection)?;
+    if !slow_commands(&node_info).is_empty() {
+        node_info.slow_calls = SlowCall::query(&mut connection);
+    }
     let mut findings = diagnose(&node_info);
     // Empty if the user or the release cannot read them.
     let settings: SettingsReport =
         connection.call_json(&["CLUSTER", "SETTINGS"]).unwrap_or_default();
     findings.extend(unapplied_users(&settings));
     findings.extend(differing_passwords(&settings));
-    findings.extend(settings.differences().iter().map(differing_setting));
+    let differences = settings.differences().into_iter();
+    let differences = differences.filter(|it| !SIZE_SETTINGS.contains(&it.name));
+    findings.extend(differences.map(|it| differing_setting(&it)));
     let dictionary = memory_advice::dictionary(&mut connection, &node_info.info);
     findings.extend(dictionary.map(|(problem, fix)| finding(Severity::Note, problem, fix)));
     let busy = node_info.cluster.as_ref().and_then(|it| busy_primary::advice(&mut connection, it));
     findings.extend(busy.map(|(problem, fix)| finding(Severity::Serious, problem, fix)));
+    // This asks every node, which takes long in an outage.
+    if findings.iter().all(|it| it.severity != Severity::Severe) {
+        let hot_key = workload::hot_key(&mut connection);
+        findings.extend(hot_key.map(|(problem, fix)| finding(Severity::Note, problem, fix)));
+    }
     if connection.is_local {
         findings.extend(tune::local_findings()?.into_iter().filter_map(host_finding));
     }
@@ -146,6 +163,9 @@ struct NodeInfo {
     diagnosis: Option<Diagnosis>,
     /// The time of each user's commands.
     user_us: BTreeMap<String, u64>,
+    /// What slow requests have mostly waited for, since the start or CONFIG RESETSTAT.
+    main_delay: Option<Delay>,
+    slow_calls: Vec<SlowCall>,
     /// The transactions that often span nodes.
     hot_transactions: Vec<HotTransaction>,
     /// The metrics of all nodes, if the user may read them.
@@ -187,8 +207,10 @@ impl NodeInfo {
         let commands = connection.call(&["LATENCY", "COMMANDS"]);
         let commands = permitted(commands, "LATENCY COMMANDS", &mut denied)?;
         let memory = connection.call(&["MEMORY", "DOCTOR"]);
-        let (diagnosis, user_us) =
+        let (diagnosis, reading) =
             permitted(fresh_diagnosis(connection), "GAUGES", &mut denied)?.unzip();
+        let reading = reading.unwrap_or_default();
+        let delays = reading.summed().shards.first().map(|sum| Delay::shares(&sum.delays));
         let is_spread = |it: &Status| it.nodes.iter().filter(|node| node.primaries > 0).count() > 1;
         let hot_transactions = match cluster.as_ref().is_some_and(is_spread) {
             true => permitted(HotTransaction::query(connection), "HOTKEYS", &mut denied)?,
@@ -202,7 +224,9 @@ impl NodeInfo {
         Ok(Self {
             is_open: is_open.unwrap_or(false),
             diagnosis,
-            user_us: user_us.unwrap_or_default(),
+            user_us: reading.user_us,
+            main_delay: delays.and_then(|shares| shares.first().copied()),
+            slow_calls: Vec::new(),
             hot_transactions: hot_transactions.unwrap_or_default(),
             settings: settings.unwrap_or_else(|| assumed_settings(&info)),
             info,
@@ -226,10 +250,10 @@ impl NodeInfo {
     }
 }
 
-/// The node's next diagnosis, which includes all that has happened so far, and the time by user.
+/// The node's next diagnosis, which includes all that has happened so far, and its metrics.
 fn fresh_diagnosis(
     connection: &mut Connection,
-) -> Result<(Diagnosis, BTreeMap<String, u64>), RequestError> {
+) -> Result<(Diagnosis, MetricsReading), RequestError> {
     let GaugesReply { reading, mut diagnosis } = connection.call_json(&["GAUGES"])?;
     for _ in 0..DIAGNOSIS_POLLS_MAX {
         if diagnosis.at_ms > reading.at_ms {
@@ -238,7 +262,7 @@ fn fresh_diagnosis(
         std::thread::sleep(DIAGNOSIS_POLL_INTERVAL);
         diagnosis = connection.call_json::<GaugesReply>(&["GAUGES"])?.diagnosis;
     }
-    Ok((diagnosis, reading.user_us))
+    Ok((diagnosis, reading))
 }
 
 /// Turns a permission error into `None` and records the denied command.
@@ -278,11 +302,10 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
         driver_fallback,
         hit_ratio,
         slow,
-        queueing,
+        past_latency,
     ];
-    let advice: Vec<Finding> = checks.iter().filter_map(|check| check(node_info)).collect();
-    let mut findings = alerts(node_info, &advice);
-    findings.extend(advice);
+    let advice = checks.iter().filter_map(|check| check(node_info)).collect();
+    let mut findings = with_alerts(node_info, advice);
     let hot = node_info.hot_transactions.iter();
     findings.extend(hot.map(|it| finding(Severity::Slight, it.problem(), it.fix())));
     let lines = node_info.memory.lines().filter_map(|line| line.strip_prefix("* "));
@@ -294,25 +317,58 @@ fn finding(severity: Severity, problem: impl Into<String>, fix_hint: impl Into<S
     Finding { severity, problem: problem.into(), fix: fix_hint.into(), alert: None }
 }
 
-/// Reports the node's alerts, which include those of its cluster.
-fn alerts(node_info: &NodeInfo, explained: &[Finding]) -> Vec<Finding> {
+/// Adds the node's alerts, which include those of its cluster, to the advice. Each kind is one finding,
+/// however many nodes have it.
+fn with_alerts(node_info: &NodeInfo, mut advice: Vec<Finding>) -> Vec<Finding> {
     let Some(Diagnosis { node: this_node, alerts, .. }) = &node_info.diagnosis else {
-        return Vec::new();
+        return advice;
     };
-    let is_explained = |alert: &&Alert| {
-        alert.node.as_ref().is_none_or(|node| node == this_node)
-            && explained.iter().any(|finding| finding.alert.as_ref() == Some(&alert.name))
+    let mut findings = Vec::new();
+    // They are sorted by kind.
+    for same in alerts.chunk_by(|one, next| one.name == next.name) {
+        match advice.iter_mut().find(|it| it.alert.as_ref() == Some(&same[0].name)) {
+            Some(explanation) => {
+                let others = same.iter().filter_map(|it| it.node.as_deref());
+                explanation.problem += &also_on(others.filter(|node| node != this_node));
+            }
+            None => findings.push(alert_finding(same, this_node)),
+        }
+    }
+    findings.extend(advice);
+    findings
+}
+
+/// The finding for one kind of alert, of which there is at least one.
+fn alert_finding(alerts: &[Alert], this_node: &str) -> Finding {
+    let is_on_one_node = alerts.iter().all(|it| it.node.is_none());
+    let (mut texts, mut cures) = (Vec::<(&str, Vec<&str>)>::new(), Vec::new());
+    for Alert { text, cure, node, .. } in alerts {
+        let node = node.as_deref().unwrap_or(this_node);
+        match texts.iter_mut().find(|(known, _)| known == text) {
+            Some((_, nodes)) => nodes.push(node),
+            None => texts.push((text, vec![node])),
+        }
+        if !cures.contains(&cure.as_str()) && cures.len() < ALERT_TEXTS_MAX {
+            cures.push(cure);
+        }
+    }
+    let (shown, others) = texts.split_at(texts.len().min(ALERT_TEXTS_MAX));
+    let describe = |(text, nodes): &(&str, Vec<&str>)| match is_on_one_node {
+        true => (*text).to_owned(),
+        false => format!("{}: {}.", nodes.join(", "), text.trim_end_matches('.')),
     };
-    let finding_of = |Alert { name, severity, text, cure, node, .. }: &Alert| Finding {
-        severity: match severity {
-            alerts::Severity::Critical => Severity::Severe,
-            alerts::Severity::Warning => Severity::Serious,
-        },
-        problem: node.as_ref().map_or_else(|| text.clone(), |node| format!("{node}: {text}")),
-        fix: cure.clone(),
-        alert: Some(name.clone()),
+    let problem = shown.iter().map(describe).collect::<Vec<_>>().join(" ")
+        + &also_on(others.iter().flat_map(|(_, nodes)| nodes).copied());
+    let severity = match alerts[0].severity {
+        alerts::Severity::Critical => Severity::Severe,
+        alerts::Severity::Warning => Severity::Serious,
     };
-    alerts.iter().filter(|alert| !is_explained(alert)).map(finding_of).collect()
+    finding(severity, problem, cures.join(" ")).explaining(&alerts[0].name)
+}
+
+fn also_on<'a>(nodes: impl Iterator<Item = &'a str>) -> String {
+    let nodes = nodes.collect::<Vec<_>>().join(", ");
+    if nodes.is_empty() { nodes } else { format!(" The alert also fires on {nodes}.") }
 }
 
 fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
@@ -484,54 +540,55 @@ fn latency_us_max(node_info: &NodeInfo) -> Option<u64> {
     (ms > 0.0).then_some((ms * 1000.0) as u64)
 }
 
-/// Reports commands whose p99 execution time exceeds `alert-p99-ms`, in more than a few calls.
-fn slow(node_info: &NodeInfo) -> Option<Finding> {
-    let us_max = latency_us_max(node_info)?;
-    let is_slow = |command: &&CommandLatency| {
-        command.executed.is_some_and(|it| {
-            let shares = [(it.p50_us, 2), (it.p95_us, 20), (it.p99_us, 100)];
-            shares
-                .into_iter()
-                .any(|(us, share)| us > us_max && command.calls / share >= SLOW_CALLS_MIN)
-        })
-    };
-    // These collect metrics from every shard, so their latency is that of the busiest shard.
-    let is_fan_out = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
-    let slow: Vec<String> = (node_info.commands.iter().filter(is_slow))
-        .filter(|command| !is_fan_out(&command.name) && !is_backup(command))
-        .map(|command| command.name.replace('|', " ").to_uppercase())
-        .collect();
-    (!slow.is_empty()).then(|| {
-        let (slow, user) = (slow.join(", "), busiest_user(node_info).unwrap_or_default());
-        let problem =
-            format!("Slow commands block the other clients of their shard: {slow}.{user}");
-        let fix = "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.";
-        finding(Severity::Serious, problem, fix)
+/// Whether more than a few calls, and at least 1 %, have taken longer than `alert-p99-ms`.
+fn is_slow(node_info: &NodeInfo, latency: Option<Latency>, calls: u64) -> bool {
+    latency.zip(latency_us_max(node_info)).is_some_and(|(it, us_max)| {
+        let shares = [(it.p50_us, 2), (it.p95_us, 20), (it.p99_us, 100)];
+        shares.into_iter().any(|(us, share)| us > us_max && calls / share >= SLOW_CALLS_MIN)
     })
 }
 
-/// A backup sends long pipelines, which queue behind themselves.
-fn is_backup(command: &CommandLatency) -> bool {
-    command.name == "dumpitem" || command.name.starts_with("export")
+/// The commands of applications that take long to execute.
+fn slow_commands(node_info: &NodeInfo) -> Vec<&str> {
+    let commands = node_info.commands.iter().filter(|it| !is_for_operators(&it.name));
+    commands.filter(|it| is_slow(node_info, it.executed, it.calls)).map(|it| &*it.name).collect()
 }
 
-/// Finds commands whose latency is mostly queueing rather than execution.
-fn queueing(node_info: &NodeInfo) -> Option<Finding> {
-    let us_max = latency_us_max(node_info)?;
-    let is_queued = |command: &&CommandLatency| {
-        let (total, executed) = (command.total, command.executed);
-        command.calls >= CALLS_MIN
-            && !is_backup(command)
-            && total.is_some_and(|it| it.p99_us > us_max)
-            && executed.is_some_and(|it| it.p99_us <= us_max)
-    };
-    let command =
-        node_info.commands.iter().filter(is_queued).max_by_key(|command| command.calls)?;
-    let (name, p99_ms) = (command.name.to_uppercase(), command.total?.p99_us / 1000);
-    let problem =
-        format!("{name} has a p99 latency of {p99_ms} ms, nearly all of it queueing time.");
-    let fix = "velodrome top shows which shards are busy, and with which commands.";
+fn slow(node_info: &NodeInfo) -> Option<Finding> {
+    let commands = Some(slow_commands(node_info)).filter(|it| !it.is_empty())?;
+    let calls = node_info.slow_calls.iter().filter(|it| commands.contains(&it.command));
+    let slowest = calls.max_by_key(|it| it.took_us).map(|it| format!(" {}", it.text()));
+    let problem = format!(
+        "Slow commands block the other clients of their shard: {}.{}{}",
+        commands.join(", ").replace('|', " ").to_uppercase(),
+        slowest.unwrap_or_default(),
+        busiest_user(node_info).unwrap_or_default(),
+    );
+    let cures: BTreeSet<&str> = commands.into_iter().map(workload::cure_of_slow).collect();
+    let fix = format!("SLOWLOG GET shows their arguments. {}", Vec::from_iter(cures).join(" "));
     Some(finding(Severity::Serious, problem, fix))
+}
+
+/// Reports a command that has waited for long at some time. The alert `p99-latency` covers the present.
+fn past_latency(node_info: &NodeInfo) -> Option<Finding> {
+    let diagnosis = node_info.diagnosis.as_ref();
+    if diagnosis.is_some_and(|it| it.alerts.iter().any(|alert| alert.name == "p99-latency")) {
+        return None;
+    }
+    let has_waited = |it: &&CommandLatency| {
+        !is_for_operators(&it.name)
+            && is_slow(node_info, it.total, it.calls)
+            && !is_slow(node_info, it.executed, it.calls)
+    };
+    let command = node_info.commands.iter().filter(has_waited).max_by_key(|it| it.calls)?;
+    let (name, p99_ms) = (command.name.to_uppercase(), command.total?.p99_us / 1000);
+    let delay = node_info.main_delay?;
+    let problem = format!(
+        "Since the start or CONFIG RESETSTAT, {name} has had a p99 latency of {p99_ms} ms, {}.",
+        delay.text()
+    );
+    let node = node_info.cluster.as_ref().filter(|it| it.nodes.len() > 1).map(|it| &*it.this_node);
+    Some(finding(Severity::Note, problem, delays::cure(delay.cause, node)))
 }
 
 fn json(findings: &[Finding], denied: &[&str]) -> String {
@@ -610,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_execution_is_distinguished_from_queueing() {
+    fn slow_execution_is_distinguished_from_waiting() {
         let mut node_info = node_info(&[], &[("alert-p99-ms", "5")]);
         let latency = |us| format!(r#"{{"p50Us":1,"p95Us":1,"p99Us":{us},"p999Us":{us}}}"#);
         let command = |name, total, executed| {
@@ -626,15 +683,33 @@ mod tests {
             command("get", 7000, 10),
             command("info", 9000, 9000),
         ];
+        node_info.main_delay = Some(Delay { cause: delays::Cause::Disk, share: 0.9 });
         let found = diagnose(&node_info);
         assert!(found.len() == 2 && found[0].problem.ends_with("KEYS."), "{found:?}");
-        assert!(found[1].problem.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
+        let waited = "GET has had a p99 latency of 7 ms, 90 % of it waiting for the disk.";
+        assert!(found[1].problem.ends_with(waited) && found[1].fix.contains("iostat"), "{found:?}");
+
+        node_info.commands = vec![command("rpush", 9000, 9000)];
+        let bulk = |text: &'static str| Value::Bulk(text.as_bytes());
+        let words = Value::Array(["RPUSH", "jobs", "secret"].map(bulk).into());
+        let numbers = [1, 100, 12_000].map(Value::Integer);
+        let entry =
+            Value::Array([&numbers[..], &[words, bulk("10.0.0.1:5"), bulk("web")]].concat());
+        node_info.slow_calls.extend(SlowCall::parse(&entry));
+        let [Finding { problem, fix, .. }] = &diagnose(&node_info)[..] else {
+            panic!("one finding")
+        };
+        assert!(
+            problem.ends_with("12 ms on the key 'jobs', and came from 10.0.0.1:5 (web)."),
+            "{problem}"
+        );
+        assert!(fix.contains("fewer or smaller elements") && !fix.contains("SCAN"), "{fix}");
         node_info.commands.iter_mut().for_each(|it| it.calls = 100);
         assert_eq!(diagnose(&node_info), [], "one slow call is no problem");
     }
 
     #[test]
-    fn alerts_are_findings_unless_a_check_says_more() {
+    fn each_kind_of_alert_is_one_finding_unless_a_check_says_more() {
         let alert = |name, severity, node| {
             format!(
                 r#"{{"name":"{name}","severity":"{severity}","text":"Text.","cure":"Cure.",
@@ -643,6 +718,7 @@ mod tests {
         };
         let alerts = [
             alert("disk-full", "critical", "a"),
+            alert("disk-full", "critical", "c"),
             alert("hit-ratio", "warning", "a"),
             alert("hit-ratio", "warning", "b"),
         ];
@@ -653,7 +729,10 @@ mod tests {
             Some(Diagnosis { at_ms: 0, node: "a".into(), alerts, has_queues: false });
         let found = diagnose(&node_info);
         let problems: Vec<&str> = found.iter().map(|finding| finding.problem.as_str()).collect();
-        assert_eq!(problems, ["a: Text.", "b: Text.", "The hit ratio is only 0.0 %."]);
+        assert_eq!(
+            problems,
+            ["a, c: Text.", "The hit ratio is only 0.0 %. The alert also fires on b."]
+        );
         assert_eq!((found[0].severity, found[0].fix.as_str()), (Severity::Severe, "Cure."));
     }
 

@@ -17,6 +17,7 @@ mod settings;
 mod table;
 mod top;
 mod tune;
+mod workload;
 
 use std::ffi::OsString;
 use std::fmt::Display;

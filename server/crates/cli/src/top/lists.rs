@@ -10,7 +10,7 @@ use velodrome_monitoring::sample::Latency;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, client_field, text_of};
 use crate::keys::hot_keys;
 use crate::table::{number, percent, sanitise};
 use crate::top::{micros, p99};
@@ -173,15 +173,9 @@ impl Lists {
     }
 }
 
-/// The value of `name=value` in a line of such pairs.
-fn field<'a>(line: &'a str, name: &str) -> &'a str {
-    let mut pairs = line.split(' ').filter_map(|pair| pair.split_once('='));
-    pairs.find(|(known, _)| *known == name).map_or("", |(_, value)| value)
-}
-
 /// Converts a line of CLIENT LIST to a row.
 fn client(line: &str) -> Vec<Cell> {
-    let text = |name: &str| field(line, name);
+    let text = |name: &str| client_field(line, name);
     let numeric = |name: &str| text(name).parse::<u64>().unwrap_or(0);
     let time = |name: &str| Cell::number(numeric(name) as f64, duration(numeric(name) * 1000));
     vec![
