@@ -2,7 +2,7 @@
 and every key is linearizable. Queues, streams, counters and scripts must lose nothing, duplicate nothing and stay
 atomic, and replicas must converge.
 `--only partition --flag=--consistency=one` must fail, which shows that the checkers detect violations.
-Last comes `alarms`, which checks that monitoring names each kind of fault.
+Last come `alarms` and `latency`, which check that monitoring names each kind of fault, and reports the clients' p99.
 
 The seed determines which nodes fail and when. It does not reproduce a run exactly, because timing varies.
 After a violation, the server logs and the client history are kept.
@@ -31,7 +31,7 @@ SHORT += ("long-partition", "slow-reboot")
 SICKNESSES = ("full-disk-primary", "hung-disk-primary", "full-disk-follower", "hung-disk-follower")
 FAILOVERS = tuple(name for name in SCENARIOS if name.endswith("-primary"))
 ROUND_S_MAX = 400
-ALARMS = "alarms"
+MONITORING = ("alarms", "latency")
 # How long an alert may take. --short allows for a busy host.
 ALERT_S_MAX, SHORT_ALERT_S_MAX = 10, 40
 # The namespaces take all their processes, mounts and links with them when their program or this one exits.
@@ -47,9 +47,9 @@ def parse_args():
     )
     add = parser.add_argument
     add("--velodrome", dest="binary", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
-    add("--short", action="store_true", help=f"one round of {', '.join(SHORT + SICKNESSES)}, and {ALARMS}")
+    add("--short", action="store_true", help=f"one round of {', '.join(SHORT + SICKNESSES + MONITORING)}")
     add("--sample", type=int, metavar="SEED", help="with --short: the first, a brief one, a long one and a sickness")
-    add("--only", action="append", choices=[*SCENARIOS, ALARMS], metavar="SCENARIO", help="run this one; repeatable")
+    add("--only", action="append", choices=[*SCENARIOS, *MONITORING], metavar="NAME", help="run this one; repeatable")
     add("--failovers", action="store_true", help="run those whose every round hits the primary")
     add("--rounds", type=int, default=3, help="rounds of each scenario")
     add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
@@ -77,7 +77,7 @@ def selected_scenarios(options):
         rng = random.Random(options.sample)
         short = (SHORT[0], rng.choice(SHORT[1:-2]), rng.choice(SHORT[-2:]), rng.choice(SICKNESSES))
     for name in options.only or (short if options.short else SCENARIOS):
-        if name == ALARMS:
+        if name in MONITORING:
             continue
         if options.short:
             yield name, 1
@@ -107,11 +107,12 @@ def run_scenario(options, name, seed, rounds, directory):
     return result
 
 
-def run_alarms(options, directory):
-    """Returns whether monitoring has named every fault."""
+def run_monitoring(options, name, directory):
+    """Returns whether this check of monitoring has passed."""
     directory.mkdir()
     alert_s_max = SHORT_ALERT_S_MAX if options.short else ALERT_S_MAX
-    program = [sys.executable, "-m", "faults.alarms", options.binary, str(alert_s_max), directory]
+    limits = [str(alert_s_max)] if name == "alarms" else []
+    program = [sys.executable, "-m", f"faults.{name}", options.binary, *limits, directory]
     has_passed = subprocess.run([*UNSHARE, *program], timeout=ROUND_S_MAX).returncode == 0
     if has_passed:
         shutil.rmtree(directory)
@@ -168,9 +169,10 @@ def main():
             failed.append(f"{name} --seed {seed}")
         if result:
             save_result(name, result)
-    if options.binary and (not options.only or ALARMS in options.only):
-        print(f"== {ALARMS}", flush=True)
-        failed += [] if run_alarms(options, directory / ALARMS) else [ALARMS]
+    for name in MONITORING:
+        if options.binary and (not options.only or name in options.only):
+            print(f"== {name}", flush=True)
+            failed += [] if run_monitoring(options, name, directory / name) else [name]
     if options.seeds:
         print("== simulation", flush=True)
         result = simulate(options.seeds)

@@ -92,12 +92,12 @@ class NamespacedCluster:
         """Starts a node. With `join`, it starts as a new member that contacts those nodes."""
         self.data_directory(node).mkdir(exist_ok=True)
         others = ",".join(f"{self.addresses[it]}:{PEER_PORT}" for it in join or self.initial_nodes if it != node)
-        command = [binary or self.binary, "--max-memory=256mb", "--memcached-port=0", "--log-format=pretty"]
+        command = [binary or self.binary, "--max-memory=256mb", "--log-format=pretty"]
         command += [f"--bind={self.addresses[node]}", "--insecure", f"--cluster-secret-file={self.secret}"]
         command += [f"--node-id=n{node}", f"--data-dir={self.data_directory(node)}"]
         command += [f"--join={others}" if join else f"--peers={others}", *self.flags]
-        if not any(flag.startswith("--primaries") for flag in self.flags):
-            command.append("--primaries=spread")
+        given = {flag.partition("=")[0] for flag in self.flags}
+        command += [it for it in ("--primaries=spread", "--memcached-port=0") if it.partition("=")[0] not in given]
         prefix = [*self.nsenter(node), *self.prefixes.get(node, [])]
         self.processes[node] = ServerProcess(command, self.directory / f"n{node}.log", prefix=prefix)
 
