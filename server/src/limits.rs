@@ -559,7 +559,7 @@ pub(crate) const MESSAGES_KEPT_MS: u64 = 10_000;
 const _: () = assert!(MESSAGES_KEPT_MS > MESSAGES_BRIDGED_MS + LINK_SILENCE_MS_MAX);
 
 /// How long SUBSCRIBE, MONITOR and CLIENT TRACKING wait for other nodes to learn of them.
-pub(crate) const BARRIER_MS_MAX: u64 = 250;
+pub(crate) const ECHO_MS_MAX: u64 = 250;
 /// How long blocked clients wait behind an earlier one that was woken on another node.
 pub(crate) const WOKEN_WAIT_MS_MAX: u64 = 250;
 /// How long CLIENT LIST and its relatives wait for another node.

@@ -8,7 +8,7 @@
 //! Quiet commands suppress the uninteresting reply: a miss for reads, success for writes.
 
 use super::key_request::{
-    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Store,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Storage,
 };
 use super::request::name;
 use super::{KEY_LEN_MAX_BYTES, KeyRequest, MALFORMED, ReplyFormat};
@@ -179,7 +179,7 @@ pub(super) fn decode<'a>(
         // A CAS token overrides the condition of ADD and REPLACE.
         let has_condition = cas.is_none() || extras.is_empty();
         let mode = if has_condition { mode } else { Mode::Set };
-        let mut store = Store { mode, value, cas, ..Store::default() };
+        let mut store = Storage { mode, value, cas, ..Storage::default() };
         if extras.len() == 8 {
             (store.client_flags, store.expiry) = (read_u32(0), expiry(4));
         }
@@ -286,10 +286,10 @@ pub(super) fn encode_failure(
         (Failure::Missing, Operation::Get(_)) if returns_key(opcode) => {
             return encode_header(out, format, (NOT_FOUND, 0), (b"", request.key), 0);
         }
-        (Failure::NotStored, Operation::Store(Store { mode: Mode::Add, .. }))
+        (Failure::NotStored, Operation::Store(Storage { mode: Mode::Add, .. }))
         | (Failure::CasMismatch, _) => (EXISTS, "Data exists for key."),
         (Failure::Missing, _)
-        | (Failure::NotStored, Operation::Store(Store { mode: Mode::Replace, .. })) => {
+        | (Failure::NotStored, Operation::Store(Storage { mode: Mode::Replace, .. })) => {
             (NOT_FOUND, "Not found")
         }
         (Failure::NotStored, _) => (NOT_STORED, "Not stored."),

@@ -34,7 +34,7 @@ pub enum Operation<'a> {
     /// Update only its TTL.
     Touch(Expiry),
     /// Write it.
-    Store(Store<'a>),
+    Store(Storage<'a>),
     /// Remove it or mark it as stale.
     Delete(Delete),
     /// Increment or decrement its value.
@@ -78,7 +78,7 @@ impl Get {
 
 /// Writes an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Store<'a> {
+pub struct Storage<'a> {
     /// The storage mode.
     pub mode: Mode,
     /// The new value, or the bytes to append or prepend.

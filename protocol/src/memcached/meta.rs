@@ -7,7 +7,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 use super::key_request::{
-    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Store,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Storage,
 };
 use super::text::push_number;
 use super::{KeyRequest, MALFORMED, number};
@@ -148,7 +148,7 @@ pub(super) fn decode<'a>(
                 _ => return error("CLIENT_ERROR invalid mode for ms M token"),
             };
             let extends = matches!(mode, Mode::Append | Mode::Prepend);
-            Operation::Store(Store {
+            Operation::Store(Storage {
                 mode,
                 value,
                 client_flags: flags.client_flags,

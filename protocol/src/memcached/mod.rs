@@ -22,7 +22,7 @@ mod request;
 mod text;
 
 pub use key_request::{
-    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Store,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Storage,
 };
 pub use request::{Framing, RequestParser};
 

@@ -1,7 +1,7 @@
 //! The single-key commands of the text protocol.
 
 use super::key_request::{
-    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Store,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Storage,
 };
 use super::{KeyRequest, MALFORMED, number};
 use crate::command::CommandError;
@@ -54,7 +54,7 @@ fn store<'a>(verb: &[u8], value: &'a [u8], words: Args<'a>) -> Result<Operation<
         b"cas" => (Mode::Set, true),
         _ => return Err(CommandError::Static("ERROR")),
     };
-    Ok(Operation::Store(Store {
+    Ok(Operation::Store(Storage {
         mode,
         value,
         client_flags: number(word(1)).ok_or_else(malformed)?,

@@ -114,12 +114,12 @@ struct Peer {
     large: VecDeque<(u64, u64)>,
     /// The peer has requested the range after this cursor.
     range: Option<u64>,
-    store: PeerStore,
+    store: ResyncStage,
 }
 
 /// How far a peer's full resynchronisation has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum PeerStore {
+enum ResyncStage {
     /// It has requested none.
     #[default]
     Intact,
@@ -344,9 +344,9 @@ impl<E: Clone + Weight> Primary<E> {
         peer.barrier = peer.barrier.max(barrier);
         peer.range = range.or(peer.range);
         if complete {
-            (peer.acked, peer.store) = (peer.acked.max(Some(seq)), PeerStore::Intact);
-        } else if range.is_some() && peer.store == PeerStore::Intact {
-            peer.store = PeerStore::Requested { since_ms: now_ms };
+            (peer.acked, peer.store) = (peer.acked.max(Some(seq)), ResyncStage::Intact);
+        } else if range.is_some() && peer.store == ResyncStage::Intact {
+            peer.store = ResyncStage::Requested { since_ms: now_ms };
         }
         self.complete_waiters(now_ms, actions);
     }
@@ -448,7 +448,7 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Whether a peer has requested a full resynchronisation, and has not finished it.
     pub(super) fn resynchronises(&self, member: Member) -> bool {
-        self.peers.iter().any(|peer| peer.to == member && peer.store != PeerStore::Intact)
+        self.peers.iter().any(|peer| peer.to == member && peer.store != ResyncStage::Intact)
     }
 
     /// Completes confirmed and timed-out requests, and sends each peer its new effects.
@@ -483,7 +483,7 @@ impl<E: Clone + Weight> Primary<E> {
                 && !self.has_uncommitted
                 && !self.must_stay_intact(&self.peers[at], now_ms)
             {
-                (self.peers[at].range, self.peers[at].store) = (None, PeerStore::Mixed);
+                (self.peers[at].range, self.peers[at].store) = (None, ResyncStage::Mixed);
                 actions.push(Action::SendRange { to, epoch: self.epoch, seq: last, after });
             }
         }
@@ -492,16 +492,18 @@ impl<E: Clone + Weight> Primary<E> {
     /// Whether a replica's full resynchronisation waits, because a failover would have to promote it
     /// and others can catch up first. The least advanced replica therefore begins.
     fn must_stay_intact(&self, peer: &Peer, now_ms: u64) -> bool {
-        let PeerStore::Requested { since_ms } = peer.store else { return false };
+        let ResyncStage::Requested { since_ms } = peer.store else { return false };
         // A replica that has missed the election may be ahead of all that took part.
         let position = |it: &Peer| {
             let reported = self.configuration.reported(it.to).filter(|_| it.acked.is_none());
             (it.acked, reported.unwrap_or(Version(u64::MAX)))
         };
         let can_replace = |other: &Peer| match other.store {
-            PeerStore::Intact => other.acked.is_some() && other.acked >= peer.acked,
-            PeerStore::Requested { .. } => other.to != peer.to && position(other) >= position(peer),
-            PeerStore::Mixed => false,
+            ResyncStage::Intact => other.acked.is_some() && other.acked >= peer.acked,
+            ResyncStage::Requested { .. } => {
+                other.to != peer.to && position(other) >= position(peer)
+            }
+            ResyncStage::Mixed => false,
         };
         let can_catch_up = |other: &Peer| other.to != peer.to && other.is_responsive(now_ms);
         peer.is_replica
@@ -623,7 +625,7 @@ impl<E: Clone + Weight> Primary<E> {
         if self.configuration.regrouping_primary().is_none() {
             return self.acked(designated);
         }
-        let is_healthy = |it: &&Peer| it.store == PeerStore::Intact && it.is_responsive(now_ms);
+        let is_healthy = |it: &&Peer| it.store == ResyncStage::Intact && it.is_responsive(now_ms);
         let acked = self.peers.iter().filter(is_healthy).filter_map(|it| it.acked);
         Some(acked.fold(self.commit_index()?, u64::min))
     }

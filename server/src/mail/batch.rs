@@ -304,9 +304,9 @@ pub(crate) enum Message {
     /// Reply to [`Message::AskCountsVersion`], for shard 0 of the asking node.
     CountsVersion { asked_ms: u64, version: u64 },
     /// Asks for a reply once the receiver has processed the sender's earlier messages.
-    Barrier(u64),
-    /// Reply to [`Message::Barrier`].
-    BarrierPassed(u64),
+    Echo(u64),
+    /// Reply to [`Message::Echo`].
+    Echoed(u64),
     /// The prefixes that clients of the sending shard track in broadcast mode. With `is_late`, they may
     /// have cached keys whose changes the receiver has not reported.
     Prefixes { prefixes: Vec<SharedBytes>, is_late: bool },

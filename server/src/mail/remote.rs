@@ -96,8 +96,8 @@ macro_rules! untranslated {
             | Message::SubscriberCounts(_)
             | Message::AskCountsVersion { .. }
             | Message::CountsVersion { .. }
-            | Message::Barrier(_)
-            | Message::BarrierPassed(_)
+            | Message::Echo(_)
+            | Message::Echoed(_)
             | Message::Prefixes { .. }
             | Message::Monitoring
             | Message::Monitor(_)

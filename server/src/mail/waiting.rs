@@ -3,7 +3,7 @@
 //! To add a reason, add a variant to [`Reason`] that names its bound and what ends the wait. Park
 //! the request with `Shard::park`, and call `Worker::resume` when the wait may be over. A resumed
 //! request is admitted again from the start, so resuming too often is harmless. Every tick resumes
-//! all. Replies that wait for an fsync or a quorum have run, and stay with their `Receipt`.
+//! all. Replies that wait for an fsync or a quorum have run, and stay with their `Prerequisites`.
 //! Scripts that wait for stores have a queue of their own (`store_queue.rs`).
 
 use hashbrown::HashSet;

@@ -10,13 +10,13 @@ use velodrome_ids::Slot;
 use crate::mail::batch::Caller;
 use crate::shard::Shard;
 use crate::shard::gate::{Permit, StorePermit};
-use crate::shard::replication::Receipt;
+use crate::shard::replication::Prerequisites;
 use crate::shard::store::replies::Confirms;
 
 /// What a reply waits for, in one of its stores.
 pub(crate) struct Deferral {
     pub(super) at: StorePermit,
-    pub(super) receipt: Receipt,
+    pub(super) prerequisites: Prerequisites,
 }
 
 impl Shard {
@@ -52,8 +52,9 @@ impl Shard {
         let slot = dependency.log.map(|log| log.slot);
         let group = slot.filter(|_| !only_reads || dependency.is_doubtful).map(Slot::group);
         let confirms = if only_reads { Confirms::Reads } else { Confirms::Changes };
-        let receipt = self.store.receipt(&self.env, caller, (confirms, group), has_logged);
+        let prerequisites =
+            self.store.prerequisites(&self.env, caller, (confirms, group), has_logged);
         let at = dependency.log.map_or(self.own_store(), |log| log.store);
-        (!receipt.is_empty()).then_some(Deferral { at, receipt })
+        (!prerequisites.is_empty()).then_some(Deferral { at, prerequisites })
     }
 }

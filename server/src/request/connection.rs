@@ -21,7 +21,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::node_state::ShutdownRequest;
 use crate::shard::worker::Worker;
-use crate::shard::worker::barriers::HeldReply;
+use crate::shard::worker::echoes::HeldReply;
 
 impl Shard {
     /// Runs a command that a client has sent on its own.

@@ -125,7 +125,8 @@ impl Shard {
             close_for_lost_result(&mut session, wire);
         }
         if writes && self.store.promise().is_some() {
-            let receipt = self.store.receipt(&self.env, &caller, (Confirms::Changes, None), true);
+            let prerequisites =
+                self.store.prerequisites(&self.env, &caller, (Confirms::Changes, None), true);
             let ticket = Ticket::Reply { conn, reply_index };
             let request = Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() };
             self.env.mail.outstanding += 1;
@@ -133,7 +134,7 @@ impl Shard {
                 self.env.id,
                 &request,
                 reply,
-                Deferral { at: self.own_store(), receipt },
+                Deferral { at: self.own_store(), prerequisites },
             );
             return self.worker.put_session(session);
         }

@@ -13,6 +13,7 @@ use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::Metrics;
 use velodrome_metrics::calls::error_prefix;
 use velodrome_metrics::command_times::TimingSample;
+use velodrome_metrics::errors::error_in;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
 use velodrome_protocol::command::{
@@ -72,7 +73,7 @@ pub(crate) fn reply(
 
 /// The text of a reply that is known to be an error.
 fn error_text(reply: &[u8]) -> &[u8] {
-    Encoded(reply).error().expect("its outcome has an error")
+    error_in(reply).expect("its outcome has an error")
 }
 
 /// Whether a command is about the node. What the HTTP thread asks of that, for the dashboard above
@@ -122,7 +123,7 @@ impl Shard {
     /// Like [`reply`], for one that has been assembled for a client of shard `to`.
     #[inline]
     pub(crate) fn record_reply(&mut self, to: ShardId, spec: &'static Spec, assembled: &Reply) {
-        if let Some(error) = Encoded(&assembled.bytes).error() {
+        if let Some(error) = error_in(&assembled.bytes) {
             self.record_error(to, Counted::Failed(Name(Some(spec))), error);
         }
         self.env.metrics.reply_bytes = assembled.len_bytes();
@@ -264,8 +265,11 @@ impl Shard {
         session: &mut Session,
         wire: &impl Wire,
     ) {
-        let id = self.env.id;
-        let measured = self.measure(id, session.db(), timed, (spec, args), wire);
+        let (id, ended) = (self.env.id, timed.map(|it| (it, wire.now_ns())));
+        let measured = self.measure(id, session.db(), ended, (spec, args));
+        if let Some(ended) = ended {
+            self.time_request(session, (spec, args), ended);
+        }
         if let (Some(timed), Some(user)) = (timed, session.user()) {
             // A script is charged where it runs. The time of any other forwarded command is a guess.
             let times = &mut self.env.metrics.command_times;
@@ -298,15 +302,13 @@ impl Shard {
         &mut self,
         to: ShardId,
         db: u8,
-        timed: Option<TimingSample>,
+        ended: Option<(TimingSample, u64)>,
         (spec, args): (&'static Spec, Args<'_>),
-        wire: &impl Wire,
     ) -> Option<Measured> {
         let reply_bytes = self.env.metrics.reply_bytes;
-        let Some(TimingSample { began_ns, weight }) = timed else {
+        let Some((TimingSample { began_ns, weight }, now_ns)) = ended else {
             return Some(Measured { took_ns: 0, reply_bytes });
         };
-        let now_ns = wire.now_ns();
         // Fast commands finish their batch, which would otherwise be parsed and prefetched again.
         if weight == 1 {
             self.env.budget.check_time(now_ns);
@@ -522,7 +524,8 @@ impl Shard {
         if (timed.is_some()
             || self.env.metrics.reply_bytes > self.env.thresholds_of(from).reply_bytes)
             && let args = packed_exec::command_of(spec, args)
-            && let Some(measured) = self.measure(from, request.caller.db, timed, (spec, args), wire)
+            && let ended = timed.map(|it| (it, wire.now_ns()))
+            && let Some(measured) = self.measure(from, request.caller.db, ended, (spec, args))
         {
             let client = Identity::anonymous(request.reply_place().0, request.caller.client);
             self.record_if_notable((from, &client), spec, measured, args);

@@ -59,7 +59,7 @@ impl Shard {
         to: ShardId,
         request: &Request,
         mut reply: Reply,
-        Deferral { at, receipt }: Deferral,
+        Deferral { at, prerequisites }: Deferral,
     ) {
         let mut deferred = DeferredReply::new(to, request);
         deferred.values = std::mem::take(&mut reply.values);
@@ -71,7 +71,7 @@ impl Shard {
             deferred.bytes = reply.bytes.into();
         }
         let (env, store) = self.env_and_store(at);
-        store.defer(env, &receipt, &request.caller, deferred);
+        store.defer(env, &prerequisites, &request.caller, deferred);
     }
 
     /// Copies the large values into a reply for another shard, unless they exceed the result limit.

@@ -521,8 +521,8 @@ impl Shard {
         let replies = &mut env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(&page);
-        let receipt = store.receipt(env, caller, (Confirms::Reads, groups), false);
-        store.reply_after(env, &receipt, from, request, start, None);
+        let prerequisites = store.prerequisites(env, caller, (Confirms::Reads, groups), false);
+        store.reply_after(env, &prerequisites, from, request, start, None);
     }
 }
 

@@ -470,8 +470,8 @@ impl Shard {
             Message::CountsVersion { asked_ms, version } => {
                 take_counts_version(&self.env, from, asked_ms, version)
             }
-            Message::Barrier(id) => self.env.send(from, Message::BarrierPassed(id)),
-            Message::BarrierPassed(id) => self.worker.pass_barrier(&mut self.env, from, id),
+            Message::Echo(id) => self.env.send(from, Message::Echoed(id)),
+            Message::Echoed(id) => self.worker.receive_echo(&mut self.env, from, id),
             Message::Published { number, receivers } => {
                 self.worker.count_receivers(&mut self.env, number, receivers)
             }

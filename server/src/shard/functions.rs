@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
-use velodrome_control::registry::ScriptStore;
+use velodrome_control::registry::ScriptRegistry;
 use velodrome_ring::programs::Programs;
 use velodrome_scripts::{Library, LuaVm, Script};
 
@@ -26,7 +26,7 @@ pub(crate) struct Functions {
 
 impl Functions {
     /// Loads new libraries and unloads removed ones.
-    pub(crate) fn sync_from(&mut self, latest: &ScriptStore, machine: &mut LuaVm) {
+    pub(crate) fn sync_from(&mut self, latest: &ScriptRegistry, machine: &mut LuaVm) {
         let version = latest.version();
         if version == self.version {
             return;

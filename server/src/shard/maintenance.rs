@@ -53,11 +53,12 @@ impl Shard {
         self.worker.clients().count > 0
             || self.served_other_shard
             || self.store.wants_ticks(&self.env)
+            || self.store.engine().needs_clock()
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.all.is_empty()
             || !self.env.streams.all.is_empty()
             || self.env.shared_message_bytes.load(Relaxed) > 0
-            || self.worker.has_barriers()
+            || self.worker.has_echoes()
             || self.env.log.awaits_aof()
             || self.worker.has_retries()
             || !self.env.mail.store_queue.is_empty()
@@ -77,7 +78,7 @@ impl Shard {
         self.store.review_formats();
         self.greet_peers();
         self.env.review_streams();
-        self.worker.end_overdue_barriers(&mut self.env);
+        self.worker.end_overdue_echoes(&mut self.env);
         self.worker.review_monitors(&mut self.env);
         self.store.consumers_mut().waiters.touch_delayed();
         self.flush_records();

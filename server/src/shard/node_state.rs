@@ -11,7 +11,7 @@ use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, RwLock};
 use velodrome_acl::users::LatestUsers;
 use velodrome_config::Config;
-use velodrome_control::registry::{IndexRegistry, ScriptStore};
+use velodrome_control::registry::{IndexRegistry, ScriptRegistry};
 use velodrome_control::status;
 use velodrome_engine::DATABASES_MAX;
 use velodrome_ids::ShardId;
@@ -111,7 +111,7 @@ pub(crate) struct NodeState {
     pub(crate) last_backup: Arc<LastBackup>,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
-    pub(crate) script_store: Arc<ScriptStore>,
+    pub(crate) script_store: Arc<ScriptRegistry>,
     /// The definitions of search indexes.
     pub(crate) indexes: Arc<IndexRegistry>,
     /// The scripts that clients have sent.

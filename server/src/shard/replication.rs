@@ -103,9 +103,9 @@ struct SharedRole {
     ranges: Vec<RangeRequest>,
 }
 
-/// What a reply must wait for. `Store::receipt` works it out.
+/// What a reply must wait for. `Store::prerequisites` works it out.
 #[derive(Debug)]
-pub(crate) struct Receipt {
+pub(crate) struct Prerequisites {
     /// The groups whose replicas must confirm, and how many of them.
     pub(super) groups: Groups,
     pub(super) level: Level,
@@ -115,7 +115,7 @@ pub(crate) struct Receipt {
     pub(super) durability: Option<Durability>,
 }
 
-impl Receipt {
+impl Prerequisites {
     /// Whether the reply may leave at once.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
@@ -271,19 +271,19 @@ impl Replication {
         }
     }
 
-    /// Sends a reply once all that its receipt names has happened. The replies of `store` have it
+    /// Sends a reply once all that its prerequisites names has happened. The replies of `store` have it
     /// meanwhile, unless it waits only for the node's log.
     #[inline]
     pub(crate) fn reply_when(
         &mut self,
         env: &mut Env,
-        (receipt, caller): (&Receipt, &Caller),
+        (prerequisites, caller): (&Prerequisites, &Caller),
         mut reply: DeferredReply,
         (store, stored): (ShardId, &mut DeferredReplies),
     ) {
-        debug_assert!(!receipt.is_empty());
-        let (&Receipt { ref groups, level, only_reads, durability }, now_ms) =
-            (receipt, env.ctx.now_ms);
+        debug_assert!(!prerequisites.is_empty());
+        let (&Prerequisites { ref groups, level, only_reads, durability }, now_ms) =
+            (prerequisites, env.ctx.now_ms);
         let needs_barrier = |it: &Self, env: &Env, group| {
             only_reads
                 && (caller.consistency.is_some()

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use velodrome_control::registry::ScriptStore;
+use velodrome_control::registry::ScriptRegistry;
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
@@ -80,7 +80,7 @@ impl ScriptSources {
     }
 
     /// The source of a script from this node's cache or from the persistent store.
-    pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
+    pub(crate) fn get(&self, sha1: &[u8], store: &ScriptRegistry) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
         let cached = self.table.lock().sources.get(&sha1).cloned();
         if cached.is_some() || self.is_flushing() {
@@ -90,7 +90,7 @@ impl ScriptSources {
     }
 
     /// Whether a SCRIPT LOAD would change nothing: one has reached all nodes, and the persistent store.
-    pub(crate) fn is_loaded_everywhere(&self, sha1: &str, store: &ScriptStore) -> bool {
+    pub(crate) fn is_loaded_everywhere(&self, sha1: &str, store: &ScriptRegistry) -> bool {
         let table = self.table.lock();
         table.sources.contains_key(sha1)
             && !table.evaluated.iter().any(|it| it == sha1)
@@ -103,7 +103,7 @@ impl ScriptSources {
     }
 
     /// The scripts that are kept until SCRIPT FLUSH, by SHA-1.
-    pub(crate) fn loaded(&self, store: &ScriptStore) -> BTreeMap<String, Arc<[u8]>> {
+    pub(crate) fn loaded(&self, store: &ScriptRegistry) -> BTreeMap<String, Arc<[u8]>> {
         let mut names: Vec<String> = store.get().scripts.iter().map(|it| it.0.clone()).collect();
         let table = self.table.lock();
         names.extend(table.sources.keys().filter(|sha1| !table.evaluated.contains(sha1)).cloned());

@@ -12,7 +12,7 @@ use velodrome_engine::{
     is_string_tag,
 };
 use velodrome_protocol::memcached::{
-    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Store,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Storage,
     TOO_LARGE,
 };
 use velodrome_protocol::resp::Encoder;
@@ -283,7 +283,7 @@ pub fn memcached_expiry_time(expiry: Expiry, ctx: &ExecContext) -> Option<NonZer
 fn write(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
-    store: &Store<'_>,
+    store: &Storage<'_>,
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
@@ -358,7 +358,7 @@ fn write_stored(
 fn write_stale(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
-    store: &Store<'_>,
+    store: &Storage<'_>,
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
@@ -380,7 +380,7 @@ fn write_stale(
 fn append_or_prepend(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
-    store: &Store<'_>,
+    store: &Storage<'_>,
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
@@ -390,7 +390,7 @@ fn append_or_prepend(
         if !store.creates {
             return fail(request, Failure::NotStored, out);
         }
-        let new = Store { mode: Mode::Add, ..*store };
+        let new = Storage { mode: Mode::Add, ..*store };
         return write(engine, request, &new, key, ctx, out);
     };
     if store.cas.is_some_and(|token| token != cas_token(item.version)) {

@@ -110,7 +110,7 @@ use velodrome_ring::vitals::{ClusterVitals, Vitals};
 use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
-pub use self::event::{ControlEvent, ControlRequest, Operation, Receipt};
+pub use self::event::{ControlEvent, ControlRequest, Operation, Unapplied};
 pub use self::flags::Durability;
 use self::links::Links;
 use self::local::{LocalNode, RaftContext, lock};
@@ -120,7 +120,7 @@ use self::probes::Now;
 pub use self::probes::PathQuality;
 use self::raft_log::RaftLog;
 use self::recovery::RecoveryAction;
-use self::registry::{IndexRegistry, ScriptStore};
+use self::registry::{IndexRegistry, ScriptRegistry};
 pub use self::users::Unapplied;
 
 /// Capacity of the queue of requests from shards. Further ones are dropped.
@@ -162,7 +162,7 @@ pub struct ControlConfig {
     pub users: Arc<LatestUsers>,
     /// This node's functions and scripts. Those of the node that creates a cluster become the
     /// cluster's.
-    pub scripts: Arc<ScriptStore>,
+    pub scripts: Arc<ScriptRegistry>,
     /// The same for the definitions of search indexes.
     pub indexes: Arc<IndexRegistry>,
     /// Used only by the node that creates the cluster.

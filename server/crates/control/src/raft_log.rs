@@ -28,10 +28,10 @@ const FILE_BYTES_MIN: usize = 4 << 20;
 
 /// The Raft log. Clones share the same storage.
 #[derive(Clone, Default)]
-pub(crate) struct RaftLog(Arc<Mutex<LogStore>>);
+pub(crate) struct RaftLog(Arc<Mutex<RaftStorage>>);
 
 #[derive(Default)]
-struct LogStore {
+struct RaftStorage {
     owner: Owner,
     vote: Option<Vote<u64>>,
     committed: Option<LogId<u64>>,
@@ -69,7 +69,7 @@ pub(super) enum Record {
 impl RaftLog {
     /// An empty Raft log for a node that has just been assigned its Raft id.
     pub(crate) fn create(owner: Owner, directory: Option<&Path>) -> io::Result<RaftLog> {
-        let mut store = LogStore { owner, ..LogStore::default() };
+        let mut store = RaftStorage { owner, ..RaftStorage::default() };
         store.open(directory)?;
         Ok(RaftLog(Arc::new(Mutex::new(store))))
     }
@@ -86,7 +86,7 @@ impl RaftLog {
     /// Reads the Raft log of any node. Changes to the result do not reach the file.
     pub(crate) fn read(directory: &Path) -> io::Result<Option<RaftLog>> {
         let Some(records) = journal::read::<Record>(directory)? else { return Ok(None) };
-        let mut store = LogStore::default();
+        let mut store = RaftStorage::default();
         records.into_iter().for_each(|record| store.apply(record));
         Ok((store.owner.raft_id != 0).then(|| RaftLog(Arc::new(Mutex::new(store)))))
     }
@@ -148,7 +148,7 @@ impl RaftLog {
     }
 }
 
-impl LogStore {
+impl RaftStorage {
     fn last(&self) -> Option<LogId<u64>> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }

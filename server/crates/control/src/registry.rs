@@ -22,7 +22,7 @@ use super::journal;
 use super::local::lock;
 
 /// The current function libraries and scripts.
-pub type ScriptStore = Registry<Programs>;
+pub type ScriptRegistry = Registry<Programs>;
 /// The current definitions of search indexes.
 pub type IndexRegistry = Registry<IndexDefinitions>;
 
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn changes_survive_a_restart() {
         let directory = tempfile::tempdir().unwrap();
-        let store = ScriptStore::load(Some(directory.path())).unwrap();
+        let store = ScriptRegistry::load(Some(directory.path())).unwrap();
         let libraries = [("lib".to_owned(), vec![b'-'; 100])].into_iter().collect();
         let change = ProgramEdit::Load { libraries, before: Before::Stay };
         store.apply(change.clone()).unwrap();
@@ -211,7 +211,7 @@ mod tests {
         store
             .apply(ProgramEdit::LoadScript { sha1: "5a".into(), text: b"return 1".to_vec() })
             .unwrap();
-        let again = ScriptStore::load(Some(directory.path())).unwrap();
+        let again = ScriptRegistry::load(Some(directory.path())).unwrap();
         assert!(!again.get().libraries.is_empty() && again.get() == store.get());
         let path = directory.path().join(Programs::FILE);
         let mut bytes = std::fs::read(&path).unwrap();
@@ -221,12 +221,12 @@ mod tests {
             "two edits follow the guard"
         );
         std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
-        let torn = ScriptStore::load(Some(directory.path())).unwrap().get();
+        let torn = ScriptRegistry::load(Some(directory.path())).unwrap().get();
         assert!(torn.libraries == store.get().libraries && torn.scripts.is_empty());
 
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
-        assert!(ScriptStore::load(Some(directory.path())).unwrap_err().contains("is damaged"));
+        assert!(ScriptRegistry::load(Some(directory.path())).unwrap_err().contains("is damaged"));
     }
 
     #[test]

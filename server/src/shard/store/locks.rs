@@ -9,7 +9,7 @@ use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::{Abort, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::env::Env;
-use crate::shard::replication::Receipt;
+use crate::shard::replication::Prerequisites;
 use crate::shard::store::Store;
 use crate::shard::store::replies::Confirms;
 use crate::transaction::participant::{
@@ -124,7 +124,7 @@ impl Store {
         participant: &mut Participant,
         entry: Option<u64>,
         request: Option<&Request>,
-    ) -> Option<Receipt> {
+    ) -> Option<Prerequisites> {
         // What was recorded before is not this transaction's.
         if entry.is_some() {
             self.add_to_entry(env);
@@ -137,16 +137,21 @@ impl Store {
         if let Some(number) = entry {
             self.fill_entry(env, number);
             let group = self.is_replicated().then_some(FIRST_GROUP);
-            return Some(self.receipt(env, &request?.caller, (Confirms::Changes, group), true));
+            return Some(self.prerequisites(
+                env,
+                &request?.caller,
+                (Confirms::Changes, group),
+                true,
+            ));
         }
         let doubtful = std::mem::take(&mut participant.doubtful);
-        let receipt =
+        let prerequisites =
             request.map(|request| self.replicate_request(env, &request.caller, |_, _| doubtful));
         if self.records_changes {
             self.log_changes(env);
             self.count_changes(env);
         }
-        receipt
+        prerequisites
     }
 
     /// Adds the latest changes to a reserved entry.

@@ -280,8 +280,8 @@ impl Store {
                 |group: GroupId| group.slots().iter().all(|slot| it.is_settled(env, slot));
             groups.filter(|group| needs_all || !is_settled(*group)).collect()
         };
-        let receipt = self.replicate_request(env, &request.caller, doubtful);
-        self.reply_after(env, &receipt, from, request, start, None);
+        let prerequisites = self.replicate_request(env, &request.caller, doubtful);
+        self.reply_after(env, &prerequisites, from, request, start, None);
         Err(Stop::Deferred)
     }
 

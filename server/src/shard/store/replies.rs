@@ -14,7 +14,7 @@ use crate::mail::batch::{Caller, Message, Request};
 use crate::mail::deferred::DeferredReply;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
-use crate::shard::replication::Receipt;
+use crate::shard::replication::Prerequisites;
 use crate::shard::store::Store;
 use crate::transaction::job::slots_in;
 
@@ -49,13 +49,13 @@ fn asked_groups(changes: &[RecordedChange]) -> Groups {
 impl Store {
     /// Works out what a reply waits for, on every route. `has_logged`: the append-only log has got changes.
     #[inline]
-    pub(crate) fn receipt(
+    pub(crate) fn prerequisites(
         &self,
         env: &Env,
         caller: &Caller,
         (confirms, groups): (Confirms, impl IntoIterator<Item = GroupId>),
         has_logged: bool,
-    ) -> Receipt {
+    ) -> Prerequisites {
         let level = match (confirms, env.level_of(caller)) {
             // The primary alone answers reads, so a majority is enough to keep what they have found.
             (Confirms::Reads, Level::All) if caller.consistency.is_none() => Level::Quorum,
@@ -63,13 +63,13 @@ impl Store {
         };
         let (only_reads, durability) =
             (confirms != Confirms::Changes, self.promise().filter(|_| has_logged));
-        let mut receipt =
-            Receipt { groups: Groups::new(), level: Level::One, only_reads, durability };
+        let mut prerequisites =
+            Prerequisites { groups: Groups::new(), level: Level::One, only_reads, durability };
         for group in groups.into_iter().filter(|_| level != Level::One) {
-            receipt.groups.push(group);
-            receipt.level = level;
+            prerequisites.groups.push(group);
+            prerequisites.level = level;
         }
-        receipt
+        prerequisites
     }
 
     /// Ends a request whose reply begins at `start` of the batch to `to`. The reply may have to wait
@@ -85,13 +85,13 @@ impl Store {
         tail: Option<ZeroCopyValue>,
     ) {
         if self.records_changes {
-            let receipt = self.replicate_request(env, &request.caller, |it, env| {
+            let prerequisites = self.replicate_request(env, &request.caller, |it, env| {
                 let mut groups = Groups::new();
                 let slots = slots_in(command, request.slot, env.routes.slots(request.caller.db));
                 it.note_reads(env, &request.caller, &slots, &mut groups);
                 groups
             });
-            return self.reply_after(env, &receipt, to, request, start, tail);
+            return self.reply_after(env, &prerequisites, to, request, start, tail);
         }
         env.mail.outbox[to].push_reply(request.ticket, tail);
     }
@@ -103,7 +103,7 @@ impl Store {
         env: &mut Env,
         caller: &Caller,
         doubtful: impl FnOnce(&Self, &Env) -> Groups,
-    ) -> Receipt {
+    ) -> Prerequisites {
         let changed = asked_groups(&self.engine.effects().recorded);
         self.log_changes(env);
         let confirms = match changed.is_empty() {
@@ -111,20 +111,20 @@ impl Store {
             _ => (Confirms::Changes, changed),
         };
         let has_logged = self.count_changes(env);
-        self.receipt(env, caller, confirms, has_logged)
+        self.prerequisites(env, caller, confirms, has_logged)
     }
 
     /// Sends the reply that begins at `start` of the batch for `to`, once it has its acknowledgements.
     pub(crate) fn reply_after(
         &mut self,
         env: &mut Env,
-        receipt: &Receipt,
+        prerequisites: &Prerequisites,
         to: ShardId,
         request: &Request,
         start: usize,
         tail: Option<ZeroCopyValue>,
     ) {
-        if receipt.is_empty() {
+        if prerequisites.is_empty() {
             return env.mail.outbox[to].push_reply(request.ticket, tail);
         }
         let replies = &mut env.mail.outbox[to].reply_bytes;
@@ -132,22 +132,22 @@ impl Store {
         replies.truncate(start);
         let charge = env.client_budget.charge_if_large(bytes.len());
         let reply = DeferredReply { bytes, tail, charge, ..DeferredReply::new(to, request) };
-        self.defer(env, receipt, &request.caller, reply);
+        self.defer(env, prerequisites, &request.caller, reply);
     }
 
     /// Sends a reply once it has its acknowledgements, of which there is at least one.
     pub(crate) fn defer(
         &mut self,
         env: &mut Env,
-        receipt: &Receipt,
+        prerequisites: &Prerequisites,
         caller: &Caller,
         mut reply: DeferredReply,
     ) {
-        if receipt.only_reads && receipt.durability.is_none() {
+        if prerequisites.only_reads && prerequisites.durability.is_none() {
             reply.uncertain_error = UNCONFIRMED_READ;
         }
         let stored = (self.id, &mut self.deferred_replies);
-        self.replication.reply_when(env, (receipt, caller), reply, stored);
+        self.replication.reply_when(env, (prerequisites, caller), reply, stored);
     }
 
     /// Sends what has waited in the node's log.

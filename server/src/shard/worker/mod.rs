@@ -9,14 +9,14 @@
 //! | `slow_clients` | clients that are idle, or do not read |
 //! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
-//! | `subscriber_counts`, `barriers` | what other nodes must know of those clients, and the replies that wait until they do |
+//! | `subscriber_counts`, `echoes` | what other nodes must know of those clients, and the replies that wait until they do |
 //! | `sentinel` | clients that must move to a new master |
 //! | `drain`, `moving` | the clients of a node that stops |
 
 pub(crate) mod backlog;
-pub(crate) mod barriers;
 pub(crate) mod clients;
 mod drain;
+pub(crate) mod echoes;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 pub(crate) mod memcached_login;
@@ -41,8 +41,8 @@ use crate::mail::batch::Ticket;
 use crate::sentinel::topology::Topology;
 use crate::shard::env::Env;
 use crate::shard::host::ShardHost;
-use crate::shard::worker::barriers::Barriers;
 use crate::shard::worker::clients::Sessions;
+use crate::shard::worker::echoes::Echoes;
 use crate::shard::worker::forwarding::Forwarding;
 use crate::shard::worker::pubsub::PubSub;
 use crate::tracking::TrackingClients;
@@ -60,7 +60,7 @@ pub(crate) struct Worker {
     transactions: Transactions,
     host: Rc<ShardHost>,
     pubsub: PubSub,
-    barriers: Barriers,
+    echoes: Echoes,
     tracking: TrackingClients,
     /// What the subscribers of Sentinel's events know.
     announced_topology: Option<Arc<Topology>>,
@@ -76,7 +76,7 @@ impl Worker {
             transactions: Transactions::default(),
             host: Rc::new(ShardHost::new(env.node_state.clone())),
             pubsub: PubSub::default(),
-            barriers: Barriers::default(),
+            echoes: Echoes::default(),
             tracking: TrackingClients::default(),
             announced_topology: None,
         }

@@ -6,7 +6,7 @@ use crate::mail::batch::{Message, Ticket};
 use crate::pubsub::counts::{CountChange, CountUpdate};
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
-use crate::shard::worker::barriers::HeldReply;
+use crate::shard::worker::echoes::HeldReply;
 
 impl Worker {
     /// Tells the other nodes of a change on shard `from`, and then sends its client the reply.

@@ -80,8 +80,8 @@ impl Shard {
         };
         store.count_changes(env);
         let confirms = (Confirms::Vote(level), confirming.iter());
-        let receipt = store.receipt(env, &caller, confirms, phase != Phase::Validate);
-        if receipt.is_empty()
+        let prerequisites = store.prerequisites(env, &caller, confirms, phase != Phase::Validate);
+        if prerequisites.is_empty()
             && from == env.id
             && let Some((asker, part)) = ticket.transaction_part()
         {
@@ -91,7 +91,7 @@ impl Shard {
         let replies = &mut env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         replies.extend_from_slice(vote.reply());
-        store.reply_after(env, &receipt, from, &request, start, None);
+        store.reply_after(env, &prerequisites, from, &request, start, None);
     }
 }
 

@@ -349,8 +349,8 @@ impl Shard {
             Ending::RollBack => store.roll_back(env, &mut participant),
             Ending::Commit { entry, acknowledgement } => {
                 let request = acknowledgement.as_ref();
-                let receipt = store.commit(env, &mut participant, entry, request);
-                if let Some((request, receipt)) = acknowledgement.zip(receipt) {
+                let prerequisites = store.commit(env, &mut participant, entry, request);
+                if let Some((request, prerequisites)) = acknowledgement.zip(prerequisites) {
                     let bytes = &mut env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();
                     let mut out = Encoder::new(bytes, request.caller.proto);
@@ -358,7 +358,7 @@ impl Shard {
                         Some(_) => out.error(UNCERTAIN),
                         None => out.ok(),
                     }
-                    store.reply_after(env, &receipt, id.shard, &request, start, None);
+                    store.reply_after(env, &prerequisites, id.shard, &request, start, None);
                 }
             }
         }

@@ -22,7 +22,7 @@ use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::gate::StorePermit;
 use crate::shard::kept::full_databases;
-use crate::shard::replication::Receipt;
+use crate::shard::replication::Prerequisites;
 use crate::shard::restrictions::{Demand, Refusal};
 use crate::shard::store::Store;
 use crate::transaction::job::{locks_of, writes_to};
@@ -149,7 +149,7 @@ impl Shard {
             _ => participant.failure,
         };
         let first = step.step.ops.first().map(|op| op.request);
-        let receipt = if step.commits {
+        let prerequisites = if step.commits {
             self.store.commit(&mut self.env, participant, None, first.as_ref())
         } else {
             // A distributed transaction's reads are validated when it commits.
@@ -168,8 +168,8 @@ impl Shard {
                 Some(text) => OpResult::Output(Err(text.into())),
                 None => result.expect("it has run"),
             };
-            let receipt = receipt.as_ref().expect("there are operations");
-            self.send_spelt_result(id.shard, request, result, receipt);
+            let prerequisites = prerequisites.as_ref().expect("there are operations");
+            self.send_spelt_result(id.shard, request, result, prerequisites);
         }
         step.commits
     }
@@ -179,7 +179,7 @@ impl Shard {
         to: ShardId,
         request: &Request,
         result: OpResult,
-        receipt: &Receipt,
+        prerequisites: &Prerequisites,
     ) {
         let replies = &mut self.env.mail.outbox[to].reply_bytes;
         let start = replies.len();
@@ -201,7 +201,7 @@ impl Shard {
                 unreachable!("it was not asked for")
             }
         }
-        self.store.reply_after(&mut self.env, receipt, to, request, start, large);
+        self.store.reply_after(&mut self.env, prerequisites, to, request, start, large);
     }
 }
 

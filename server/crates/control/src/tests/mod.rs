@@ -38,7 +38,7 @@ use super::state_machine::StateMachine;
 use super::{
     Control, ControlConfig, ControlEvent, ControlRequest, Operation, Shards, raft, relay, start,
 };
-use crate::registry::ScriptStore;
+use crate::registry::ScriptRegistry;
 
 /// The timeout for every wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -188,7 +188,7 @@ struct Node {
     control: Option<Control>,
     shards: Arc<MockShards>,
     users: Arc<LatestUsers>,
-    scripts: Arc<ScriptStore>,
+    scripts: Arc<ScriptRegistry>,
 }
 
 impl Node {

@@ -1,29 +1,29 @@
 //! Replies that wait until shards of other nodes have processed this shard's earlier messages.
 //!
 //! Once a client has the reply to `SUBSCRIBE`, `MONITOR` or `CLIENT TRACKING ON BCAST`, it expects to
-//! learn of what follows on any node. A silent node delays that reply by [`BARRIER_MS_MAX`] at most.
+//! learn of what follows on any node. A silent node delays that reply by [`ECHO_MS_MAX`] at most.
 
 use std::collections::VecDeque;
 
 use velodrome_ids::ShardId;
 use velodrome_protocol::resp::Proto;
 
-use crate::limits::BARRIER_MS_MAX;
+use crate::limits::ECHO_MS_MAX;
 use crate::mail::batch::{Message, Ticket};
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 
-/// The barriers of one shard, oldest first. Each has a reply of its own, which bounds their number.
+/// The echoes of one shard, oldest first. Each has a reply of its own, which bounds their number.
 #[derive(Debug, Default)]
-pub(super) struct Barriers {
-    pending: VecDeque<Barrier>,
+pub(super) struct Echoes {
+    pending: VecDeque<Echo>,
     next_id: u64,
 }
 
 #[derive(Debug)]
-struct Barrier {
+struct Echo {
     id: u64,
-    /// The shards that have not passed it.
+    /// The shards that have not answered.
     awaited: Vec<ShardId>,
     until_ms: u64,
     reply: HeldReply,
@@ -51,39 +51,38 @@ impl Worker {
         if awaited.is_empty() {
             return reply.send(env);
         }
-        let (id, until_ms) = (self.barriers.next_id, env.ctx.now_ms + BARRIER_MS_MAX);
-        self.barriers.next_id += 1;
+        let (id, until_ms) = (self.echoes.next_id, env.ctx.now_ms + ECHO_MS_MAX);
+        self.echoes.next_id += 1;
         for shard in &awaited {
             if env.has_link(*shard) {
-                env.send(*shard, Message::Barrier(id));
+                env.send(*shard, Message::Echo(id));
             }
         }
-        self.barriers.pending.push_back(Barrier { id, awaited, until_ms, reply });
+        self.echoes.pending.push_back(Echo { id, awaited, until_ms, reply });
     }
 
-    /// Takes a [`Message::BarrierPassed`].
-    pub(crate) fn pass_barrier(&mut self, env: &mut Env, from: ShardId, id: u64) {
-        let pending = &mut self.barriers.pending;
+    /// Takes a [`Message::Echoed`].
+    pub(crate) fn receive_echo(&mut self, env: &mut Env, from: ShardId, id: u64) {
+        let pending = &mut self.echoes.pending;
         let Ok(at) = pending.binary_search_by_key(&id, |it| it.id) else { return };
         pending[at].awaited.retain(|shard| *shard != from);
         if pending[at].awaited.is_empty() {
-            pending.remove(at).into_iter().for_each(|barrier| barrier.reply.send(env));
+            pending.remove(at).into_iter().for_each(|echo| echo.reply.send(env));
         }
     }
 
-    pub(crate) fn has_barriers(&self) -> bool {
-        !self.barriers.pending.is_empty()
+    pub(crate) fn has_echoes(&self) -> bool {
+        !self.echoes.pending.is_empty()
     }
 
     /// Sends the replies that have waited long enough.
-    pub(crate) fn end_overdue_barriers(&mut self, env: &mut Env) {
-        while let Some(barrier) =
-            self.barriers.pending.pop_front_if(|it| it.until_ms <= env.ctx.now_ms)
+    pub(crate) fn end_overdue_echoes(&mut self, env: &mut Env) {
+        while let Some(echo) = self.echoes.pending.pop_front_if(|it| it.until_ms <= env.ctx.now_ms)
         {
-            if barrier.reply.is_for_prefixes {
-                self.repeat_prefixes(env, barrier.awaited.iter().copied());
+            if echo.reply.is_for_prefixes {
+                self.repeat_prefixes(env, echo.awaited.iter().copied());
             }
-            barrier.reply.send(env);
+            echo.reply.send(env);
         }
     }
 }
