@@ -12,6 +12,8 @@ const PER_MS_BITS: u32 = 22;
 /// After a failover, the new primary skips this many versions (four billion writes) past the last
 /// one it knows.
 const FAILOVER_GAP: u64 = 1 << 32;
+/// It skips at least this many, which is more than a slot can have unreplicated.
+const FAILOVER_GAP_MIN: u64 = 1 << 25;
 
 /// `epoch:20 | seq:44`, counted per slot and stored with every item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,16 +54,17 @@ impl SlotVersions {
     /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
     /// writes.
     pub(crate) fn bump(&mut self, slot: u16, wall_ms: u64) {
-        let past_gap = Version(self.current(slot).0.saturating_add(FAILOVER_GAP));
-        self.advance(slot, Some(past_gap.max(Version::at_start(wall_ms))));
+        let current = self.current(slot);
+        let past_lost_writes = Version(current.0.saturating_add(FAILOVER_GAP_MIN));
+        self.advance(slot, Some(past_gap(current, wall_ms).max(past_lost_writes)));
     }
 
     /// Raises these slots above all versions so far, as `bump` does for each slot's own.
     pub(crate) fn bump_above_all(&mut self, slots: impl Iterator<Item = u16>, wall_ms: u64) {
         let highest = Version(self.start.0 + self.offsets.iter().max().unwrap_or(&0));
+        let next = past_gap(highest, wall_ms).max(highest);
         for slot in slots {
-            self.advance(slot, Some(highest));
-            self.bump(slot, wall_ms);
+            self.advance(slot, Some(next));
         }
     }
 
@@ -79,9 +82,35 @@ impl SlotVersions {
     }
 }
 
+/// The version one gap after `last`, kept between the clock and one gap ahead of it. Gaps must not
+/// add up beyond that, because a cluster that restarts without its data begins there.
+fn past_gap(last: Version, wall_ms: u64) -> Version {
+    let clock = Version::at_start(wall_ms).0;
+    Version(last.0.saturating_add(FAILOVER_GAP).clamp(clock, clock.saturating_add(FAILOVER_GAP)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_rise_through_frequent_moves_and_handovers_and_a_restart() {
+        let moves = |it: &mut SlotVersions, wall_ms| it.bump_above_all(0..4, wall_ms);
+        let hands_over = |it: &mut SlotVersions, wall_ms| it.bump(3, wall_ms);
+        for (bump, interval_ms) in [(moves as fn(&mut SlotVersions, u64), 1), (hands_over, 10)] {
+            let (mut wall_ms, mut last) = (1_800_000_000_000, Version(0));
+            let mut versions = SlotVersions::new(Version::at_start(wall_ms));
+            for _ in 0..200 {
+                bump(&mut versions, wall_ms);
+                assert!(versions.current(3) > last);
+                last = versions.advance(3, None);
+                wall_ms += interval_ms;
+            }
+            let mut restarted = SlotVersions::new(Version::at_start(wall_ms));
+            restarted.bump(3, wall_ms);
+            assert!(restarted.current(3) > last);
+        }
+    }
 
     #[test]
     fn versions_after_a_restart_exceed_those_of_the_earlier_run() {
