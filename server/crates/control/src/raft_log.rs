@@ -142,9 +142,22 @@ impl RaftLog {
         lock(&self.0).snapshot.clone()
     }
 
-    pub(crate) fn save_snapshot(&self, snapshot: &Snapshot<Types>) {
-        let bytes = snapshot.snapshot.get_ref().clone();
-        lock(&self.0).write(vec![Record::Snapshot(snapshot.meta.clone(), bytes)], None);
+    /// Stores a snapshot at once. The result is ready when it is durable.
+    pub(crate) fn save_snapshot(
+        &self,
+        snapshot: &Snapshot<Types>,
+    ) -> impl Future<Output = io::Result<()>> + use<> {
+        self.write_durably(Record::Snapshot(
+            snapshot.meta.clone(),
+            snapshot.snapshot.get_ref().clone(),
+        ))
+    }
+
+    fn write_durably(&self, record: Record) -> impl Future<Output = io::Result<()>> + use<> {
+        let (done, saved) = oneshot::channel();
+        let done: Done = Box::new(|outcome| _ = done.send(outcome));
+        lock(&self.0).write(vec![record], Some(done));
+        async { saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into())) }
     }
 }
 
@@ -234,11 +247,7 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        let (done, saved) = oneshot::channel();
-        // The vote must be durable before this returns.
-        let done: Done = Box::new(|outcome| _ = done.send(outcome));
-        lock(&self.0).write(vec![Record::Vote(*vote)], Some(done));
-        let outcome = saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()));
+        let outcome = self.write_durably(Record::Vote(*vote)).await;
         outcome.map_err(|error| StorageIOError::write_vote(&error).into())
     }
 
@@ -283,6 +292,11 @@ impl RaftLogStorage<Types> for RaftLog {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use openraft::RaftSnapshotBuilder;
+    use openraft::storage::RaftStateMachine;
     use openraft::testing::{StoreBuilder, Suite};
     use tempfile::TempDir;
     use velodrome_ring::cluster::Layout;
@@ -306,6 +320,29 @@ mod tests {
             let machine = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
             Ok((directory, raft_log, machine))
         }
+    }
+
+    #[test]
+    fn a_snapshot_is_acknowledged_only_once_it_is_in_the_file() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let mut leader = StateMachine::new(LAYOUT, RaftLog::default()).expect("an empty state");
+        let Snapshot { meta, snapshot } = runtime.block_on(leader.build_snapshot()).unwrap();
+        let directory = TempDir::new().expect("a temporary directory");
+        let owner = Owner { raft_id: 2, ..Owner::default() };
+        let raft_log = RaftLog::create(owner, Some(directory.path())).expect("a file");
+        let mut follower = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
+
+        // The writer thread stalls in this callback, as on a slow disk.
+        let stall = Arc::new(std::sync::Barrier::new(2));
+        let writer = stall.clone();
+        let done: Done = Box::new(move |_| (0..2).for_each(|_| _ = writer.wait()));
+        lock(&raft_log.0).write(Vec::new(), Some(done));
+        stall.wait();
+        let mut installed = pin!(follower.install_snapshot(&meta, snapshot));
+        assert!(installed.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        stall.wait();
+        runtime.block_on(installed).expect("the disk works");
+        assert!(RaftLog::read(directory.path()).unwrap().unwrap().snapshot().is_some());
     }
 
     #[test]

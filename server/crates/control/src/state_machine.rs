@@ -292,15 +292,18 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta<u64, RaftNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        {
+        let saved = {
             let mut state = lock(&self.state);
             state
                 .restore(meta, snapshot.get_ref())
                 .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
-            state.raft_log.save_snapshot(&Snapshot { meta: meta.clone(), snapshot });
-        }
+            state.raft_log.save_snapshot(&Snapshot { meta: meta.clone(), snapshot })
+        };
         self.changes.send_modify(|count| *count += 1);
-        Ok(())
+        // The leader takes the response for a promise that this node has these entries after a crash.
+        let outcome = saved.await;
+        outcome
+            .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error).into())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
@@ -320,7 +323,8 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             snapshot_id: state.applied.map_or_else(String::new, |applied| applied.to_string()),
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
-        state.raft_log.save_snapshot(&snapshot);
+        // It need not be durable yet: the file keeps the entries until a later record purges them.
+        drop(state.raft_log.save_snapshot(&snapshot));
         Ok(snapshot)
     }
 }
