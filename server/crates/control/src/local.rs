@@ -510,15 +510,15 @@ impl LocalNode {
         (contact.last_seen, contact.is_suspect)
     }
 
-    /// The nodes that gossip considers down, while there is no leader. With a leader the committed
-    /// state is more accurate, because gossip can be slow to notice a recovery.
+    /// The nodes that gossip considers down and that are silent, while there is no leader to mark them
+    /// down. Gossip alone is not enough: it can take a minute to correct a false suspicion.
     pub(crate) fn unreachable_nodes(&self, context: &RaftContext) -> BTreeSet<NodeId> {
         if self.has_leader(context, recovery::LEADER_TIMEOUT) {
             return BTreeSet::new();
         }
-        let contacts = lock(&self.contacts);
-        let unreachable_nodes = contacts.iter().filter(|(_, contact)| contact.is_suspect);
-        unreachable_nodes.map(|(node, _)| *node).collect()
+        let (contacts, vitals) = (lock(&self.contacts), lock(&self.vitals));
+        let suspects = contacts.iter().filter(|(_, it)| it.is_suspect).map(|(node, _)| *node);
+        suspects.filter(|node| !vitals.has_reported(*node, recovery::LEADER_TIMEOUT)).collect()
     }
 
     /// Marks a Raft id as permanently stopped, so that it is removed from the voters.

@@ -51,6 +51,11 @@ impl Reports {
         self.abdicates
     }
 
+    /// Whether a node has reported lately, which it does only while it serves as a member.
+    pub(crate) fn has_reported(&self, node: NodeId, within: Duration) -> bool {
+        self.received.iter().any(|(it, (_, at))| it.node == node && at.elapsed() < within)
+    }
+
     /// Notes that this node yields for another reason than its recovery.
     pub(crate) fn end_recovery(&mut self) {
         self.sick_at = None;
