@@ -9,7 +9,7 @@
 //! 3. Logs merge once all groups are in place, and split before any moves (`Regroup`).
 //! 4. The primary moves to the placement's target, or off a node that is handing over (`Move`).
 //! 5. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
-//! 6. A surplus replica is removed.
+//! 6. A surplus replica is removed, unless the others would lack a live majority without it.
 //!
 //! **Silence is not death.** A node that is down may be serving behind a partition, or rebooting with
 //! its disk. A group that has lost its majority therefore waits until a majority of its replicas is
@@ -487,13 +487,21 @@ impl<'a> GroupView<'a> {
         }
         let is_complete = !self.targets.is_empty() && self.targets.iter().all(is_replica);
         let leaver = lost.or_else(|| surplus().next()).filter(|_| is_complete)?;
-        Some(Learner { member: primary, replaces: Some(leaver) })
+        self.can_remove(leaver).then_some(Learner { member: primary, replaces: Some(leaver) })
+    }
+
+    /// Whether the group can do without a replica that nothing replaces.
+    fn can_remove(&self, leaver: Member) -> bool {
+        let others = || self.configuration.copies.iter().filter(|it| **it != leaver);
+        !self.is_up(leaver) || others().filter(|it| self.is_up(**it)).count() > others().count() / 2
     }
 
     /// Whether the current learner still moves the group towards its target.
     fn is_useful(&self, learner: Learner) -> bool {
         let Learner { member, replaces } = learner;
+        let only_removes = self.configuration.copies.contains(&member);
         self.is_up(member)
+            && replaces.is_none_or(|replica| !only_removes || self.can_remove(replica))
             && self.targets.contains(&member)
             && replaces.is_none_or(|replica| !self.targets.contains(&replica))
             && self.configuration.next_copies().is_some()

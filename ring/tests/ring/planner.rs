@@ -13,7 +13,8 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::{Planner, Progress, is_settled};
 use velodrome_ring::replication::{
-    Action, Leases, Level, Member, Message, Outcome, Proposal, Replica, Version, Weight,
+    Action, Configuration, Leases, Level, Member, Message, Outcome, Proposal, Replica, Version,
+    Weight,
 };
 
 const TICK_MS: u64 = 10;
@@ -633,6 +634,56 @@ fn node_that_restarts_while_synchronising_starts_over() {
         let learners = learner_incarnations(&cluster);
         assert!(learners.contains(&incarnation), "incarnation {incarnation}: {learners:?}");
         assert!(!has_its_replicas(&cluster, incarnation) && !has_its_replicas(&cluster, 1));
+    }
+}
+
+#[test]
+fn a_node_that_leaves_stays_while_its_groups_need_it_for_a_majority() {
+    // The other node fails before the leave, or once the first removals have begun.
+    for rounds_before_failure in [0, 1] {
+        let layout = Layout { copies: 3, virtual_nodes: 150 };
+        let mut cluster = Cluster::new(layout);
+        cluster.apply(Change::Begin { id: 1, layout });
+        (0..3).for_each(|node| join(&mut cluster, node, 1));
+        let mut planner = Planner::new(3, REPLACE_MS);
+        let mut plan = |cluster: &mut Cluster, now_ms| {
+            let changes = planner.plan(now_ms, cluster).changes;
+            changes.into_iter().for_each(|change| _ = cluster.apply(change));
+        };
+        plan(&mut cluster, 0);
+        let [leaving, failing] = [1, 2].map(|node| Member { node: NodeId(node), incarnation: 1 });
+        cluster.apply(Change::Leave(leaving.node));
+        (0..rounds_before_failure).for_each(|_| plan(&mut cluster, 0));
+        cluster.apply(Change::Down { member: failing, is_down: true });
+        for now_ms in (0..3 * REPLACE_MS).step_by(100) {
+            plan(&mut cluster, now_ms);
+            let groups = (0..).zip(&cluster.groups);
+            let proposals = groups.flat_map(|(group, state)| {
+                let proposals = proposals_of_replicas(&cluster, &state.configuration);
+                proposals.into_iter().map(move |proposal| (group, proposal))
+            });
+            let proposals = proposals.collect();
+            cluster.apply(Change::Groups(proposals));
+            for group in &cluster.groups {
+                let replicas = &group.configuration.copies;
+                assert!(cluster.live_replicas(group) > replicas.len() / 2, "{replicas:?}");
+            }
+        }
+        assert!(!cluster.nodes.contains_key(&leaving.node));
+        assert_eq!(Progress::of(&cluster), Progress::default());
+    }
+}
+
+/// What the live replicas of a group would propose if they were in sync.
+fn proposals_of_replicas(cluster: &Cluster, group: &Configuration) -> Vec<Proposal> {
+    let &Configuration { revision, epoch, .. } = group;
+    let live = group.copies.iter().copied().filter(|it| cluster.is_live(*it));
+    let report = |copy| Proposal::Report { epoch, copy, position: Version::new(1, 0) };
+    match group.primary {
+        None => live.map(report).collect(),
+        Some(primary) if !cluster.is_live(primary) => Vec::new(),
+        Some(_) if group.wanted.is_some() => vec![Proposal::Seal { revision }],
+        Some(_) => vec![Proposal::Admit { revision }],
     }
 }
 
