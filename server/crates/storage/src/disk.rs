@@ -25,6 +25,8 @@ pub const NEW: &str = "new";
 pub const END: &str = "end";
 /// The name of the marker of the append-only log's current file (`current.rs`).
 pub const CURRENT: &str = "current";
+/// The name of the file with the id of the append-only log's history (`history.rs`).
+pub(crate) const HISTORY: &str = "history";
 
 /// The name of the file with this first frame and extension.
 pub fn file_name(first: u64, kind: &str) -> String {

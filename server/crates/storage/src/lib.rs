@@ -6,6 +6,7 @@
 //! | `direct.rs` | direct I/O for snapshots |
 //! | `disk.rs` | file names and operations |
 //! | `frame.rs` | writes a frame in pieces |
+//! | `history.rs` | the id that shows a cluster whether the append-only log may have lost changes |
 //! | `items.rs` | the items that a snapshot has at its end |
 //! | `recovery.rs` | reads frames back, and truncates a torn append-only log |
 //! | `saved.rs` | named snapshots |
@@ -17,6 +18,7 @@ mod current;
 pub mod direct;
 pub mod disk;
 pub mod frame;
+pub mod history;
 pub mod items;
 pub mod limits;
 pub mod recovery;

@@ -16,7 +16,12 @@ use crate::current::CurrentFile;
 use crate::disk::{
     AOF, CURRENT, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of, split_aof_files,
 };
+use crate::history;
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
+
+/// A file with fewer zeros than this after a torn frame ends within it. A crash tears a synchronous
+/// write amid preallocated zeros.
+const PREALLOCATED_BYTES_MIN: usize = 512;
 
 /// Consecutive frames from one read.
 #[derive(Debug, Default)]
@@ -68,6 +73,8 @@ pub struct Recovered {
     pub torn_bytes: u64,
     /// Data that the disk has lost, if any.
     pub damage: Option<Damage>,
+    /// Frames that were written may be missing, even if there is no proof of damage.
+    pub may_lack_frames: bool,
     /// Obsolete append-only log files that a crash left behind, oldest first.
     replaced: Vec<String>,
     /// The marker of the current file has a frame that was not recovered.
@@ -115,7 +122,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
     recovered.replaced = replaced.into_iter().map(|first| file_name(first, AOF)).collect();
     files.retain(|first| first / FRAMES_PER_ERA == from / FRAMES_PER_ERA);
     let mut next = files.first().map_or(from, |first| from.min(*first));
-    let (mut lost, mut run_id) = (false, None);
+    let (mut lost, mut ends_within_frame, mut run_id) = (false, false, None);
     for (index, first) in files.iter().enumerate() {
         let name = file_name(*first, AOF);
         let file = disk.open(&name)?;
@@ -147,6 +154,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
                 None => next != *first || torn_len > 0,
             };
         recovered.torn_bytes = torn_len as u64;
+        ends_within_frame = torn_len > 0 && rest.len() - torn_len < PREALLOCATED_BYTES_MIN;
         let later = files[index + 1..].iter().map(|later| file_name(*later, AOF)).collect();
         recovered.truncation = Some(Truncation { name, len: header.map(|_| reader.offset), later });
         break;
@@ -194,6 +202,10 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
         };
         recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: is_inconsistent });
     }
+    recovered.may_lack_frames = recovered.damage.is_some()
+        || recovered.has_outdated_marker
+        || ends_within_frame
+        || files.is_empty() && current.is_none();
     recovered.next = next;
     Ok(recovered)
 }
@@ -233,6 +245,9 @@ fn read_snapshot<D: Disk>(
 /// After recovery, removes invalid and obsolete data from the disk, so that the append-only log can
 /// continue.
 pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
+    if recovered.may_lack_frames {
+        history::end(disk)?;
+    }
     // Files from enabling the append-only log, whose first snapshot was never finished.
     let is_later = |first: u64| first / FRAMES_PER_ERA > recovered.next / FRAMES_PER_ERA;
     let is_unfinished = |name: &&String| {
