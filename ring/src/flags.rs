@@ -23,6 +23,8 @@ pub const UNCLEAN_CONFIRMED: &str = "@unclean-failover";
 /// A fact: the member's append-only log has every write that it has acknowledged, from the incarnation
 /// in the first word on.
 pub const COMPLETE_AOF: &str = "@complete-aof";
+/// A fact: the id of that log's history, and the first frame that the member has added to it.
+pub const AOF_HISTORY: &str = "@aof-history";
 
 /// The cluster-wide settings in a node's flags, environment and file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

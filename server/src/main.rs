@@ -4,12 +4,12 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::{Action, Config, INVITATION_VAR, version};
+use velodrome_config::{Action, Config, version};
 use velodrome_process::descriptors::DescriptorReserve;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::{logging, privileges, resolver};
 use velodrome_server::NodeAllocator;
-use velodrome_server::node::Node;
+use velodrome_server::node::{Node, Restart};
 use velodrome_tls::Certificates;
 
 // mimalloc 2, without transparent huge pages for its own memory: an idle node takes 6 MiB instead
@@ -65,7 +65,7 @@ fn start() -> Result<(), Failure> {
     let file = std::path::absolute(&loaded.file).map(|path| path.display().to_string());
     loaded.file = file.unwrap_or_default();
     match Node::start(loaded)?.run()? {
-        Some(nodes) => Err(restart_in_cluster(&nodes)),
+        Some(restart) => Err(restart_in_cluster(restart)),
         None => Ok(()),
     }
 }
@@ -76,10 +76,10 @@ fn check_files(config: &Config) -> Result<(), String> {
     LatestUsers::of(config)?.get().refuse_exposure(config)
 }
 
-/// Re-executes this process as a member of the cluster of `nodes`. Returns only on failure.
-fn restart_in_cluster(nodes: &str) -> Failure {
+/// Re-executes this process as a member of its cluster. Returns only on failure.
+fn restart_in_cluster(Restart { variable, value }: Restart) -> Failure {
     logging::end("");
     let args = std::env::args_os().skip(1);
-    let error = Command::new("/proc/self/exe").args(args).env(INVITATION_VAR, nodes).exec();
+    let error = Command::new("/proc/self/exe").args(args).env(variable, value).exec();
     format!("cannot restart the node to join its cluster: {error}").into()
 }

@@ -1,11 +1,11 @@
 //! What all threads of a node are built from.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use velodrome_acl::new_secret;
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::{Address, Config, MovingAddress};
+use velodrome_config::{Address, Config, MovingAddress, RENAMED_VAR};
 use velodrome_control::default_name;
 use velodrome_control::registry::Registry;
 use velodrome_engine::KeyHasher;
@@ -47,6 +47,8 @@ pub(super) struct NodeContext {
     pub(super) cpu_sharing: Option<CpuSharing>,
     pub(super) memory_bytes_max: u64,
     pub(super) watchdog: Mutex<Watchdog>,
+    /// The name under which the node restarts, because another has its own.
+    pub(super) next_name: OnceLock<String>,
 }
 
 impl NodeContext {
@@ -134,6 +136,7 @@ impl NodeContext {
             cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards], !plan.shared),
             hasher: KeyHasher::new(secrets),
             watchdog: Mutex::default(),
+            next_name: OnceLock::new(),
             memory_bytes_max,
         })
     }
@@ -176,6 +179,9 @@ impl NodeContext {
 fn member_name(config: &Config) -> Option<String> {
     if !config.is_clustered() {
         return None;
+    }
+    if let Ok(name) = std::env::var(RENAMED_VAR) {
+        return Some(name);
     }
     let others = [config.peer_addresses(), config.join_addresses()].concat();
     default_name(config.data_dir.as_deref(), &config.bind, config.peer_port(), &others)

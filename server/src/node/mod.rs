@@ -31,7 +31,9 @@ use std::time::Duration;
 use crossbeam_utils::sync::WaitGroup;
 use sd_notify::NotifyState;
 use velodrome_config::settings::CLIENTS_MAX;
-use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, cluster_wide};
+use velodrome_config::{
+    Config, DriverChoice, INVITATION_VAR, Loaded, Origin as ConfigOrigin, RENAMED_VAR, cluster_wide,
+};
 use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, NodeMemory};
 use velodrome_engine::{Limits as EngineLimits, Policy, SLOT_COUNT};
 use velodrome_http::Http;
@@ -48,6 +50,7 @@ use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::{ClusterVitals, Sickness, Vitals};
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
+use velodrome_storage::history::history_id;
 use velodrome_storage::recovery::Recovered;
 use velodrome_storage::writer::Writer;
 use velodrome_tuning::{self as tuning, Host, Plan};
@@ -85,6 +88,14 @@ pub struct Node {
     signals: StopSignals,
     /// Keeps the data directory locked.
     _data_dir: Option<DataDir>,
+}
+
+/// The environment variable with which a stopped node executes itself again, to join its cluster.
+pub struct Restart {
+    /// Its name.
+    pub variable: &'static str,
+    /// Its value.
+    pub value: String,
 }
 
 /// Within this time every shard begins a turn and publishes its metrics.
@@ -189,7 +200,11 @@ impl Node {
             threads.push(thread);
         }
         threads.extend(blocking_thread);
+        let mut loaded_aof = None;
         if let Some((data_dir, recovered)) = data_dir.as_ref().zip(recovered) {
+            if control.is_some() && config.appendonly {
+                loaded_aof = Some(describe_aof(data_dir, &recovered)?);
+            }
             start_persistence(node_state, data_dir, &recovered)?;
             let items = node_state.totals().items;
             let Recovered { snapshot_bytes, aof_bytes, .. } = recovered;
@@ -211,7 +226,7 @@ impl Node {
                 .inspect_err(|_| remove_socket(config))?;
             loading.is_importing.store(false, Ordering::Release);
         }
-        control.iter().for_each(Control::start_joining);
+        control.iter().for_each(|control| control.start_joining(loaded_aof));
         announce(&context, &plan);
         let certificates = node_state.certificates.clone();
         let watch = |_| Periodic::start("certificates", move || certificates.reload_if_changed());
@@ -232,9 +247,9 @@ impl Node {
     }
 
     /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. A standalone node
-    /// first saves its data, and goes on if that fails. After CLUSTER JOIN, returns the peers to
-    /// restart with.
-    pub fn run(mut self) -> Result<Option<String>, Failure> {
+    /// first saves its data, and goes on if that fails. Returns how it must restart, after
+    /// CLUSTER JOIN or a conflict of names.
+    pub fn run(mut self) -> Result<Option<Restart>, Failure> {
         let NodeContext { config, node_state, mailboxes, compression, .. } = &*self.context;
         let save_or_stay = |may_stay| shutdown::save_or_stay(node_state, mailboxes, may_stay);
         let (signal, invitation, saved) = loop {
@@ -251,10 +266,15 @@ impl Node {
                 break (signal, invitation, Some(saved));
             }
         };
-        match &invitation {
-            Some(peers) => invitation::save(config, peers),
-            None => notify_systemd(NotifyState::Stopping),
-        }
+        let restart = if let Some(peers) = invitation {
+            invitation::save(config, &peers);
+            Some(Restart { variable: INVITATION_VAR, value: peers })
+        } else if let Some(name) = self.context.next_name.get() {
+            Some(Restart { variable: RENAMED_VAR, value: name.clone() })
+        } else {
+            notify_systemd(NotifyState::Stopping);
+            None
+        };
         if node_state.snapshots.as_ref().is_some_and(|it| it.is_final()) {
             // HTTP would wait in vain for writes that no longer run.
             mailboxes.stop();
@@ -290,9 +310,9 @@ impl Node {
             Failure::new(UNUSABLE, text)
         })?;
         tracing::info!("stopped");
-        // A stop signal since the invitation takes precedence over the restart.
-        let invitation = invitation.filter(|_| !self.signals.is_pending());
-        node_state.join_error.get().map_or(Ok(invitation), |error| Err(error.clone().into()))
+        // A stop signal that has arrived meanwhile takes precedence over the restart.
+        let restart = restart.filter(|_| !self.signals.is_pending());
+        node_state.join_error.get().map_or(Ok(restart), |error| Err(error.clone().into()))
     }
 }
 
@@ -317,6 +337,18 @@ fn remove_socket(config: &Config) {
     {
         tracing::warn!(%error, path = %path.display(), "the Unix socket could not be removed");
     }
+}
+
+/// What the cluster needs to tell whether this node still has the writes of its last incarnation.
+fn describe_aof(data_dir: &DataDir, recovered: &Recovered) -> Result<control::LoadedAof, String> {
+    let new_id = random_u64()?;
+    // A node must start on a full disk too. An id that is not stored only ends the history again.
+    let history_id = history_id(data_dir, new_id).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot store the id of the append-only log's history");
+        new_id
+    });
+    let &Recovered { next: next_frame, may_lack_frames, .. } = recovered;
+    Ok(control::LoadedAof { history_id, next_frame, may_lack_frames })
 }
 
 /// Starts the append-only log and snapshot threads, continuing from the recovered state.
@@ -440,6 +472,11 @@ impl control::Shards for NodeContext {
         self.node_state.rewrite_config(is_wanted)
     }
 
+    fn restart_as(&self, name: String) {
+        self.next_name.get_or_init(|| name);
+        signals::request_stop();
+    }
+
     fn on_exit(&self, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => tracing::info!("this node has left the cluster"),
@@ -528,6 +565,7 @@ fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
         info,
         listen,
         is_host_guessed: announced.is_none() && config.bind.iter().any(|ip| ip.is_unspecified()),
+        is_name_derived: config.node_id.is_none(),
         peer_port: config.peer_port(),
         peers: config.peer_addresses(),
         join: config.join_addresses(),

@@ -60,7 +60,7 @@ pub use choice::{
 pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
 pub use inert::InertValues;
-pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
+pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded, RENAMED_VAR};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use ports::LoopbackPorts;
 pub use redis_files::RedisFiles;

@@ -20,6 +20,8 @@ use super::{Config, file, memcached_flags, ports, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
 pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
+/// Set when a node without `--node-id` re-executes itself because another has its name: the next one.
+pub const RENAMED_VAR: &str = "VELODROME_RENAMED";
 
 /// The environment variable that names the configuration file.
 const CONFIG_FILE_VAR: &str = "VELODROME_CONFIG";
@@ -28,9 +30,10 @@ pub const FORBID_ROUTES_VAR: &str = "VELODROME_FORBID_ROUTES";
 /// Lets tests make `--compression dictionary` compress every string when it is written.
 pub(crate) const COMPRESS_ALL_VAR: &str = "VELODROME_COMPRESS_ALL";
 /// `VELODROME_*` variables that are not settings. The last seven are used by tests.
-const NON_SETTING_VARS: [&str; 12] = [
+const NON_SETTING_VARS: [&str; 13] = [
     CONFIG_FILE_VAR,
     INVITATION_VAR,
+    RENAMED_VAR,
     "VELODROME_EXPORT_URL",
     "VELODROME_IMPORT_URL",
     "VELODROME_LOCAL_PARENT",

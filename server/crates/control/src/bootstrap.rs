@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -21,6 +22,7 @@ use super::calls::{self, CALL_WAIT, Caller};
 use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
+use super::name::{self, LEFT_MARKER};
 use super::peer::{Peer, connect};
 use super::raft_log::{Owner, RaftLog};
 use super::registry::Contents;
@@ -41,10 +43,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// which is never 1 because the first entries of the Raft log are Raft's own.
 const FOUNDER: u64 = 1;
 
-/// The marker file in the data directory of a node that has left its cluster.
-const LEFT_MARKER: &str = "cluster.left";
-
-const NAME_TAKEN: &str =
+pub(crate) const NAME_TAKEN: &str =
     "another running node has the name of this one: give each node its own --node-id";
 
 /// Joins or creates a cluster, or rejoins the one in the recovered Raft log `found`.
@@ -160,8 +159,8 @@ async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Dis
         }
     }
     let own_id = local.node();
-    // Of two nodes with the same name, the one that started later exits.
-    if responses.iter().any(|(_, other)| other.node == own_id && other.process < local.process) {
+    let own = local.hello(Purpose::Control);
+    if responses.iter().any(|(_, other)| name::must_yield(&own, other)) {
         return Err(NAME_TAKEN.to_owned());
     }
     let members: Vec<_> =
@@ -235,6 +234,11 @@ async fn join(
         Some(Response::NameTaken) => return Err(NAME_TAKEN.to_owned()),
         Some(Response::Failed(reason)) => {
             if reason.starts_with(HAS_LEFT) && is_new(local) {
+                if local.was_removed.load(Ordering::Relaxed) {
+                    // It was down or cut off when its removal ended.
+                    write_left_marker(local);
+                    return Ok(Err(reason));
+                }
                 // An earlier node with this name has left; this is a fresh one, so readmit the
                 // name.
                 call(LeaderCommand::Commit(vec![Change::Stay(local.node())])).await;
@@ -269,7 +273,7 @@ fn join_command(local: &LocalNode, raft_id: Option<u64>) -> LeaderCommand {
 /// Records that this node has left its cluster, so that it stays out if a supervisor restarts it.
 pub(crate) fn write_left_marker(local: &LocalNode) {
     if let Some(directory) = &local.config.data_dir
-        && let Err(error) = fs::write(directory.join(LEFT_MARKER), "")
+        && let Err(error) = fs::write(directory.join(LEFT_MARKER), &local.info.name)
     {
         tracing::warn!(%error, "could not write cluster.left: this node will rejoin if restarted");
     }
@@ -439,9 +443,11 @@ async fn discover(local: &Arc<LocalNode>, addresses: &[String]) -> String {
 /// Erases this node's Raft state. Its Raft id is never reused.
 pub(crate) async fn forget_cluster(local: &LocalNode, context: &RaftContext) {
     local.set_context(None);
+    local.was_removed.store(true, Ordering::Relaxed);
     // Erase first: shutdown waits for the Raft log, which may be blocked on a full disk.
     context.raft_log.erase();
     let _ = context.raft.shutdown().await;
+    calls::expect_from(local, &context.machine.latest());
     local.set_cluster_id(0);
 }
 

@@ -4,7 +4,10 @@
 //! *calling* a node that they have no connection to (`peer.rs`). One without a cluster waits for such a
 //! call before it founds one, and joins the caller. One that is called too late stops.
 //!
-//! That must not happen to a namesake from another cluster that has taken over the address. Only a
+//! A node that was removed cannot know that without a directory, so its former members go on calling it
+//! for a while. It then asks them to admit it, which they refuse if it was told to leave.
+//!
+//! None of that must happen to a namesake from another cluster that has taken over the address. Only a
 //! cluster that was founded after the caller last heard from its member can be the second one.
 
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use velodrome_process::clock::wall_ms;
 use velodrome_ring::NodeId;
+use velodrome_ring::cluster::{Cluster, NodeInfo};
 
 use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, lock, random};
@@ -27,6 +31,9 @@ pub(crate) const CALL_WAIT: Duration = Duration::from_millis(400);
 /// A caller that has stopped calling is forgotten after this long.
 const CALL_MEMORY: Duration = Duration::from_millis(2500);
 const CALLERS_MAX: usize = 16;
+/// A removed node is called until it has been silent for this long. Kubernetes waits up to 5 minutes
+/// before it restarts a container.
+const REMOVED_CALL_TIME: Duration = Duration::from_mins(10);
 
 /// What a member says about the node that it connects to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +71,56 @@ pub(crate) async fn repeat(local: &Arc<LocalNode>, node: NodeId, address: &str) 
         let (local, address) = (local.clone(), address.to_owned());
         calls.spawn(async move { _ = connect(&local, &address, hello).await });
     }
+}
+
+/// Begins to call the nodes that were members in the state `before`, and have no place in this one.
+pub(crate) fn call_removed(local: &Arc<LocalNode>, before: &Cluster, cluster: &Cluster) {
+    let gone = before.nodes.iter().filter(|(node, _)| !cluster.nodes.contains_key(node));
+    for (_, state) in gone {
+        tokio::spawn(keep_calling(local.clone(), cluster.id, state.info.clone()));
+    }
+}
+
+async fn keep_calling(local: Arc<LocalNode>, cluster: u128, removed: NodeInfo) {
+    let (node, removed_at) = (removed.member.node, Instant::now());
+    let (mut answered_at, mut calls) = (removed_at, JoinSet::new());
+    while answered_at.elapsed() < REMOVED_CALL_TIME
+        && local.last_cluster().is_some_and(|it| it.id == cluster && !has_place(&it, &removed))
+    {
+        let (from, silence_ms) =
+            (local.advertised_info().peer_address, removed_at.elapsed().as_millis() as u64);
+        // Another node may use the address as it likes.
+        let call = Call { node, is_at_address: false, from, silence_ms };
+        let hello = Hello { call: Some(call), ..local.hello(Purpose::Control) };
+        let (caller, address) = (local.clone(), removed.peer_address.clone());
+        calls.spawn(async move {
+            let connected = connect(&caller, &address, hello).await;
+            connected.is_ok_and(|(_, other)| other.node == node && other.cluster == 0)
+        });
+        sleep(CALL_INTERVAL).await;
+        while let Some(is_waiting) = calls.try_join_next() {
+            if is_waiting.unwrap_or(false) {
+                answered_at = Instant::now();
+            }
+        }
+    }
+}
+
+/// Whether a member has this node's name or address.
+fn has_place(cluster: &Cluster, node: &NodeInfo) -> bool {
+    cluster.nodes.contains_key(&node.member.node)
+        || cluster.nodes.values().any(|it| it.info.peer_address == node.peer_address)
+}
+
+/// Counts the other members of the cluster that this node is about to forget as callers. It ignores
+/// calls until then, and would found a cluster before the next one.
+pub(crate) fn expect_from(local: &LocalNode, cluster: &Cluster) {
+    let callers = cluster.peers(local.node()).map(|state| Caller {
+        name: state.info.name.clone(),
+        address: state.info.peer_address.clone(),
+        at: Instant::now(),
+    });
+    *lock(&local.callers) = callers.collect();
 }
 
 /// A member that has called this node while it had no cluster.

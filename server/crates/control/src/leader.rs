@@ -9,7 +9,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
-use super::handshake::{Process, Purpose};
+use super::handshake::{Hello, Process, Purpose};
 use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
@@ -77,7 +77,10 @@ async fn join(
     if context.machine.has_left(info.member.node) {
         return Err(format!("{HAS_LEFT}; `velodrome cluster stay {}` takes it back", info.name));
     }
-    if process_of(local, context, info.member.node).await.is_some_and(|other| other != process) {
+    // A namesake without Raft state gives way to a node that has some (`name.rs`).
+    let is_rival =
+        |other: Hello| other.process != process && (other.cluster != 0 || raft_id.is_none());
+    if greeting_of(local, context, info.member.node).await.is_some_and(is_rival) {
         return Ok(Response::NameTaken);
     }
     let (mut member, name) = (info.member, info.name.clone());
@@ -89,16 +92,16 @@ async fn join(
     Ok(Response::Joined { cluster: context.cluster, member, raft_id: raft_id.unwrap_or(index) })
 }
 
-/// The process that is running as this member, if there is one.
-async fn process_of(local: &LocalNode, context: &RaftContext, node: NodeId) -> Option<Process> {
+/// The greeting of the process that is running as this member, if there is one.
+async fn greeting_of(local: &LocalNode, context: &RaftContext, node: NodeId) -> Option<Hello> {
     let address = context.machine.cluster().nodes.get(&node)?.info.peer_address.clone();
     if node == local.node() {
-        return Some(local.process);
+        return Some(local.hello(Purpose::Control));
     }
     let connected =
         timeout(NAME_CHECK_TIMEOUT, connect(local, &address, local.hello(Purpose::Control))).await;
     let (_, hello) = connected.ok()?.ok()?;
-    (hello.node == node).then_some(hello.process)
+    (hello.node == node).then_some(hello)
 }
 
 /// Performs the leader's duties whenever this node is the leader.

@@ -5,7 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `bootstrap` | discovers or creates the cluster |
-//! | `calls` | keeps a member without state from founding a second cluster |
+//! | `calls` | keeps a member without state, or a removed one, from founding a second cluster |
 //! | `raft`, `state_machine`, `raft_log`, `journal` | replicate the cluster state |
 //! | `election` | triggers heartbeats and elections |
 //! | `voters` | chooses the Raft voters |
@@ -17,7 +17,7 @@
 //! | `vitals` | exchanges sickness and lag, and takes a sick node out of the way |
 //! | `recovery` | recovers from the loss of a Raft quorum |
 //! | `contact`, `unclean` | stop a node before an unclean failover replaces it, and count those failovers |
-//! | `name` | names a member that has no `--node-id` |
+//! | `name` | names a member that has no `--node-id`, and resolves conflicts of names |
 //! | `gossip` | detects unresponsive nodes |
 //! | `probes` | measures the network paths to the other nodes |
 //! | `links` | opens connections for the shards |
@@ -110,7 +110,7 @@ use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
 pub use self::event::{ControlEvent, ControlRequest, Operation, Receipt};
-pub use self::flags::Durability;
+pub use self::flags::{Durability, LoadedAof};
 use self::links::Links;
 use self::local::{LocalNode, RaftContext, lock};
 use self::message::LeaderCommand;
@@ -141,6 +141,8 @@ pub struct ControlConfig {
     pub listen: Vec<IpAddr>,
     /// No client address was configured, so it may be derived from peer connections.
     pub is_host_guessed: bool,
+    /// No `--node-id` was given, so the node may take another name.
+    pub is_name_derived: bool,
     /// The port for connections from other nodes; 0 lets the OS choose.
     pub peer_port: u16,
     /// `--peers`: all nodes that form the cluster together. This node may be among them.
@@ -228,6 +230,9 @@ pub trait Shards: Send + Sync {
     /// # Errors
     /// Says why the file is unchanged.
     fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String>;
+
+    /// Stops this node, and starts it again under another name.
+    fn restart_as(&self, name: String);
 
     /// Called when the node has left the cluster on request, or with an error that explains why it
     /// can never join and what to change.
@@ -344,7 +349,10 @@ impl Control {
     }
 
     /// Starts joining the cluster. Call once the shards have loaded their data.
-    pub fn start_joining(&self) {
+    pub fn start_joining(&self, aof: Option<LoadedAof>) {
+        if let Some(aof) = aof {
+            self.local.loaded_aof.get_or_init(|| aof);
+        }
         self.local.is_loaded.notify_one();
     }
 
@@ -428,9 +436,20 @@ async fn run(
         tasks.spawn(port::serve(local.clone(), listener));
     }
     let mut second_cluster = local.second_cluster.subscribe();
+    let membership = async {
+        let outcome = participate(&local, &ports.gossip, recovered, requests).await;
+        if outcome.as_ref().is_err_and(|error| error == bootstrap::NAME_TAKEN)
+            && let Some(name) = name::find_free(&local).await
+        {
+            tracing::warn!("another node has the name of this one: restarting as node {name}");
+            local.shards.restart_as(name);
+            std::future::pending::<()>().await;
+        }
+        outcome
+    };
     let outcome = tokio::select! {
         () = stop.notified() => None,
-        outcome = participate(&local, &ports.gossip, recovered, requests) => Some(outcome),
+        outcome = membership => Some(outcome),
         Ok(error) = second_cluster.wait_for(Option::is_some) => error.clone().map(Err),
     };
     let context = local.context();
@@ -530,11 +549,18 @@ async fn serve(
                         return Some(RecoveryAction::Rejoin);
                     }
                     Some(own) => is_leaving = own.is_leaving,
-                    None if is_leaving => return None,
+                    None if is_leaving => {
+                        voters::wait_until_spared(context).await;
+                        return None;
+                    }
                     None => {}
                 }
                 if cluster.is_member(context.member) {
+                    let before = local.last_cluster();
                     local.set_last_cluster(&cluster);
+                    if let Some(before) = before {
+                        calls::call_removed(local, &before, &cluster);
+                    }
                     local.call_members(&cluster);
                 }
                 // An earlier state may have users that were revoked since, or lack this node's password.

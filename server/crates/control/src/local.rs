@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -19,7 +20,7 @@ use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::ClusterVitals;
 
 use super::calls::Caller;
-use super::flags::{Durability, boot_id};
+use super::flags::{Durability, LoadedAof, boot_id};
 use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
 use super::passwords::PeerPasswords;
@@ -40,6 +41,13 @@ pub(crate) const NO_LEADER: &str = "no leader at the moment";
 
 /// The timeout for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an operator's change is tried again, which outlasts an election.
+const RETRY_TIME: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Why such a change fails if a leader may have received it.
+const UNCONFIRMED: &str =
+    "no leader has confirmed the change, which may or may not be committed: try again";
 
 /// How long a slow disk sync or append extends the timeouts.
 const LAG_MEMORY: Duration = Duration::from_secs(10);
@@ -70,6 +78,8 @@ pub(crate) struct LocalNode {
     /// When the peer port was opened.
     pub(crate) started_at: Instant,
     pub(crate) callers: Mutex<Vec<Caller>>,
+    /// This process has erased its Raft state, because its cluster had removed it.
+    pub(crate) was_removed: AtomicBool,
     /// Why this node has not joined or created a cluster yet.
     pub(crate) waits_for: Mutex<Option<String>>,
     /// The error with which this node stops, once it knows that its cluster is a second one.
@@ -80,6 +90,8 @@ pub(crate) struct LocalNode {
     /// The lowest since this process started.
     pub(crate) lowest_durability: Mutex<Durability>,
     pub(crate) boot_id: Option<String>,
+    /// Empty if the node has started without the append-only log.
+    pub(crate) loaded_aof: OnceLock<LoadedAof>,
     /// Held while this node's flags are committed.
     pub(crate) report_lock: tokio::sync::Mutex<()>,
     peers: Mutex<HashMap<NodeId, Peer>>,
@@ -173,11 +185,13 @@ impl LocalNode {
             shards_cluster: Mutex::default(),
             started_at: Instant::now(),
             callers: Mutex::default(),
+            was_removed: AtomicBool::new(false),
             waits_for: Mutex::default(),
             second_cluster: watch::Sender::default(),
             user_records: Mutex::default(),
             lowest_durability: Mutex::new(Durability::Synced),
             boot_id: boot_id(),
+            loaded_aof: OnceLock::new(),
             report_lock: tokio::sync::Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
@@ -548,6 +562,31 @@ impl LocalNode {
             Response::Failed(reason) => Err(reason),
             _ => Err("unexpected response from the Raft leader".to_owned()),
         }
+    }
+
+    /// Commits a change that may be repeated, also through a change of leader. Returns a cluster
+    /// revision that includes it.
+    pub(crate) async fn commit_retrying(
+        self: &Arc<LocalNode>,
+        context: &RaftContext,
+        change: Change,
+    ) -> Result<u64, String> {
+        let (since, mut failure) = (Instant::now(), NO_LEADER);
+        while since.elapsed() < self.extend(RETRY_TIME) {
+            // A leader without a quorum would keep the entry, and might commit it much later.
+            if self.has_leader(context, recovery::LEADER_TIMEOUT) {
+                match self.send_to_leader(LeaderCommand::Apply(change.clone()), false).await {
+                    Response::Applied { revision } => return Ok(revision),
+                    Response::Failed(reason) if reason == NO_LEADER => {}
+                    response => {
+                        tracing::debug!(?response, "could not commit a change; retrying");
+                        failure = UNCONFIRMED;
+                    }
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Err(failure.to_owned())
     }
 
     /// Executes a command if this node is the leader, and otherwise forwards it to the leader.

@@ -1,16 +1,36 @@
 //! The name of a member that has no `--node-id`. It must be the same after a restart: with another,
 //! the node would be a new member, and the cluster would wait for the old one.
+//!
+//! Nodes with directories keep their names when they get each other's addresses, so an empty node may
+//! derive a name that is in use. It then restarts under the name that is left over, which is that of the
+//! member whose directory is lost.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Layout;
 
+use super::handshake::{Hello, Purpose};
+use super::local::LocalNode;
+use super::peer::connect;
 use super::raft_log::RaftLog;
 use super::state_machine::StateMachine;
 
-/// The name in the node's Raft log, or else one that follows from the address of its peer port.
+/// The marker file in the data directory of a node that has left its cluster. It has the node's name.
+pub(crate) const LEFT_MARKER: &str = "cluster.left";
+
+/// How long a node that needs another name waits for all its peers, one of which may have that name.
+const PEERS_WAIT: Duration = Duration::from_secs(3);
+const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The name in the node's data directory, or else one that follows from the address of its peer port.
 /// `others` are those in `--peers` and `--join`. `None` if the address cannot be determined.
 #[must_use]
 pub fn default_name(
@@ -19,10 +39,79 @@ pub fn default_name(
     peer_port: u16,
     others: &[String],
 ) -> Option<String> {
-    data_dir.and_then(stored_name).or_else(|| {
-        let address = own_address(bind, peer_port, others)?;
-        Some(format!("{:08x}", NodeId::of_name(&address).0 as u32))
-    })
+    let stored = data_dir.and_then(|it| stored_name(it).or_else(|| name_before_leaving(it)));
+    stored.or_else(|| Some(name_of(&own_address(bind, peer_port, others)?)))
+}
+
+/// Whether a node must give up its name to another. One with Raft state keeps it, and of two
+/// that are alike, the one that started first.
+pub(crate) fn must_yield(own: &Hello, other: &Hello) -> bool {
+    let rank = |it: &Hello| (it.cluster == 0, it.process);
+    own.node == other.node && rank(other) < rank(own)
+}
+
+/// The name under which this node should restart, because another has its own. `None` if only the
+/// operator can resolve the conflict.
+pub(crate) async fn find_free(local: &Arc<LocalNode>) -> Option<String> {
+    if !local.config.is_name_derived {
+        return None;
+    }
+    let (this, others): (Vec<_>, Vec<_>) =
+        greet_peers(local).await.into_iter().partition(|(_, it)| it.process == local.process);
+    let own = local.hello(Purpose::Control);
+    // A member gives up its place only if it has lost that already.
+    if own.cluster != 0 && !others.iter().any(|(_, other)| must_yield(&own, other)) {
+        return None;
+    }
+    let first = this.into_iter().next().map_or_else(|| own.name.clone(), |(derived, _)| derived);
+    let running = others.into_iter().map(|(derived, other)| (other.name, derived)).collect();
+    // Without a directory, a name that follows from nothing would be another at each start.
+    let random = || local.config.data_dir.as_ref().map(|_| name_of(&format!("{:?}", own.nonce)));
+    left_over(first, &running).filter(|name| *name != own.name).or_else(random)
+}
+
+/// The first name that no node has, going from each name to the one that follows from its node's
+/// address. `running` has those pairs.
+fn left_over(first: String, running: &BTreeMap<String, String>) -> Option<String> {
+    let names = std::iter::successors(Some(&first), |name| running.get(*name));
+    names.take(running.len() + 1).find(|name| !running.contains_key(*name)).cloned()
+}
+
+/// The nodes in `--peers` and `--join` that respond, each with the name that follows from its address.
+async fn greet_peers(local: &Arc<LocalNode>) -> Vec<(String, Hello)> {
+    let addresses = [&local.config.peers[..], &local.config.join].concat();
+    let greet = |address: &String| {
+        let (local, address) = (local.clone(), address.clone());
+        async move {
+            let (_, hello) = connect(&local, &address, local.hello(Purpose::Control)).await.ok()?;
+            let resolved = lookup_host(&address).await.ok()?.next()?;
+            // What `own_address` returns there, if that node binds like this one.
+            let is_wildcard = local.config.listen.iter().any(IpAddr::is_unspecified);
+            let derived = match is_wildcard && !resolved.ip().is_loopback() {
+                true => name_of(&address),
+                false => name_of(&resolved.to_string()),
+            };
+            Some((derived, hello))
+        }
+    };
+    let since = Instant::now();
+    loop {
+        let greetings: JoinSet<_> = addresses.iter().map(greet).collect();
+        let found: Vec<_> = greetings.join_all().await.into_iter().flatten().collect();
+        if found.len() == addresses.len() || since.elapsed() > PEERS_WAIT {
+            return found;
+        }
+        sleep(PEERS_POLL_INTERVAL).await;
+    }
+}
+
+fn name_of(address: &str) -> String {
+    format!("{:08x}", NodeId::of_name(address).0 as u32)
+}
+
+fn name_before_leaving(directory: &Path) -> Option<String> {
+    let text = std::fs::read_to_string(directory.join(LEFT_MARKER)).ok()?;
+    Some(text.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 fn stored_name(directory: &Path) -> Option<String> {
@@ -62,6 +151,28 @@ fn source_ip(to: SocketAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_node_takes_the_name_that_is_left_over() {
+        // Each pair is a running node's name, and the name that follows from its address.
+        let find = |first: &str, pairs: &[(&str, &str)]| {
+            let running = pairs.iter().map(|&(name, derived)| (name.into(), derived.into()));
+            left_over(first.to_owned(), &running.collect())
+        };
+        assert_eq!(find("a", &[("a", "b"), ("b", "c")]).as_deref(), Some("c"));
+        assert_eq!(find("a", &[("a", "b"), ("c", "c")]).as_deref(), Some("b"));
+        let two_moved = [("a", "c"), ("b", "d")];
+        assert_ne!(find("a", &two_moved), find("b", &two_moved));
+        assert_eq!(find("a", &[("a", "b"), ("b", "a")]), None);
+    }
+
+    #[test]
+    fn a_node_that_has_left_keeps_its_name_at_another_address() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(LEFT_MARKER), "a").unwrap();
+        let name = default_name(Some(directory.path()), &[[127, 0, 0, 1].into()], 7946, &[]);
+        assert_eq!(name.as_deref(), Some("a"));
+    }
 
     #[test]
     fn the_name_depends_on_the_address_alone() {

@@ -24,7 +24,7 @@ pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an operation waits for Raft to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const NOT_APPLIED: &str =
     "the change is committed, but this node has not applied it yet";
 
@@ -69,25 +69,23 @@ pub(crate) async fn run(
             };
             status(&shown, context.member.node, &raft_status)
         }
-        Operation::Failover { node } => fail_over(local, &cluster, &node).await?,
+        Operation::Failover { node } => fail_over(local, &context, &cluster, &node).await?,
         Operation::SwitchMaster { node } => {
-            return fail_over(local, &cluster, &node).await.map(|_| SimpleReply::Ok);
+            return fail_over(local, &context, &cluster, &node).await.map(|_| SimpleReply::Ok);
         }
         Operation::Leave { node, dry_run } => {
             let node = find_node(&cluster, &node)?;
-            if cluster.nodes.values().filter(|state| !state.is_leaving).count() < 2 {
-                return Err("this is the last node of the cluster: just stop it".to_owned());
-            }
             let leaving_node = node.info.member.node;
+            check_leave(&cluster, leaving_node)?;
             capacity::check(local, &cluster, Change::Leave(leaving_node)).await?;
             if dry_run {
                 return Ok(SimpleReply::Text(leave_plan(&cluster, node)));
             }
-            local.commit(Change::Leave(leaving_node)).await?;
-            format!("node {} migrates its groups away and then leaves", node.info.name)
+            commit(local, &context, Change::Leave(leaving_node)).await?;
+            describe_leave(&cluster, node)
         }
         Operation::Stay { node } if context.machine.has_left(NodeId::of_name(&node)) => {
-            local.commit(Change::Stay(NodeId::of_name(&node))).await?;
+            commit(local, &context, Change::Stay(NodeId::of_name(&node))).await?;
             format!("node {node} may rejoin: start it if it is not running")
         }
         Operation::Stay { node } => {
@@ -95,7 +93,7 @@ pub(crate) async fn run(
             if !node.is_leaving {
                 return Err(format!("node {} is not leaving", node.info.name));
             }
-            local.commit(Change::Stay(node.info.member.node)).await?;
+            commit(local, &context, Change::Stay(node.info.member.node)).await?;
             format!("node {} stays, and gets its groups back", node.info.name)
         }
         Operation::Forget { node } => {
@@ -107,8 +105,7 @@ pub(crate) async fn run(
             if node == local.node() || !is_down && greeting.await.is_some() {
                 return Err(format!("node {name} is running: let it leave, or stop it first"));
             }
-            // The leader may have just lost its quorum, so the commit can still fail.
-            if has_leader && local.commit(Change::Forget(node)).await.is_ok() {
+            if commit_while_led(local, &context, Change::Forget(node)).await {
                 format!("node {name} is no longer a member")
             } else {
                 abandon(local, &cluster, node).await;
@@ -117,7 +114,9 @@ pub(crate) async fn run(
                 )
             }
         }
-        Operation::Primaries(primaries) => set_primaries(local, &cluster, primaries).await?,
+        Operation::Primaries(primaries) => {
+            set_primaries(local, &context, &cluster, primaries).await?
+        }
         Operation::Replicas(replicas) => settings::set_replicas(local, &context, replicas).await?,
         Operation::Settings => settings::report(local, &cluster).await,
         Operation::Configure(values) => {
@@ -143,9 +142,64 @@ pub(crate) async fn run(
 async fn wait_for_raft(local: &LocalNode) -> Option<RaftContext> {
     let since = Instant::now();
     while local.context().is_none() && local.has_raft_state() && since.elapsed() < START_TIMEOUT {
-        sleep(START_POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
     local.context()
+}
+
+/// Commits a change that may be repeated. The next operation on this node normally sees it.
+async fn commit(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    change: Change,
+) -> Result<(), String> {
+    let revision = local.commit_retrying(context, change).await?;
+    // The change is committed, however long this node takes.
+    _ = timeout(APPLY_TIMEOUT, context.machine.wait_until(|it| it.revision >= revision)).await;
+    Ok(())
+}
+
+/// Like `commit`, but gives up once the cluster is known to have no leader. Returns whether it succeeded.
+async fn commit_while_led(local: &Arc<LocalNode>, context: &RaftContext, change: Change) -> bool {
+    let leader_is_lost = async {
+        while local.has_leader(context, recovery::LEADER_TIMEOUT) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = leader_is_lost => false,
+        committed = commit(local, context, change) => committed.is_ok(),
+    }
+}
+
+/// Rejects a leave after which no node would be left, or keys would lack a live majority of their replicas.
+fn check_leave(cluster: &Cluster, node: NodeId) -> Result<(), String> {
+    let staying = || cluster.peers(node).filter(|it| !it.is_leaving);
+    let replicas = staying().count().min(cluster.layout.copies);
+    if replicas == 0 {
+        return Err("this is the last node of the cluster: just stop it".to_owned());
+    }
+    let up = staying().filter(|it| !it.is_down).count();
+    match staying().find(|it| it.is_down) {
+        Some(down) if up <= replicas / 2 && !cluster.nodes[&node].is_down => Err(format!(
+            "node {} is down, so too few replicas would be left: start it or forget it first",
+            down.info.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The reply to a leave that has begun.
+fn describe_leave(cluster: &Cluster, node: &NodeState) -> String {
+    let text = format!("node {} migrates its groups away and then leaves", node.info.name);
+    match cluster.peers(node.info.member.node).find(|it| it.is_down && !it.is_replaced) {
+        Some(down) => format!(
+            "{text}. Node {} is down, so that may wait until it returns or is replaced",
+            down.info.name
+        ),
+        None => text,
+    }
 }
 
 /// The cluster for the status of a restarted node, which serves no group and knows no primary.
@@ -162,6 +216,7 @@ async fn as_seen_before_rejoining(local: &Arc<LocalNode>, latest: &Cluster) -> A
 /// Makes a node hand over its primaries. Describes the outcome.
 async fn fail_over(
     local: &Arc<LocalNode>,
+    context: &RaftContext,
     cluster: &Cluster,
     node: &str,
 ) -> Result<String, String> {
@@ -174,7 +229,7 @@ async fn fail_over(
              now; one that was sick or has handed over must wait for a minute"
         ));
     }
-    local.commit(Change::Yield { member, is_yielding: true }).await?;
+    commit(local, context, Change::Yield { member, is_yielding: true }).await?;
     let then = match cluster.is_together() {
         true => "stays a replica",
         false => "gets them back after a minute",
@@ -209,10 +264,11 @@ async fn announce_loss(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) 
 /// Sets where primaries are placed. Describes the outcome.
 async fn set_primaries(
     local: &Arc<LocalNode>,
+    context: &RaftContext,
     cluster: &Cluster,
     primaries: Primaries,
 ) -> Result<String, String> {
-    local.commit(Change::Primaries(primaries)).await?;
+    commit(local, context, Change::Primaries(primaries)).await?;
     let replicas = cluster.layout.copies;
     Ok(match primaries {
         Primaries::Spread => "the primaries are spread over all nodes".to_owned(),
@@ -240,7 +296,7 @@ async fn change_scripts(
     let cluster = context.machine.cluster();
     if !cluster.programs.has_applied(&change) {
         cluster.programs.clone().apply(change.clone())?;
-        local.commit(Change::EditPrograms(change.clone())).await?;
+        local.commit_retrying(context, Change::EditPrograms(change.clone())).await?;
         let applied = context.machine.wait_until(|cluster| cluster.programs.has_applied(&change));
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
     }
@@ -286,10 +342,31 @@ fn find_node<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, Str
 
 #[cfg(test)]
 mod tests {
-    use velodrome_ring::cluster::NodeInfo;
+    use velodrome_ring::cluster::{Layout, NodeInfo};
     use velodrome_ring::replication::{Proposal, Version};
 
     use super::*;
+
+    #[test]
+    fn a_leave_needs_a_live_majority_of_the_remaining_replicas() {
+        // The last node is down.
+        let leave = |nodes: u64, leaving| {
+            let member = |node| Member { node: NodeId(node), incarnation: 1 };
+            let mut cluster = Cluster::new(Layout { copies: 3, virtual_nodes: 1 });
+            for node in 1..=nodes {
+                let (name, member) = (format!("n{node}"), member(node));
+                let info = NodeInfo { name, member, cores: 1, ..NodeInfo::default() };
+                cluster.apply(Change::Join(info));
+            }
+            cluster.apply(Change::Down { member: member(nodes), is_down: true });
+            let node = &cluster.nodes[&NodeId(leaving)];
+            check_leave(&cluster, NodeId(leaving)).map(|()| describe_leave(&cluster, node))
+        };
+        assert!(leave(1, 1).unwrap_err().contains("last node"));
+        assert!(leave(3, 1).unwrap_err().contains("node n3 is down"));
+        assert!(leave(3, 3).unwrap().ends_with("leaves"));
+        assert!(leave(4, 1).unwrap().contains("Node n4 is down"));
+    }
 
     #[test]
     fn a_handover_lasts_until_the_next_primary_is_elected() {

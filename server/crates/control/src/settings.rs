@@ -13,10 +13,10 @@ use velodrome_ring::growth::STANDBY_CURE;
 use velodrome_ring::limits::COPIES_MAX;
 use velodrome_ring::settings::{COLOCATE_DATABASES, SettingsEdit, UNCLEAN_FAILOVER, Values};
 
-use super::local::{LocalNode, NO_LEADER, RaftContext};
-use super::message::{LeaderCommand, Request, Response};
+use super::local::{LocalNode, RaftContext};
+use super::message::{Request, Response};
 use super::users::{self, Unapplied};
-use super::{capacity, catch_up, recovery};
+use super::{capacity, catch_up};
 
 /// The name under which a node reports the fingerprints of its cluster secrets.
 pub const SECRET: &str = "cluster-secret";
@@ -27,7 +27,7 @@ const UNAPPLIED: &str = "unapplied-users";
 /// The Raft log of a release before 0.3.0 lacks two entries, which follow within a second of the start.
 const STARTING: &str = "the cluster is still starting: try again";
 
-/// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
+/// How long a committed change waits for all nodes, which outlasts a failover.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long another node may take to report or to save its settings.
@@ -249,23 +249,8 @@ pub(crate) async fn commit(
     context: &RaftContext,
     change: Change,
 ) -> Result<(), String> {
-    let mut since = Instant::now();
-    let revision = loop {
-        // A leader without a quorum would keep the entry, and might commit it much later.
-        let response = match local.has_leader(context, recovery::LEADER_TIMEOUT) {
-            true => local.send_to_leader(LeaderCommand::Apply(change.clone()), false).await,
-            false => Response::Failed(NO_LEADER.to_owned()),
-        };
-        match response {
-            Response::Applied { revision } => break revision,
-            Response::Failed(reason) if since.elapsed() > local.extend(WAIT_MAX) => {
-                return Err(reason);
-            }
-            Response::Failed(_) => sleep(RETRY_INTERVAL).await,
-            _ => return Err("unexpected response from the Raft leader".to_owned()),
-        }
-    };
-    since = Instant::now();
+    let revision = local.commit_retrying(context, change).await?;
+    let since = Instant::now();
     while since.elapsed() < local.extend(WAIT_MAX) {
         if matches!(catch_up::respond(local, revision).await, Response::Done)
             && catch_up::wait_for_others(local, context).await

@@ -152,6 +152,11 @@ impl StateMachine {
         nodes.map(|(_, at)| at.node).collect()
     }
 
+    /// Whether a Raft id is a voter in any configuration of the joint consensus.
+    pub(crate) fn needs_vote_of(&self, raft_id: u64) -> bool {
+        lock(&self.state).membership.voter_ids().any(|it| it == raft_id)
+    }
+
     /// Subscribes to changes of the cluster state.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()

@@ -89,7 +89,7 @@ async fn commit(
 ) -> Result<(), String> {
     for _ in 0..TRIES_MAX {
         let Some(list) = next(&context.machine.cluster())? else { return Ok(()) };
-        local.commit(Change::Users(list.clone())).await?;
+        local.commit_retrying(context, Change::Users(list.clone())).await?;
         let applied = context.machine.wait_until(|cluster| cluster.users.revision >= list.revision);
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
         if context.machine.cluster().users == list {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
@@ -27,6 +27,15 @@ type Metrics = RaftMetrics<u64, RaftNode>;
 pub(crate) fn are_complete(context: &RaftContext, cluster: &Cluster) -> bool {
     let live = cluster.nodes.values().filter(|node| !node.is_down && !node.is_leaving);
     context.machine.voters().len() >= voter_count(live.count()).min(3)
+}
+
+/// Keeps a node that has left voting until its removal from the voters is committed. While another
+/// voter is down, the rest would have no majority for that.
+pub(crate) async fn wait_until_spared(context: &RaftContext) {
+    let since = Instant::now();
+    while context.machine.needs_vote_of(context.raft_id) && since.elapsed() < VOTERS_TIMEOUT {
+        sleep(CHECK_INTERVAL / 10).await;
+    }
 }
 
 /// Keeps the Raft membership in line with the cluster's members while this node is the leader.

@@ -1,6 +1,7 @@
 //! Runs several control threads in one process over loopback. Mock shards only make the proposals
 //! that replicas would make.
 
+mod membership;
 mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,7 @@ struct Observed {
     cluster: Option<Arc<Cluster>>,
     links: BTreeMap<(Member, u16), OwnedFd>,
     exit: Option<Result<(), String>>,
+    next_name: Option<String>,
 }
 
 impl Shards for MockShards {
@@ -137,6 +139,11 @@ impl Shards for MockShards {
 
     fn rewrite_config(&self, _: &dyn Fn(&str) -> bool) -> Result<(), String> {
         Ok(())
+    }
+
+    fn restart_as(&self, name: String) {
+        lock(&self.observed).next_name = Some(name);
+        self.changed.notify_all();
     }
 
     fn on_exit(&self, outcome: Result<(), String>) {
@@ -216,6 +223,7 @@ impl Node {
             },
             listen: vec![Ipv4Addr::LOCALHOST.into()],
             is_host_guessed: false,
+            is_name_derived: false,
             peer_port: port,
             peers: Vec::new(),
             join: Vec::new(),
@@ -237,7 +245,7 @@ impl Node {
         let shards = Arc::new(MockShards { node, ..shards });
         let control = start(setup, shards.clone()).expect("the peer port is free");
         assert!(shards.requests.set(control.local.requests.clone()).is_ok(), "it is set once");
-        control.start_joining();
+        control.start_joining(None);
         Node { name: name.to_owned(), port, control: Some(control), shards, users, scripts }
     }
 
