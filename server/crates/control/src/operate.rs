@@ -25,6 +25,9 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an operation waits for Raft to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The leader marks an unresponsive node down within this time.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const DETECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const NOT_APPLIED: &str =
     "the change is committed, but this node has not applied it yet";
 
@@ -76,6 +79,10 @@ pub(crate) async fn run(
         Operation::Leave { node, dry_run } => {
             let node = find_node(&cluster, &node)?;
             let leaving_node = node.info.member.node;
+            let cluster = match dry_run {
+                true => cluster.clone(),
+                false => wait_for_failure_detection(local, &context, leaving_node).await,
+            };
             check_leave(&cluster, leaving_node)?;
             capacity::check(local, &cluster, Change::Leave(leaving_node)).await?;
             if dry_run {
@@ -173,6 +180,22 @@ async fn commit_while_led(local: &Arc<LocalNode>, context: &RaftContext, change:
     }
 }
 
+/// The cluster state once the nodes that stay respond or are marked down. A leave could otherwise end
+/// before that, with a dead node as one of two replicas or as the only voter.
+async fn wait_for_failure_detection(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    leaving_node: NodeId,
+) -> Arc<Cluster> {
+    let detected = async {
+        while vitals::refresh(local, context).await.iter().any(|it| *it != leaving_node) {
+            sleep(DETECTION_POLL_INTERVAL).await;
+        }
+    };
+    _ = timeout(DETECTION_TIMEOUT, detected).await;
+    context.machine.cluster()
+}
+
 /// Rejects a leave after which no node would be left, or keys would lack a live majority of their replicas.
 fn check_leave(cluster: &Cluster, node: NodeId) -> Result<(), String> {
     let staying = || cluster.peers(node).filter(|it| !it.is_leaving);
@@ -181,8 +204,9 @@ fn check_leave(cluster: &Cluster, node: NodeId) -> Result<(), String> {
         return Err("this is the last node of the cluster: just stop it".to_owned());
     }
     let up = staying().filter(|it| !it.is_down).count();
+    let has_live_replicas = cluster.nodes.get(&node).is_some_and(|it| !it.is_down);
     match staying().find(|it| it.is_down) {
-        Some(down) if up <= replicas / 2 && !cluster.nodes[&node].is_down => Err(format!(
+        Some(down) if up <= replicas / 2 && has_live_replicas => Err(format!(
             "node {} is down, so too few replicas would be left: start it or forget it first",
             down.info.name
         )),

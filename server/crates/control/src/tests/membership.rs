@@ -126,6 +126,24 @@ fn an_operation_outlasts_the_crash_of_the_leader() {
 }
 
 #[test]
+fn a_leave_is_refused_just_after_the_crash_of_another_node() {
+    let mut nodes = three_nodes();
+    let leader = nodes[0].wait("leader", |_| nodes[0].local().context()?.leader()).1.node;
+    let follower = nodes.iter().position(|it| it.shards.node != leader).expect("there are two");
+    nodes[0].wait("vitals", |_| {
+        let has_own = |it: &Node| lock(&it.local().vitals).has_reported(it.shards.node, DEADLINE);
+        nodes.iter().all(has_own).then_some(())
+    });
+    let dead = nodes.remove(follower).name.clone();
+    let since = Instant::now();
+    match nodes[0].operate(leave(&nodes[1].name)) {
+        Err(reason) if reason.contains(&format!("node {dead} is down")) => {}
+        // A stalled machine may take longer to notice the crash than the operation waits.
+        outcome => assert!(since.elapsed().as_secs() >= 3, "{outcome:?}"),
+    }
+}
+
+#[test]
 fn a_survivor_that_gossip_suspects_is_not_shown_as_down() {
     let mut nodes = three_nodes();
     let fourth = Node::start("d", 0, |setup| setup.join = vec![nodes[0].address()]);
