@@ -271,7 +271,7 @@ impl Replication {
         }
     }
 
-    /// Sends a reply once all that its prerequisites names has happened. The replies of `store` have it
+    /// Sends a reply once its prerequisites are met. The replies of `store` have it
     /// meanwhile, unless it waits only for the node's log.
     #[inline]
     pub(crate) fn reply_when(
