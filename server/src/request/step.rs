@@ -10,7 +10,7 @@ use velodrome_commands::{
 };
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::Caller;
@@ -197,6 +197,7 @@ impl<'a> Step<'a> {
     ) -> Outcome {
         let db = commands::written_database(self.command, self.caller.db);
         let may_exceed = match error {
+            _ if matches!(self.caller.proto, Proto::Memcached(_)) => false,
             _ if self.is_admitted => true,
             ErrorKind::KeptFull => !commands::may_grow_database(self.spec),
             _ if !self.spec.flags.contains(flags::DENYOOM) => true,
