@@ -163,7 +163,8 @@ fn kill(
     out: &mut Encoder<'_>,
     matches: impl Fn(&Session) -> bool,
 ) {
-    let (mut killed, mut others) = (0, Vec::new());
+    let mut killed = 0;
+    let mut others = Vec::new();
     // A connection of the HTTP threads stands for a client only while it waits or listens. Otherwise it is
     // about to carry the request of another.
     let is_client = |it: &Session| {
@@ -183,7 +184,8 @@ fn kill(
 
 /// The error for a filter that names a user or a database that does not exist.
 fn filter_error(shard: &Shard, filter: &ClientFilter<'_>) -> Option<String> {
-    let (users, databases) = (&shard.worker.access().users, shard.env.config.databases);
+    let users = &shard.worker.access().users;
+    let databases = shard.env.config.databases;
     filter.conditions().find_map(|(property, _)| match property {
         ClientProperty::User(name) => {
             let name = String::from_utf8_lossy(name);

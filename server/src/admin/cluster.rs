@@ -73,8 +73,10 @@ impl<'a> ClientView<'a> {
         // A client on a Unix socket runs on this machine.
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
         let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
-        let (node_state, is_encrypted) = (&*shard.env.node_state, session.profile().is_encrypted);
-        let (cluster, topology) = (reported_cluster(shard), node_state.cluster_topology());
+        let node_state = &*shard.env.node_state;
+        let is_encrypted = session.profile().is_encrypted;
+        let cluster = reported_cluster(shard);
+        let topology = node_state.cluster_topology();
         Self { node_state, cluster, topology, me: node_state.node, reached, port, is_encrypted }
     }
 
@@ -165,7 +167,8 @@ impl<'a> ClientView<'a> {
 
     /// Writes the reply to CLUSTER SLOTS.
     fn slots(&self, out: &mut Encoder<'_>) {
-        let (ranges, entries) = (self.ranges(), self.entries());
+        let ranges = self.ranges();
+        let entries = self.entries();
         out.array(ranges.len());
         for (range, primary) in ranges {
             let replicas = replicas_of(&entries, primary).filter(|it| !it.is_down);
@@ -227,8 +230,9 @@ impl<'a> ClientView<'a> {
             !it.ranges.is_empty() && replicas_of(&entries, it.endpoint).all(|it| it.is_down)
         };
         let alias = |&Entry { endpoint, .. }: &Entry| {
-            let ((host, port), id, epoch) =
-                (self.address(endpoint), id(endpoint), self.cluster.revision);
+            let (host, port) = self.address(endpoint);
+            let id = id(endpoint);
+            let epoch = self.cluster.revision;
             let alias: String = id.chars().rev().collect();
             format!("{alias} {host}:{port}@{port} slave {id} 0 0 {epoch} connected\n")
         };
@@ -244,7 +248,8 @@ impl<'a> ClientView<'a> {
             false if entry.is_down => (format!("{role},fail"), "disconnected"),
             false => (role.to_owned(), "connected"),
         };
-        let (id, epoch) = (id(entry.endpoint), self.cluster.revision);
+        let id = id(entry.endpoint);
+        let epoch = self.cluster.revision;
         let mut line =
             format!("{id} {host}:{port}@{bus_port} {flags} {primary} 0 0 {epoch} {link}");
         line.extend(entry.ranges.iter().map(|it| format!(" {}-{}", it.start(), it.end())));
@@ -558,7 +563,9 @@ mod tests {
     }
 
     fn view(cluster: &Cluster) -> ClientView<'static> {
-        let (cluster, me, reached) = (Arc::new(cluster.clone()), NodeId(1), Some("192.168.0.1"));
+        let cluster = Arc::new(cluster.clone());
+        let me = NodeId(1);
+        let reached = Some("192.168.0.1");
         let topology = Topology::of(&cluster, &[].into(), None).map(Arc::new);
         ClientView {
             node_state: Box::leak(Box::default()),
@@ -610,7 +617,8 @@ mod tests {
 
     #[test]
     fn unreachable_nodes_are_reported_down_without_quorum() {
-        let (node_state, config) = (NodeState::new(2, 0), Config::default());
+        let node_state = NodeState::new(2, 0);
+        let config = Config::default();
         node_state.set_cluster(&Arc::new(three(&[])), Member { node: NodeId(1), incarnation: 1 });
         let reported = || node_state.cluster(&config);
         assert!(reported().is_served());

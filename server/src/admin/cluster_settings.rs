@@ -21,7 +21,8 @@ pub(crate) fn configure_cluster(
     pairs: Keys<'_>,
     scope: Scope,
 ) -> Result<Operation, String> {
-    let (before, config) = (&shard.env.config, changed_config(shard, pairs)?);
+    let before = &shard.env.config;
+    let config = changed_config(shard, pairs)?;
     if config.tls != before.tls {
         Certificates::default().configure(&config).map_err(|it| failure("tls-cert-file", it))?;
     }

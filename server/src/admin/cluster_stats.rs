@@ -40,7 +40,8 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         cross_slot_commands: published.cross_slot_commands,
         replica_lags: lags.map(|(member, lag)| (member.node.to_string(), (*lag).into())).collect(),
     };
-    let (name, id) = (node_state.name.clone(), node_state.node.to_string());
+    let name = node_state.name.clone();
+    let id = node_state.node.to_string();
     json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })
 }
 
@@ -53,7 +54,8 @@ pub(crate) fn cluster_stats(shard: &Shard, shard_replies: &[Encoded<'_>], out: &
 /// Sums the shards' metrics by node, and also lists the nodes that did not reply.
 fn of_cluster<'a>(cluster: &Cluster, shard_replies: impl Iterator<Item = &'a [u8]>) -> String {
     let unreachable = cluster.nodes.values().map(|state| {
-        let (name, id) = (state.info.name.clone(), state.info.member.node.to_string());
+        let name = state.info.name.clone();
+        let id = state.info.member.node.to_string();
         NodeStats { name, id, is_reachable: false, counters: None }
     });
     let mut nodes: BTreeMap<String, NodeStats> =
@@ -106,7 +108,8 @@ mod tests {
                 memory_max_bytes: 9,
                 ..StatsCounters::default()
             };
-            let (name, id) = (format!("n{number}"), NodeId(number).to_string());
+            let name = format!("n{number}");
+            let id = NodeId(number).to_string();
             json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })
         };
         // Node 3 has just joined and is not in this node's cluster state yet.

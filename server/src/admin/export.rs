@@ -11,7 +11,8 @@ pub(super) fn export(shard: &mut Shard, command: ExportCommand, out: &mut Encode
     let Shard { env, store, .. } = shard;
     let epochs: Epochs = store.replication().primary_epochs().collect();
     let serves_keys = !store.is_replicated() || !epochs.is_empty();
-    let (exports, now_ms) = (&mut store.consumers_mut().exports, env.ctx.now_ms);
+    let exports = &mut store.consumers_mut().exports;
+    let now_ms = env.ctx.now_ms;
     match command {
         ExportCommand::Begin { id } => {
             if serves_keys {

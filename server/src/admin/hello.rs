@@ -57,7 +57,8 @@ pub(super) fn log_in(
         session.log_in(found);
         return if awaits_cluster { Err(AWAITS_CLUSTER) } else { Ok(()) };
     }
-    let (object, user) = (command.to_ascii_uppercase().into(), user.into());
+    let object = command.to_ascii_uppercase().into();
+    let user = user.into();
     let context = if session.queued().is_some() { Context::Multi } else { Context::TopLevel };
     let denial = Denial { reason: Reason::Auth, context, object, user, command };
     shard.worker.deny(&shard.env, session, &denial);

@@ -84,7 +84,9 @@ pub(crate) fn info<'a>(
     let shards: Vec<Snapshot> =
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let sum = Snapshot::sum(shards.iter().copied());
-    let (mut errors, mut names, mut of_peers) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut errors = BTreeMap::new();
+    let mut names = Vec::new();
+    let mut of_peers = Vec::new();
     for (counts, text) in reports.filter_map(|text| text.split_once('\n')) {
         let Ok((node, counts)) = serde_json::from_str::<(NodeId, KeyCounts)>(counts) else {
             continue;

@@ -122,7 +122,8 @@ fn names_command(name: &[u8], spec: &Spec) -> bool {
 /// Writes the cumulative buckets of LATENCY HISTOGRAM: how many of `calls` took at most 1, 2, 4 …
 /// µs. Omits buckets that add none. The sampled calls are scaled up to all calls.
 fn write_doubling(timed: &Buckets, calls: u64, out: &mut Encoder<'_>) {
-    let (mut steps, mut timed_so_far) = (BTreeMap::new(), 0);
+    let mut steps = BTreeMap::new();
+    let mut timed_so_far = 0;
     for (bucket, count) in timed.0.iter().enumerate().filter(|(_, count)| **count > 0) {
         timed_so_far += count;
         let longest_us = lower_bound_us(bucket + 1) - 1;
@@ -148,7 +149,8 @@ mod tests {
     fn slow_log_length_limit_spans_all_shards() {
         let mut conversation = TestClient::new();
         conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
-        let (args, spec) = (Args::new(b"", &[]), find(b"get").unwrap());
+        let args = Args::new(b"", &[]);
+        let spec = find(b"get").unwrap();
         for round in 0..5 {
             let id = conversation.shard.env.node_state.next_log_id(super::CommandLog::Slow);
             // Half of the slow commands ran on another shard.
@@ -191,7 +193,8 @@ mod tests {
     #[test]
     fn histogram_buckets_double_and_scale_to_all_calls() {
         let mut conversation = TestClient::new();
-        let (get, metrics) = (find(b"get").unwrap(), &mut conversation.shard.env.metrics);
+        let get = find(b"get").unwrap();
+        let metrics = &mut conversation.shard.env.metrics;
         (0..24).for_each(|_| metrics.calls.count(get));
         metrics.command_times.add(get, 0, 1_000, 4);
         metrics.command_times.add(get, 0, 3_000, 4);

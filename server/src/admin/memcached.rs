@@ -91,7 +91,8 @@ pub(crate) fn stats(
     if group == b"reset" {
         return form.encode_ok("RESET", "", out);
     }
-    let (sum, mut counts) = (shard.env.node_state.totals(), MemcachedStats::default());
+    let sum = shard.env.node_state.totals();
+    let mut counts = MemcachedStats::default();
     shard_replies.iter().for_each(|reply| counts.add_text(reply.text()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);
@@ -129,7 +130,8 @@ pub(crate) fn stats(
         }
         b"conns" => {
             for session in shard.worker.sessions() {
-                let (id, profile) = (session.id(), session.profile());
+                let id = session.id();
+                let profile = session.profile();
                 let idle_ms = shard.env.ctx.now_ms.saturating_sub(session.inbound().active_ms);
                 stat(&format!("{id}:addr"), &format_args!("tcp:{}", profile.peer));
                 stat(&format!("{id}:listen_addr"), &format_args!("tcp:{}", profile.local));
@@ -145,8 +147,9 @@ pub(crate) fn stats(
 type Stat<'a> = dyn FnMut(&str, &dyn Display) + 'a;
 
 fn general(shard: &Shard, sum: &Snapshot, counts: &MemcachedStats, stat: &mut Stat<'_>) {
-    let (node_state, now_ms, process) =
-        (&shard.env.node_state, shard.env.ctx.now_ms, Process::read());
+    let node_state = &shard.env.node_state;
+    let now_ms = shard.env.ctx.now_ms;
+    let process = Process::read();
     stat("pid", &std::process::id());
     stat("uptime", &(now_ms.saturating_sub(node_state.started_ms) / 1000));
     stat("time", &(shard.env.ctx.wall_ms() / 1000));

@@ -31,7 +31,8 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
             let curves = shard.store.engine_mut().hit_ratio_curves();
-            let (sum, limit_bytes) = (shard.env.node_state.totals(), limits(shard).0);
+            let sum = shard.env.node_state.totals();
+            let limit_bytes = limits(shard).0;
             let contents = Contents::of(&sum, &shard.env.config, limit_bytes);
             out.bulk_str(&json(&ShardCurves { limit_bytes, curves, contents }));
         }

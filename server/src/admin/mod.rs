@@ -191,7 +191,8 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Ping { message: None } => out.simple("PONG"),
         Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
         Command::Time => {
-            let (s, ms) = (ctx.wall_ms() / 1000, ctx.wall_ms() % 1000);
+            let s = ctx.wall_ms() / 1000;
+            let ms = ctx.wall_ms() % 1000;
             out.array(2);
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
@@ -281,7 +282,8 @@ fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
     let [Some(one), Some(other)] = dbs.map(|db| shard.env.ctx.database(db)) else {
         return out.error(NO_DATABASE);
     };
-    let (dbs, now_ms) = ([one, other], shard.env.ctx.now_ms);
+    let dbs = [one, other];
+    let now_ms = shard.env.ctx.now_ms;
     let engine = shard.store.engine_mut();
     if dbs[0] != dbs[1] {
         for db in dbs {

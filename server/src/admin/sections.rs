@@ -153,7 +153,8 @@ pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     let Env { node_state, config, .. } = &context.shard.env;
-    let (sum, process) = (context.sum, &context.process);
+    let sum = context.sum;
+    let process = &context.process;
     // As in Redis, the limit applies to this value minus `mem_not_counted_for_evict`.
     let used = sum.accounted_bytes + sum.client_bytes;
     let limit = node_state.memory_bytes_max.load(Ordering::Relaxed);
@@ -177,8 +178,8 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
     field(text, "mem_not_counted_for_evict", sum.client_bytes);
-    let (scripts_bytes, libraries_bytes) =
-        (node_state.scripts.len_bytes(), node_state.script_store.get().libraries.len_bytes());
+    let scripts_bytes = node_state.scripts.len_bytes();
+    let libraries_bytes = node_state.script_store.get().libraries.len_bytes();
     // Scripts and functions share an interpreter.
     let eval_bytes = sum.lua_bytes.saturating_sub(sum.lua_functions_bytes);
     bytes(text, "used_memory_lua", eval_bytes);
@@ -320,7 +321,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
-    let (sum, config) = (context.sum, &context.shard.env.config);
+    let sum = context.sum;
+    let config = &context.shard.env.config;
     let ratio = sum.packed_raw_bytes as f64 / sum.packed_stored_bytes.max(1) as f64;
     field(text, "compression", config.compression.name());
     field(text, "compression_threshold", config.compression_threshold);
@@ -339,7 +341,8 @@ pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
-    let (sum, mut turns) = (context.sum, Buckets::default());
+    let sum = context.sum;
+    let mut turns = Buckets::default();
     context.shard.env.node_state.gauges.iter().for_each(|gauges| turns.merge(&gauges.turn_times()));
     field(text, "turns", sum.turns);
     for (name, share) in [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999)] {
@@ -354,7 +357,8 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
-    let (env, cluster) = (&context.shard.env, reported_cluster(context.shard));
+    let env = &context.shard.env;
+    let cluster = reported_cluster(context.shard);
     let is_replica = context.sentinel.is_some_and(SentinelView::reports_replica);
     field(text, "role", if is_replica { "slave" } else { "master" });
     if let Some(primary) = cluster.sole_primary() {
@@ -455,7 +459,9 @@ pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
 pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
     let KeyCounts { keys, expires, ttl_sum_ms, hashes_with_field_ttl } = context.key_counts;
     for db in (0..keys.len()).filter(|db| keys[*db] > 0) {
-        let (keys, expires, hashes) = (keys[db], expires[db], hashes_with_field_ttl[db]);
+        let keys = keys[db];
+        let expires = expires[db];
+        let hashes = hashes_with_field_ttl[db];
         let mut value =
             format!("keys={keys},expires={expires},avg_ttl={}", ttl_sum_ms[db] / expires.max(1));
         // Redis's name, and Valkey's. Most exporters reject a fifth field, and old ones a fourth.
@@ -467,7 +473,8 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
         field(text, &format!("db{db}"), value);
     }
     // Some tools take any line of this section for a database.
-    let (config, sum) = (&context.shard.env.config, &context.sum);
+    let config = &context.shard.env.config;
+    let sum = &context.sum;
     if config.keep_databases.is_empty()
         && config.colocate_databases.is_empty()
         && config.reserves.is_empty()
@@ -475,10 +482,11 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
         return;
     }
     for (db, reserve) in context.shard.store.engine().reserves().into_iter().enumerate() {
-        let (bytes, kept) =
-            (sum.database_bytes[db], u8::from(config.keep_databases.contains(db as u8)));
-        let (evicted, hits, misses) =
-            (sum.database_evicted[db], sum.database_hits[db], sum.database_misses[db]);
+        let bytes = sum.database_bytes[db];
+        let kept = u8::from(config.keep_databases.contains(db as u8));
+        let evicted = sum.database_evicted[db];
+        let hits = sum.database_hits[db];
+        let misses = sum.database_misses[db];
         if bytes > 0 || reserve > 0 {
             let value = format!(
                 "bytes={bytes},evicted={evicted},kept={kept},reserve={reserve},hits={hits},misses={misses}"

@@ -55,7 +55,8 @@ pub(crate) struct SentinelView<'a> {
 
 impl<'a> SentinelView<'a> {
     pub(crate) fn of(env: &'a Env, session: &Session) -> Self {
-        let (config, profile) = (&env.config, session.profile());
+        let config = &env.config;
+        let profile = session.profile();
         Self {
             env,
             topology: env.node_state.topology(config),
@@ -93,8 +94,8 @@ impl<'a> SentinelView<'a> {
             out.integer(self.own_offset().cast_signed());
             out.array(replicas.len());
             for info in replicas {
-                let ((host, port), offset) =
-                    (self.address(info), self.env.node_state.offset_of(info.member));
+                let (host, port) = self.address(info);
+                let offset = self.env.node_state.offset_of(info.member);
                 out.bulks([host, &port.to_string(), &offset.to_string()].into_iter());
             }
         }
@@ -112,11 +113,12 @@ impl<'a> SentinelView<'a> {
     /// The fields of `INFO replication` about this node's master or replicas.
     pub(super) fn replication_fields(&self) -> Vec<(String, String)> {
         let node_state = &self.env.node_state;
-        let (cluster, vitals) = (node_state.cluster(&self.env.config), node_state.vitals());
+        let cluster = node_state.cluster(&self.env.config);
+        let vitals = node_state.vitals();
         if !self.reports_replica() {
             let line = |(index, info): (usize, &NodeInfo)| {
-                let ((host, port), offset) =
-                    (self.address(info), node_state.offset_of(info.member));
+                let (host, port) = self.address(info);
+                let offset = node_state.offset_of(info.member);
                 let lag_s = (vitals.lag_of(&cluster, info.member).age_ms + 500) / 1000;
                 let state = match vitals.state_of(&cluster, info.member.node) {
                     SyncState::InSync | SyncState::Lagging => "online",
@@ -153,8 +155,10 @@ impl<'a> SentinelView<'a> {
             Health::Unreachable => "sdown",
             Health::Down => "odown",
         };
-        let ((host, port), nodes) = (self.master_address(), self.topology.instances().len());
-        let (name, replicas) = (&self.master_name, nodes - 1);
+        let (host, port) = self.master_address();
+        let nodes = self.topology.instances().len();
+        let name = &self.master_name;
+        let replicas = nodes - 1;
         format!(
             "name={name},status={status},address={host}:{port},slaves={replicas},sentinels={nodes}"
         )
@@ -252,7 +256,8 @@ impl<'a> SentinelView<'a> {
         let sentinels = self.topology.sentinels(self.env.node_state.node);
         out.array(sentinels.clone().count());
         for sentinel in sentinels {
-            let (id, address) = (long_id(sentinel.node()), self.addresses.sentinel(&sentinel.info));
+            let id = long_id(sentinel.node());
+            let address = self.addresses.sentinel(&sentinel.info);
             self.describe(sentinel, "sentinel", (&id, address), &fields, out);
         }
     }
@@ -273,7 +278,8 @@ impl<'a> SentinelView<'a> {
             (!self.reaches(instance)).then_some("disconnected"),
         ];
         let flags = flags.into_iter().flatten().collect::<Vec<_>>().join(",");
-        let (port, id) = (port.to_string(), long_id(instance.node()));
+        let port = port.to_string();
+        let id = long_id(instance.node());
         let identity =
             [("name", name), ("ip", host), ("port", &port), ("runid", &id), ("flags", &flags)];
         out.map(identity.len() + LINK_FIELDS.len() + of_role.len());

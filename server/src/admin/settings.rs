@@ -75,7 +75,8 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
 
 /// Listens on the addresses of `bind`. The first shard does so for all.
 fn listen(shard: &Shard, config: &Config) -> Result<(), String> {
-    let (node_state, mailboxes) = (&shard.env.node_state, &shard.env.mailboxes);
+    let node_state = &shard.env.node_state;
+    let mailboxes = &shard.env.mailboxes;
     let mut addresses = node_state.added_addresses.lock();
     let configured = addresses.configure((&node_state.startup_config, config), mailboxes);
     configured.map_err(|it| failure("bind", it))
@@ -99,7 +100,8 @@ pub(super) fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, S
 /// CONFIG GET reports `auto` and percentages in bytes. Writing these back restores the current limit or
 /// that of the start, so that CONFIG REWRITE does not tie the file to this host.
 fn as_configured(shard: &Shard, limit: MemoryLimit) -> MemoryLimit {
-    let (current, node_state) = (&shard.env.config, &shard.env.node_state);
+    let current = &shard.env.config;
+    let node_state = &shard.env.node_state;
     let bytes = match limit {
         MemoryLimit::Bytes(bytes @ 1..) if limit != current.max_memory => bytes,
         _ => return limit,
@@ -117,8 +119,9 @@ fn as_configured(shard: &Shard, limit: MemoryLimit) -> MemoryLimit {
 
 /// Checks that this node can run with a configuration.
 fn check(shard: &Shard, config: &Config) -> Result<(), String> {
-    let (before, node_state, clients) =
-        (&shard.env.config, &shard.env.node_state, config.maxclients);
+    let before = &shard.env.config;
+    let node_state = &shard.env.node_state;
+    let clients = config.maxclients;
     if clients != before.maxclients
         && let Err(Shortage { available, .. }) = node_state.descriptors.raise_limit(clients)
     {
@@ -181,7 +184,8 @@ fn policy_of(config: &Config) -> Policy {
 
 /// Applies a configuration completely or not at all.
 pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
-    let (before, node_state) = (&shard.env.config, shard.env.node_state.clone());
+    let before = &shard.env.config;
+    let node_state = shard.env.node_state.clone();
     let max_items_changed = config.max_items != before.max_items;
     let max_memory_changed = config.max_memory != before.max_memory;
     let memory_bytes = memory_bytes_after(shard, &config);

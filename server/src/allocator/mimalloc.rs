@@ -89,7 +89,8 @@ unsafe extern "C" fn visit(
 ) -> bool {
     // SAFETY: the caller guarantees both.
     let (area, pages) = unsafe { (&*area, &mut *pages.cast::<Vec<HeapPage>>()) };
-    let (start, used_bytes) = (area.blocks.addr(), area.used * area.full_block_size);
+    let start = area.blocks.addr();
+    let used_bytes = area.used * area.full_block_size;
     if used_bytes > 0 && used_bytes < area.reserved {
         let addresses = start..start + area.reserved;
         pages.push(HeapPage { addresses, resident_bytes: area.committed, used_bytes });

@@ -155,7 +155,8 @@ impl ShardHeap {
         if survey.stages.load(Ordering::Acquire) != self.stages {
             return self.begin_stage(survey, engine);
         }
-        let (old, new) = (self.reported, engine.heap_usage());
+        let old = self.reported;
+        let new = engine.heap_usage();
         let changed_bytes = (new.churn_bytes - old.churn_bytes)
             .max(new.heap_bytes.abs_diff(old.heap_bytes))
             .max(new.limit_bytes.abs_diff(old.limit_bytes));

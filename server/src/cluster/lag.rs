@@ -107,7 +107,8 @@ mod tests {
         let sample = |(tick, entries): (u64, _)| {
             let replica =
                 ReplicaProgress { member: Member::default(), entries, is_resynchronising: false };
-            let (latest, replicas) = (Version::new(1, tick * 10), [replica].into_iter().collect());
+            let latest = Version::new(1, tick * 10);
+            let replicas = [replica].into_iter().collect();
             meter.sample(
                 Moment { ms: tick * 100, offset: 0 },
                 [(LogId::SHARED, LogProgress { latest, replicas })].into_iter(),

@@ -143,8 +143,10 @@ impl BulkLane {
         if !self.needs_split(batch) {
             return None;
         }
-        let (mut all, mut large) = (std::mem::take(batch), MessageBatch::default());
-        let (mut at, next) = (0, self.frames_sent + self.frames.len() as u64);
+        let mut all = std::mem::take(batch);
+        let mut large = MessageBatch::default();
+        let mut at = 0;
+        let next = self.frames_sent + self.frames.len() as u64;
         let chunk_bytes = self.chunk_bytes;
         while let Some(entry) = all.entries.pop_front() {
             match entry {
@@ -214,7 +216,8 @@ impl BulkLane {
     /// are rare and harmless.
     fn needs_split(&self, batch: &MessageBatch) -> bool {
         let MessageBatch { args, reply_bytes, entries, requests, reply_spans, .. } = batch;
-        let (mut start, may_be_large) = (0, reply_bytes.len() >= self.chunk_bytes);
+        let mut start = 0;
+        let may_be_large = reply_bytes.len() >= self.chunk_bytes;
         let mut is_large = |end: u32| {
             let len = end - std::mem::replace(&mut start, end);
             len as usize >= self.chunk_bytes

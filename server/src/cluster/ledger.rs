@@ -283,7 +283,8 @@ mod tests {
             [Change::of(&expiry(500), &mut Vec::new())].iter(),
         );
         assert_eq!(record.encoded().effects().count(), 0);
-        let (mut log, mut read) = (Records::default(), Vec::new());
+        let mut log = Records::default();
+        let mut read = Vec::new();
         record.write(20, &mut log);
         record.next(State::Forgotten).write(20, &mut log);
         let log = log.into_bytes();
@@ -297,13 +298,11 @@ mod tests {
 
     #[test]
     fn only_a_primary_without_the_locks_is_in_doubt() {
-        let (mut ledger, record) = (
-            Ledger::default(),
-            Record::prepared(
-                GroupId::FIRST,
-                commit(),
-                [Change::of(&expiry(5), &mut Vec::new())].iter(),
-            ),
+        let mut ledger = Ledger::default();
+        let record = Record::prepared(
+            GroupId::FIRST,
+            commit(),
+            [Change::of(&expiry(5), &mut Vec::new())].iter(),
         );
         ledger.apply(record.clone());
         assert!(!ledger.update_doubt(GroupId::FIRST, false));

@@ -118,7 +118,9 @@ mod tests {
             |len: usize| (Version(1), Change::Bytes((0..len).map(|it| it as u8).collect()));
         let items = [SLICED_VALUE_BYTES, 3, 3 * SLICED_VALUE_BYTES + 1].map(change).into();
         let range = ReplicationMessage::Range { epoch: 1, seq: 1, after: 0, until: None, items };
-        let (mut batch, mut expected, mut sent) = (MessageBatch::default(), Vec::new(), Vec::new());
+        let mut batch = MessageBatch::default();
+        let mut expected = Vec::new();
+        let mut sent = Vec::new();
         batch.push_message(Message::Replication(vec![(LogId::new(0), range)]));
         batch.write(&mut expected);
 

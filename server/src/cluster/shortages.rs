@@ -88,8 +88,9 @@ impl Shortages {
             reached_ms: None,
             until_ms,
         };
-        let (mut target, mut is_behind) =
-            (self.targets.extract_if(.., |it| it.address == address).next().unwrap_or(next), false);
+        let mut target =
+            self.targets.extract_if(.., |it| it.address == address).next().unwrap_or(next);
+        let mut is_behind = false;
         target.unchanged_bytes.take_if(|it| *it != lacking_bytes);
         if let Some(waited_ms) =
             target.reached_ms.and_then(|it| now_ms.checked_sub(it + LAG_ERROR_MS))
@@ -145,7 +146,8 @@ mod tests {
     /// What is left of 1000 bytes after ten seconds of reports, and whether writes are stopped then.
     /// `report` gives the lacking bytes and the lag at a time.
     fn shrink(report: impl Fn(u64) -> (u64, u64)) -> (u64, bool) {
-        let (mut shortages, mut stored_bytes) = (Shortages::default(), 1000);
+        let mut shortages = Shortages::default();
+        let mut stored_bytes = 1000;
         for now_ms in (0..10_000).step_by(100) {
             let (bytes, age_ms) = report(now_ms);
             let lag = || Lag { age_ms, ..Lag::default() };

@@ -120,7 +120,8 @@ impl Transfers {
     pub(crate) fn next_slice(&mut self, len: usize) -> Option<Slice> {
         while let Some(value) = self.values.get(self.next) {
             let slices = self.slices.get_or_insert_with(|| value.slices());
-            let (number, mut rows) = (self.first_number + self.next as u64, Vec::new());
+            let number = self.first_number + self.next as u64;
+            let mut rows = Vec::new();
             if let Some(in_index) = slices.read(len, &mut rows) {
                 let tag = value.kind().map_or(0, Kind::tag);
                 return Some(Slice { number, tag, in_index, rows: rows.into() });
@@ -155,7 +156,8 @@ impl SliceReceiver {
             self.values.back_mut()?.1.push(slice.in_index, &slice.rows);
             return batch.entries.pop_front().map(drop);
         }
-        let (mut values, mut is_valid) = (std::mem::take(&mut self.values), true);
+        let mut values = std::mem::take(&mut self.values);
+        let mut is_valid = true;
         let mut next = |form| values.pop_front()?.1.finish(form);
         batch.for_each_carrier(|carrier| match carrier {
             // The replica drops a change that is still incomplete when it gets there.

@@ -51,7 +51,8 @@ mod tests {
     fn window(groups: impl Iterator<Item = u16>) -> Window {
         let mut window = Window::default();
         for group in groups.map(LogId::new) {
-            let (origin, effects) = (None, Default::default());
+            let origin = None;
+            let effects = Default::default();
             let heartbeat = Message::Append { epoch: 1, origin, oldest: 9, effects, barrier: 0 };
             window.push(0, Member::default(), (group, heartbeat));
         }

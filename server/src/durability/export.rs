@@ -56,8 +56,8 @@ impl Export {
     fn run(&mut self) -> Result<Vec<u8>, Failure> {
         // It would otherwise compete with the shard whose CPU it has inherited.
         velodrome_tuning::unpin_current_thread().map_err(|error| error.to_string())?;
-        let (mark, (ours, theirs)) =
-            (new_secret(MARK_LEN)?, UnixStream::pair().map_err(|error| error.to_string())?);
+        let mark = new_secret(MARK_LEN)?;
+        let (ours, theirs) = UnixStream::pair().map_err(|error| error.to_string())?;
         self.notify(ShardEvent::Client(theirs.into()));
         self.write_all(format!("$EOF:{mark}\r\n").as_bytes()).map_err(|error| error.to_string())?;
         let keys = velodrome_cli::export_rdb(ours, self)?;

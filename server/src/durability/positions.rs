@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn position_records_round_trip() {
         let state = Standing { position: Version::new(3, 99), is_mixed: true };
-        let (logged, mut records) = (LoggedPosition { cluster: 7, state }, Vec::new());
+        let logged = LoggedPosition { cluster: 7, state };
+        let mut records = Vec::new();
         logged.push(LogId::new(511), &mut records);
         let found = std::cell::RefCell::new(Vec::new());
         let effects = aof::effects(&records, |metadata| {

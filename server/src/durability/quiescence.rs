@@ -33,7 +33,8 @@ impl Quiescence {
     /// Delays new writes, and waits for those in progress. Returns false if they have not ended in
     /// time. Otherwise all shards have published their metrics since.
     pub(super) fn reach(&self, mailboxes: &Mailboxes) -> bool {
-        let (began, answers) = (Instant::now(), || self.answers.iter().map(|it| it.load(SeqCst)));
+        let began = Instant::now();
+        let answers = || self.answers.iter().map(|it| it.load(SeqCst));
         (0..ROUNDS).all(|_| {
             let round = answers().fold(0, u64::max) + 1;
             self.round.store(round, SeqCst);

@@ -102,7 +102,8 @@ impl Payload for Records {
     }
 
     fn pieces(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
-        let (mut start, last) = (0, self.values.last().map_or(0, |(at, _)| *at));
+        let mut start = 0;
+        let last = self.values.last().map_or(0, |(at, _)| *at);
         let with_values = self.values.iter().flat_map(move |(at, value)| {
             let before = &self.bytes[std::mem::replace(&mut start, *at)..*at];
             std::iter::once(Cow::Borrowed(before)).chain(value.pieces())
@@ -133,7 +134,8 @@ mod tests {
         let string = Arc::new(LargeValue::of(&bytes).unwrap());
         let rows = flat(Kind::Sorted, bytes.chunks(8).map(|name| Row::scored(name, 1.0)));
         let sorted = Arc::new(Collection::read(Kind::Sorted, 1, &rows));
-        let (mut records, mut expected) = (Records::default(), Vec::new());
+        let mut records = Records::default();
+        let mut expected = Vec::new();
         for (value, tag) in [
             (ValueRef::Large(&string), 0),
             (ValueRef::Collection(&sorted), Kind::Sorted.tag()),

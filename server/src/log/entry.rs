@@ -44,7 +44,8 @@ impl Entry {
 
     /// Joins its changes into one, or into several if no message could take that.
     pub(super) fn join(&mut self) {
-        let (changes, mut bytes) = (std::mem::take(&mut self.changes), 0);
+        let changes = std::mem::take(&mut self.changes);
+        let mut bytes = 0;
         let fits = |earlier: &Change, next: &Change| {
             bytes += earlier.copied_len();
             let fits =
@@ -122,7 +123,8 @@ impl Merger {
         let buffers = &mut self.entry.buffers;
         while !flat.is_empty() {
             let mut take_id = || Some(u64::from_le_bytes(take(&mut flat))).filter(|it| *it != NONE);
-            let (era, snapshot) = (take_id(), take_id());
+            let era = take_id();
+            let snapshot = take_id();
             if buffers.last().is_none_or(|last| (last.era, last.snapshot) != (era, snapshot)) {
                 let records = era.and(aof).map(Aof::empty_records).unwrap_or_default();
                 buffers.push(Buffer { records, era, snapshot });
@@ -182,7 +184,8 @@ mod tests {
             entry(Slot::new(64), b"bc", None),
             entry(Slot::FIRST, b"d", Some(1)),
         ];
-        let (mut merger, mut flat) = (Merger::default(), Vec::new());
+        let mut merger = Merger::default();
+        let mut flat = Vec::new();
         for entry in &entries {
             assert!(entry.flatten(&mut flat));
             merger.add(&flat, None);

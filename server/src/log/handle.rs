@@ -134,7 +134,8 @@ pub(crate) struct LogHandle {
 
 impl LogHandle {
     pub(crate) fn new(shared: Arc<NodeLog>, shard: ShardId) -> Self {
-        let (ring, aof) = (shared.log.lock().ring(), shared.aof.clone());
+        let ring = shared.log.lock().ring();
+        let aof = shared.aof.clone();
         let waiters = Waiters::new(shard, aof.clone(), shared.outcomes.clone());
         Self { aof, ring, waiters, shared, shard, ..Self::default() }
     }
@@ -311,7 +312,8 @@ impl LogHandle {
         (request, until): (RangeRequest, Option<u64>),
         items: Vec<(Version, Change)>,
     ) {
-        let (after, until) = (request.from + FIRST_ITEM, until.map(|it| it + FIRST_ITEM));
+        let after = request.from + FIRST_ITEM;
+        let until = until.map(|it| it + FIRST_ITEM);
         let range = Message::Range { epoch: request.epoch, seq: 0, after, until, items };
         self.items.push(Item::Range(request.to, range));
         self.append(now_ms);
@@ -359,8 +361,8 @@ impl LogHandle {
         if !self.has_changes() && !self.has_items() {
             return;
         }
-        let (mut entry, mut items) =
-            (std::mem::take(&mut self.open), std::mem::take(&mut self.items));
+        let mut entry = std::mem::take(&mut self.open);
+        let mut items = std::mem::take(&mut self.items);
         assert_eq!(entry.changes.len(), self.slots.len(), "each changed slot gets the number");
         items.extend(self.waiters.take_for_sequencer().map(Item::Waiter));
         let kind = Kind::Entry { shard: self.shard, waits: self.waiters.waits() };

@@ -60,8 +60,8 @@ impl LargeWrites {
     /// Whether a write may run. If not, it keeps its place until it is tried again.
     pub(crate) fn admit(&mut self, now_ms: u64, id: RequestId, bytes: u64) -> bool {
         let at = self.writes.iter().position(|it| it.id == id).unwrap_or_else(|| {
-            let (offset, stage) =
-                (self.flow.arrived_bytes.fetch_add(bytes, SeqCst), Stage::Waiting);
+            let offset = self.flow.arrived_bytes.fetch_add(bytes, SeqCst);
+            let stage = Stage::Waiting;
             self.writes.push(Write { id, offset, bytes, stage, until_ms: u64::MAX });
             self.writes.len() - 1
         });
@@ -117,8 +117,8 @@ mod tests {
     fn writes_of_all_shards_run_in_order_as_others_are_answered_closed_or_overdue() {
         let flow = Arc::<Flow>::default();
         let [mut one, mut other] = [(); 2].map(|()| LargeWrites::new(flow.clone()));
-        let (ids, bytes) =
-            ([0, 1, 2, 3].map(|it| (ConnId::new(0, it), 0)), 2 * LARGE_WRITES_BYTES_MAX);
+        let ids = [0, 1, 2, 3].map(|it| (ConnId::new(0, it), 0));
+        let bytes = 2 * LARGE_WRITES_BYTES_MAX;
         assert!(one.admit(0, ids[0], bytes) && !other.admit(0, ids[1], bytes));
         assert!(!one.admit(0, ids[2], bytes) && !other.admit(0, ids[3], bytes));
         assert!(!one.end(0, |_| Some(false)) && !other.admit(0, ids[1], bytes));

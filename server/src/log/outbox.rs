@@ -59,7 +59,8 @@ impl Outbox {
 
     /// Orders the replicas; equals keep their order. Returns how many a quorum needs.
     fn rank(&mut self, lags: impl Iterator<Item = (Member, Option<u64>)>) -> usize {
-        let (before, mut count) = (std::mem::take(&mut self.replicas), 0_usize);
+        let before = std::mem::take(&mut self.replicas);
+        let mut count = 0_usize;
         for (member, lag) in lags {
             self.replicas.extend(lag.map(|lag| (member, lag)));
             count += 1;
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn the_slower_replica_waits_until_it_is_due_needed_or_ahead() {
-        let (outbox, due_ms) = (&mut Outbox::default(), 100 + SPARE_REPLICA_MS_MAX);
+        let outbox = &mut Outbox::default();
+        let due_ms = 100 + SPARE_REPLICA_MS_MAX;
         assert_eq!(send(outbox, 100, &[Some(1), Some(0)]), [0, 1]);
         assert_eq!(send(outbox, 100, &[Some(0), Some(0)]), [1]);
         assert_eq!((outbox.due_ms(), outbox.has_new()), (Some(due_ms), false));

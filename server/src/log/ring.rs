@@ -88,7 +88,8 @@ impl Default for LogRing {
 impl LogRing {
     /// Copies a flat entry into the ring, and returns its offset; `None` if the ring is full.
     pub(super) fn try_push(&self, kind: Kind, flat: &[u8]) -> Option<u64> {
-        let (reservation, (tag, label)) = (self.ring.try_reserve(flat.len(), 0)?, kind.encode());
+        let reservation = self.ring.try_reserve(flat.len(), 0)?;
+        let (tag, label) = kind.encode();
         Some(self.ring.write(reservation, label, tag, flat).end())
     }
 
@@ -201,8 +202,8 @@ impl Kind {
     fn decode(tag: u32, label: u64) -> Self {
         match tag {
             Self::ENTRY => {
-                let (shard, waits) =
-                    (ShardId::new((label >> u8::BITS) as u16), Waits::from_bits(label as u8));
+                let shard = ShardId::new((label >> u8::BITS) as u16);
+                let waits = Waits::from_bits(label as u8);
                 Self::Entry { shard, waits }
             }
             Self::RESERVATION => Self::Reservation { stores: label as u16 },

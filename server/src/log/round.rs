@@ -79,7 +79,8 @@ pub(super) struct Stores {
 
 impl Stores {
     pub(super) fn new(count: usize) -> Self {
-        let (tasks, capacities) = (vec![Vec::new(); count], vec![Capacity::default(); count]);
+        let tasks = vec![Vec::new(); count];
+        let capacities = vec![Capacity::default(); count];
         Self { tasks, capacities, ..Self::default() }
     }
 
@@ -147,8 +148,8 @@ impl Stores {
             let Some(store) = self.of(group) else { break };
             // An item has its group in place of a version.
             let next = || items.next_if(|(tag, _)| tag.0 == u64::from(group.number()));
-            let (items, until) =
-                (std::iter::from_fn(next).collect(), until.filter(|_| group.index() == end));
+            let items = std::iter::from_fn(next).collect();
+            let until = until.filter(|_| group.index() == end);
             self.assign(store, Task::Replace { group, after, until, items });
         }
         // Only owners free memory for it.

@@ -52,7 +52,8 @@ impl Sequencer {
 
     /// Reads the records so far, up to the first that is unfinished.
     pub(super) fn read(&mut self) {
-        let (first, last) = (self.reader.offset(), self.ring.last_offset());
+        let first = self.reader.offset();
+        let last = self.ring.last_offset();
         while let before = self.reader.offset()
             && before < last
             && let Some(record) = self.reader.next(&self.ring, &mut self.flat)

@@ -152,7 +152,8 @@ impl Log {
         files: Option<(Arc<Aof>, Arc<Feed>)>,
     ) -> Self {
         let notices = (0..shards).map(|_| Notices::default()).collect();
-        let (updates, stores) = (Updates::new(shards), Stores::new(shards));
+        let updates = Updates::new(shards);
+        let stores = Stores::new(shards);
         let sequencer = Sequencer::new(files.as_ref().map(|it| it.0.clone()));
         let files = files.map(|(aof, feed)| Files::new(aof, feed));
         Self { files, sequencer, pool, updates, stores, notices, ..Self::default() }
@@ -487,7 +488,8 @@ impl Log {
             }
             return true;
         }
-        let (mut acks, mut bytes) = (Vec::new(), 0);
+        let mut acks = Vec::new();
+        let mut bytes = 0;
         while bytes < ROUND_BYTES_MAX
             && let Some((from, message)) =
                 self.inbox.0.pop_front_if(|(_, it)| !(self.is_disk_behind && it.has_changes()))
@@ -553,7 +555,8 @@ impl Log {
             self.early = Some((from, message)).filter(|(_, it)| !it.has_changes());
             return;
         };
-        let (mut layouts, mut range_end) = (Some(Vec::new()), None);
+        let mut layouts = Some(Vec::new());
+        let mut range_end = None;
         match &mut message {
             Message::Append { effects, .. } => {
                 layouts =
@@ -621,8 +624,8 @@ impl Log {
 
     /// Adopts a cluster state that all stores have.
     fn adopt(&mut self, update: &Update, report: &Report) {
-        let (Update { cluster, me }, configuration) =
-            (update, update.cluster.first_configuration());
+        let Update { cluster, me } = update;
+        let configuration = update.cluster.first_configuration();
         let is_first = self.me.replace(*me) != Some(*me) || self.replica.is_none();
         self.cluster_id = cluster.id;
         self.permits.set_awaited(configuration.wanted.is_some());

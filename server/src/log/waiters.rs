@@ -258,7 +258,8 @@ impl Waiters {
 
     /// Removes those whose waits are over.
     pub(super) fn take_ended(&mut self, now_ms: u64) -> Vec<Waiter> {
-        let (aof, outcomes) = (self.aof.as_deref(), &*self.outcomes);
+        let aof = self.aof.as_deref();
+        let outcomes = &*self.outcomes;
         aof.inspect(|it| it.cancel_wake(self.shard));
         let is_over = |it: &mut Waiter| it.poll_replicas(outcomes) && it.poll_aof(aof, now_ms);
         let ended = self.placed.extract_if(.., is_over).collect();

@@ -654,8 +654,10 @@ impl MessageBatch {
         args: Args<'_>,
         offset: u32,
     ) {
-        let ((conn, reply_index), slot) = (request.reply_place(), request.slot);
-        let (spec, args) = (Some(spec), self.args.push_received(args));
+        let (conn, reply_index) = request.reply_place();
+        let slot = request.slot;
+        let spec = Some(spec);
+        let args = self.args.push_received(args);
         // Never chunked: its client may not wait for the reply, so its next request would overtake it.
         let forwarded =
             ForwardedRequest { spec, reply_index, args, slot, offset, is_large: false, core: None };

@@ -39,7 +39,9 @@ pub(super) fn encode(batch: &MessageBatch, out: &mut Vec<u8>) -> bool {
     }
     out.clear();
     batch.concerns_store().then_some(batch.queued_ns).put(out);
-    let (mut requests, mut spans, mut start) = (batch.requests.iter(), batch.reply_spans.iter(), 0);
+    let mut requests = batch.requests.iter();
+    let mut spans = batch.reply_spans.iter();
+    let mut start = 0;
     let mut next_bytes = |end: u32| {
         let start = std::mem::replace(&mut start, end as usize);
         &batch.reply_bytes[start..end as usize]
@@ -105,7 +107,8 @@ pub(super) fn decode(mut bytes: &[u8], batch: &mut MessageBatch) {
                 batch.entries.push_back(BatchEntry::Requests(run));
             }
             REPLIES => {
-                let (conn, count) = (take(bytes), take(bytes));
+                let conn = take(bytes);
+                let count = take(bytes);
                 for _ in 0..count {
                     let reply_index = take(bytes);
                     batch.reply_bytes.extend_from_slice(take_bytes(bytes));
@@ -181,8 +184,10 @@ mod tests {
         push_reply(&mut batch, 5, "+OK\r\n");
         push_reply(&mut batch, 6, "");
         push_request(&mut batch, 2, &["del", "a", "b"]);
-        let (id, caller) = (PartId { join: 3, index: 4 }, Caller::default());
-        let (now_ms, valid_until_ms) = (5, Some(6));
+        let id = PartId { join: 3, index: 4 };
+        let caller = Caller::default();
+        let now_ms = 5;
+        let valid_until_ms = Some(6);
         for message in [
             PartMessage::Run(PartRequest {
                 id,
@@ -208,7 +213,8 @@ mod tests {
             batch.push_part(message);
         }
         batch.queued_ns = 12345;
-        let (mut bytes, mut decoded) = (Vec::new(), MessageBatch::default());
+        let mut bytes = Vec::new();
+        let mut decoded = MessageBatch::default();
         assert!(encode(&batch, &mut bytes));
         decode(&bytes, &mut decoded);
         assert_eq!(format!("{decoded:?}"), format!("{batch:?}"));

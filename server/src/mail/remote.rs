@@ -140,7 +140,9 @@ impl MessageBatch {
     /// Checks every invariant that the receiver relies on, and restores the fields that are not
     /// transmitted. Returns whether the batch is valid.
     fn validate(&mut self, from: ShardId, to: ShardId, colocation: &Colocation) -> bool {
-        let (mut requests, mut replies, mut last_end) = (0, 0, 0);
+        let mut requests = 0;
+        let mut replies = 0;
+        let mut last_end = 0;
         let mut valid = self.args.is_valid();
         for entry in &mut self.entries {
             let start = last_end;
@@ -339,7 +341,8 @@ fn validate_transaction_batch(
     args.is_valid()
         && ops.iter_mut().all(|op| {
             let Some(args) = args.try_get(op.request.args) else { return false };
-            let (db, slots) = (op.request.caller.db, colocation.slots(op.request.caller.db));
+            let db = op.request.caller.db;
+            let slots = colocation.slots(op.request.caller.db);
             let slot = match op.kind {
                 OpKind::Run | OpKind::RunUncounted | OpKind::Trial => {
                     Spec::of(args).ok().and_then(|spec| slot_of(spec, args, slots))

@@ -124,7 +124,8 @@ impl Change {
 
     fn join<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change> + Clone) -> Self {
         if parts.clone().any(|part| part.large().is_some()) {
-            let (header, parts) = (header.map(Box::from), parts.cloned().collect());
+            let header = header.map(Box::from);
+            let parts = parts.cloned().collect();
             return Self::Large(Arc::new(Large::Parts { header, parts }));
         }
         let mut bytes = Vec::with_capacity(joined_len(header, parts.clone()));
@@ -552,7 +553,8 @@ mod tests {
         ] {
             let whole = Change::Bytes(change.as_bytes().into());
             assert_eq!(change.encoded_len(), whole.encoded_len());
-            let (mut values, mut flags) = (Vec::new(), Vec::new());
+            let mut values = Vec::new();
+            let mut flags = Vec::new();
             change.detach(&mut |_, value, is_recorded| {
                 values.push(value.clone());
                 flags.push(is_recorded);

@@ -157,7 +157,8 @@ impl Routes {
             .filter_map(|node| addresses_of(node.info.member))
             .flat_map(ShardRange::iter)
             .collect();
-        let (local_shards, shards) = (self.local_shards.clone(), self.shards);
+        let local_shards = self.local_shards.clone();
+        let shards = self.shards;
         let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
         let was_served =
@@ -401,7 +402,8 @@ mod tests {
         use velodrome_ring::cluster::{Change, Layout, NodeInfo};
         let member = |node, incarnation| Member { node: velodrome_ring::NodeId(node), incarnation };
         let mut cluster = Cluster::new(Layout { copies: 1, virtual_nodes: 1 });
-        let (mut routes, mut last_used) = (Routes::unserved(64), std::collections::BTreeMap::new());
+        let mut routes = Routes::unserved(64);
+        let mut last_used = std::collections::BTreeMap::new();
         for restart in 1..1_200 {
             let peer = member(2, restart);
             cluster.apply(Change::Join(NodeInfo {

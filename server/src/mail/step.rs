@@ -207,7 +207,9 @@ pub(crate) struct StepResults {
 
 impl StepResults {
     pub(crate) fn new(transaction: TransactionId) -> Self {
-        let (results, events, ready_keys) = (Vec::new(), Vec::new(), Vec::new());
+        let results = Vec::new();
+        let events = Vec::new();
+        let ready_keys = Vec::new();
         Self { transaction, results, events, ready_keys, end: None }
     }
 }

@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn heads_give_up_until_one_gets_its_stores() {
-        let (queue, late_ms) = (&mut queue_from(0..5), 100 + STORE_PATIENCE_MS);
+        let queue = &mut queue_from(0..5);
+        let late_ms = 100 + STORE_PATIENCE_MS;
         let tries = [100, late_ms - 1, late_ms, late_ms].map(|now_ms| fail(queue, now_ms));
         assert_eq!(tries, [(0, true), (0, true), (0, false), (1, false)]);
         assert!(queue.begin_try().is_some() && queue.end_try());

@@ -10,7 +10,8 @@ use crate::shard::consumers::{Consumers, Engine};
 pub(super) fn engine(id: ShardId, context: &NodeContext) -> Result<Engine, StartError> {
     let NodeContext { config, node_state, hasher, memory_bytes_max, .. } = context;
     let shards = node_state.shard_count() as u64;
-    let (quota, slot_of) = (memory_bytes_max / shards, velodrome_ring::key_slot);
+    let quota = memory_bytes_max / shards;
+    let slot_of = velodrome_ring::key_slot;
     let mut engine = EngineConfig::for_memory(quota, hasher.clone(), slot_of);
     // The quota may grow later, by CONFIG SET or by what other shards give away.
     let wanted_bytes = node_state.machine_memory_bytes.max(*memory_bytes_max);

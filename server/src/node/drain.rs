@@ -16,7 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Hands over the node's primaries, lets some clients move, and closes the other connections.
 pub(super) fn run(context: &NodeContext, control: &Control, http: Option<Http>) {
     let NodeContext { node_state, mailboxes, clock, .. } = context;
-    let (drain, connections) = (&node_state.drain, &node_state.connections);
+    let drain = &node_state.drain;
+    let connections = &node_state.connections;
     let is_settled = |stage| connections.nonzero().all(|shard| drain.is_settled(shard, stage));
     let began = drain.begin();
     control.hand_over(HAND_OVER_MAX);

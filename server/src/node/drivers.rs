@@ -26,7 +26,8 @@ impl DriverReport {
         self.fallbacks.lock().extend(driver.fallback_reason().map(str::to_owned));
         self.pending.wait();
         node_state.init_driver(|| {
-            let (fallbacks, shards) = (self.fallbacks.lock(), node_state.shard_count());
+            let fallbacks = self.fallbacks.lock();
+            let shards = node_state.shard_count();
             let Some(reason) = describe(&fallbacks, shards) else {
                 tracing::info!(driver = driver.kind().name(), "I/O backend");
                 return (driver.kind().name(), String::new());

@@ -43,7 +43,8 @@ pub(crate) fn bind(
                 .into(),
         );
     }
-    let (redis, cluster) = (Service::Redis(Scope::Cluster), Service::Redis(Scope::Node));
+    let redis = Service::Redis(Scope::Cluster);
+    let cluster = Service::Redis(Scope::Node);
     let memcached = Service::Memcached;
     let mut retry_ms = ADDRESS_WAIT_MS_MAX;
     let mut bind_movable = |config: &mut Config, setting: &str, port: PortOf, ports: Ports<'_>| {

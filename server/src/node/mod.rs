@@ -147,7 +147,8 @@ impl Node {
         let loading = &node_state.loading;
         loading.in_progress.store(reader.is_some(), Ordering::Release);
         let mut replays = replays.into_iter().flatten();
-        let (drivers, replayed) = (DriverReport::default(), WaitGroup::new());
+        let drivers = DriverReport::default();
+        let replayed = WaitGroup::new();
         let mut starting = Vec::new();
         for ((id, cpu), listeners) in
             ShardId::all(plan.shard_cpus.len()).zip(&plan.shard_cpus).zip(listeners.shards)
@@ -461,7 +462,8 @@ impl control::Shards for NodeContext {
 /// The node's unevictable and usable memory under these settings, for the control thread.
 /// `None` if all keys may be evicted.
 fn memory_demand(reading: &MetricsReading, config: &Config) -> Option<NodeMemory> {
-    let (policy, keeps_databases) = (config.eviction, !config.keep_databases.is_empty());
+    let policy = config.eviction;
+    let keeps_databases = !config.keep_databases.is_empty();
     let sum = *reading.summed().shards.first()?;
     let unevictable_share = match policy {
         Policy::NoEviction => 1.0,
@@ -581,7 +583,8 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
 }
 
 fn limit_shards(plan: &mut Plan, shards_max: u64, reason: &str) {
-    let (shards_max, requested) = (shards_max.max(1) as usize, plan.shard_cpus.len());
+    let shards_max = shards_max.max(1) as usize;
+    let requested = plan.shard_cpus.len();
     if shards_max < requested {
         plan.notes.push(format!("{shards_max} instead of {requested} shards: {reason}"));
         plan.shard_cpus.truncate(shards_max);
@@ -596,7 +599,8 @@ fn start_shard(
     context: Arc<NodeContext>,
     start: ShardStart,
 ) -> Result<(JoinHandle<()>, Ready), String> {
-    let (id, (ready_tx, ready)) = (start.id, channel());
+    let id = start.id;
+    let (ready_tx, ready) = channel();
     let body = move || {
         pin(start.cpu, "a shard's thread");
         let built = build(&context, start);
@@ -664,8 +668,11 @@ fn build(context: &NodeContext, start: ShardStart) -> Result<Turn<Driver>, Failu
 /// Loads a shard's data from disk.
 fn load(turn: &mut Turn<Driver>, input: ReplayInput, replayed: WaitGroup) -> Result<(), Failure> {
     let env = &turn.shard.env;
-    let (id, routes, is_clustered) = (env.id, env.routes.clone(), env.config.is_clustered());
-    let (has_aof, shards) = (turn.shard.store.aof().is_some(), env.node_state.shard_count() as u16);
+    let id = env.id;
+    let routes = env.routes.clone();
+    let is_clustered = env.config.is_clustered();
+    let has_aof = turn.shard.store.aof().is_some();
+    let shards = env.node_state.shard_count() as u16;
     let owns_slot: Box<dyn Fn(Slot) -> bool> = match is_clustered {
         true => Box::new(move |slot| core_in_order(slot.group(), shards) == id),
         false => Box::new(move |slot| routes.shard_of(slot) == id),

@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn shards_stop_yielding_to_a_busy_program_but_not_to_each_other() {
-        let (sharing, now_ns) =
-            (CpuSharing::of(&[0, 0], false).expect("they share it"), Cell::new(0));
+        let sharing = CpuSharing::of(&[0, 0], false).expect("they share it");
+        let now_ns = Cell::new(0);
         let pass = |ns: u64| now_ns.set(now_ns.get() + ns);
         let yields = |meanwhile: &dyn Fn()| {
             let mut has_yielded = false;

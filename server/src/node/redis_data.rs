@@ -68,7 +68,8 @@ pub(super) fn load(
     snapshots: &Snapshots,
     is_stopped: &mut dyn FnMut() -> bool,
 ) -> Result<(), Failure> {
-    let (marker, shown) = (directory.join(MARKER), path.display());
+    let marker = directory.join(MARKER);
+    let shown = path.display();
     let unusable =
         |error: io::Error| Failure::new(UNUSABLE, format!("cannot load {shown}: {error}"));
     let sync_directory = || File::open(directory)?.sync_all();

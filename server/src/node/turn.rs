@@ -134,7 +134,8 @@ impl Turn<Driver> {
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         lazy_free::enable();
         while !self.stopped() {
-            let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
+            let has_work = self.has_work();
+            let may_spin = self.shard.awaits_other_shards();
             if has_siblings {
                 self.lend_store();
             }
@@ -630,7 +631,8 @@ impl<W: Wire> Turn<W> {
     /// Submits an administrative operation to the control thread or, on a standalone node, as a
     /// blocking task, since it may write to disk.
     fn submit_operation(&self, ticket: Option<Ticket>, operation: Operation) {
-        let (shard, mailboxes) = (self.shard.env.id, self.mailboxes.clone());
+        let shard = self.shard.env.id;
+        let mailboxes = self.mailboxes.clone();
         let is_flush = matches!(operation, Operation::ChangeScripts(ProgramEdit::FlushScripts, _));
         let flushed = is_flush.then(|| self.shard.env.node_state.clone());
         let on_done = move |outcome| {
@@ -727,7 +729,8 @@ impl<W: Wire> Turn<W> {
     /// Tells a node that is about to stop that no write is in progress here.
     fn answer_quiescence(&mut self) {
         let Some(round) = self.quiescence_round else { return };
-        let (id, snapshots) = (self.shard.env.id, self.shard.env.node_state.snapshots.clone());
+        let id = self.shard.env.id;
+        let snapshots = self.shard.env.node_state.snapshots.clone();
         let quiescence = snapshots.as_ref().expect("they have called the round").quiescence();
         if quiescence.is_unanswered(id, round)
             && self.endpoint.is_flushed()

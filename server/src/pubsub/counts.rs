@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn counts_that_have_missed_an_update_get_no_lease_until_they_are_whole() {
         let member = Member { node: NodeId(1), incarnation: 1 };
-        let (mut own, mut remote) = (SubscriberCounts::default(), RemoteCounts::default());
+        let mut own = SubscriberCounts::default();
+        let mut remote = RemoteCounts::default();
         let mut change = |topic, name: &[u8], is_added| {
             own.change(vec![CountChange { topic, name: name.into(), is_added }])
         };

@@ -56,7 +56,8 @@ pub(crate) fn database_of_channel(channel: &[u8]) -> Option<u8> {
 /// Puts the events about each source before those about its destination.
 pub(crate) fn put_sources_first<T>(events: &mut [T], side: impl Fn(&T) -> Side) {
     // Where the destination's events of the current command begin, and whether its source has been seen.
-    let (mut start, mut has_source) = (0, false);
+    let mut start = 0;
+    let mut has_source = false;
     for at in 0..events.len() {
         match side(&events[at]) {
             Side::Source => {
@@ -160,8 +161,8 @@ impl Events {
         else {
             return self.name_change(effect);
         };
-        let (tag_before, is_copy) =
-            (self.tags_before.remove(key), self.written.is_some_and(copies_key));
+        let tag_before = self.tags_before.remove(key);
+        let is_copy = self.written.is_some_and(copies_key);
         if tag_before == Some(None) || is_copy {
             self.add(effect.db, "new", key);
         }

@@ -109,7 +109,8 @@ pub(crate) type Confirmation = Arc<OnceLock<bool>>;
 
 impl Publication {
     pub(crate) fn new(topic: Topic, channel: &[u8], text: &[u8]) -> Self {
-        let (channel, text) = (channel.into(), text.into());
+        let channel = channel.into();
+        let text = text.into();
         Self { topic, channel, text, is_foreign_event: false, confirmation: None, shared: None }
     }
 

@@ -208,7 +208,8 @@ impl Outgoing {
 
     /// Takes the messages that may be sent now.
     pub(crate) fn next_run(&mut self, is_ending: bool) -> MessageRun {
-        let (first, mut messages) = (self.first + self.sent as u64, VecDeque::new());
+        let first = self.first + self.sent as u64;
+        let mut messages = VecDeque::new();
         while self.sent_bytes <= MESSAGES_UNACKNOWLEDGED_BYTES_MAX
             && let Some((_, publication)) = self.queue.get(self.sent)
         {
@@ -339,7 +340,8 @@ mod tests {
 
     #[test]
     fn each_message_arrives_once_and_in_order_or_leaves_a_gap() {
-        let (mut outgoing, mut incoming) = (Outgoing::default(), Incoming::default());
+        let mut outgoing = Outgoing::default();
+        let mut incoming = Incoming::default();
         publish(&mut outgoing, "ab");
         assert_eq!(receive(&mut incoming, outgoing.next_run(false)), "ab");
         publish(&mut outgoing, "c");
@@ -370,7 +372,8 @@ mod tests {
             ("a", false, false, Some(7)),
             ("", false, true, Some(late_ms)),
         ] {
-            let (mut streams, mut outgoing) = (Streams::default(), Outgoing::default());
+            let mut streams = Streams::default();
+            let mut outgoing = Outgoing::default();
             let stream = streams.of(Member { node: NodeId(1), incarnation: 1 });
             publish(&mut outgoing, text);
             receive(stream.incoming(ShardId::new(4)), outgoing.next_run(is_ending));

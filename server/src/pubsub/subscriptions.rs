@@ -213,9 +213,11 @@ mod tests {
 
     #[test]
     fn subscribers_receive_matching_messages() {
-        let (mut all, one, other) =
-            (Subscriptions::default(), ConnId::new(1, 1), ConnId::new(1, 2));
-        let (mut ones, mut others) = (Topics::default(), Topics::default());
+        let mut all = Subscriptions::default();
+        let one = ConnId::new(1, 1);
+        let other = ConnId::new(1, 2);
+        let mut ones = Topics::default();
+        let mut others = Topics::default();
         for name in [&b"news"[..], b"news", b"more"] {
             all.add(one, &mut ones, Topic::Channel, name);
         }

@@ -50,7 +50,8 @@ impl<'a> Event<'a> {
     /// What node `me` publishes between two topologies, in order. A node at a new address counts as
     /// another one.
     pub(crate) fn between(before: &'a Topology, after: &'a Topology, me: NodeId) -> Vec<Self> {
-        let (old, master) = (before.master(), &after.master().info);
+        let old = before.master();
+        let master = &after.master().info;
         let mut events = Vec::new();
         let mut report =
             |channel, subject| events.push(Self { channel, subject, master: &old.info });
@@ -61,7 +62,8 @@ impl<'a> Event<'a> {
         }
         match (old.health == Health::Down, health == Health::Down) {
             (false, true) => {
-                let (votes, quorum) = (after.up_count(), after.quorum());
+                let votes = after.up_count();
+                let quorum = after.quorum();
                 report("+odown", Subject::Verdict { votes, quorum });
             }
             (true, false) => report("-odown", Subject::Master),
@@ -101,7 +103,8 @@ impl<'a> Event<'a> {
                 format!("slave {} {} @ {master}", joined(address), spaced(address))
             }
             Subject::Sentinel(node) => {
-                let (id, address) = (long_id(node.member.node), addresses.sentinel(node));
+                let id = long_id(node.member.node);
+                let address = addresses.sentinel(node);
                 format!("sentinel {id} {} @ {master}", spaced(address))
             }
         }
@@ -148,7 +151,8 @@ mod tests {
     }
 
     fn join(member: Member, host: &str) -> Change {
-        let (client_host, resp_port) = (host.to_owned(), 6379);
+        let client_host = host.to_owned();
+        let resp_port = 6379;
         Change::Join(NodeInfo { member, client_host, resp_port, cores: 1, ..NodeInfo::default() })
     }
 
@@ -237,7 +241,8 @@ mod tests {
             ]
         };
         assert_eq!(observer.sees(Some(join(member(0, 8), "d")), &[]), at("d"));
-        let ([replica, sentinel], [old_replica, old_sentinel]) = (at("e"), gone("d"));
+        let [replica, sentinel] = at("e");
+        let [old_replica, old_sentinel] = gone("d");
         let moved = [old_replica, replica, old_sentinel, sentinel];
         assert_eq!(observer.sees(Some(join(member(0, 9), "e")), &[]), moved);
         assert_eq!(observer.sees(Some(Change::Forget(NodeId(0))), &[]), gone("e"));

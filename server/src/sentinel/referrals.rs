@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn a_referral_is_for_one_prompt_connection_of_its_host() {
-        let (mut referrals, host) = (Referrals::default(), IpAddr::from([10, 0, 0, 1]));
+        let mut referrals = Referrals::default();
+        let host = IpAddr::from([10, 0, 0, 1]);
         referrals.add(host, 0);
         assert!(!referrals.claim("10.0.0.2:700", 1));
         assert!(referrals.claim("[::ffff:10.0.0.1]:700", 1));

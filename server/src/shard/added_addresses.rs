@@ -66,7 +66,8 @@ impl Listener {
     ) -> Result<Self, String> {
         let socket = bind_tcp(address, LISTEN_BACKLOG, "bind").map_err(|it| it.to_string())?;
         let listener = Self(Arc::new(socket.into()));
-        let (socket, thread) = (listener.0.clone(), std::thread::Builder::new());
+        let socket = listener.0.clone();
+        let thread = std::thread::Builder::new();
         let started = socket.set_nonblocking(false).and_then(|()| {
             thread.name("accept".to_owned()).spawn(move || accept(&socket, kind, &mailboxes))
         });

@@ -188,7 +188,8 @@ impl ClientBudget {
 
     /// Reports this shard's unread replies.
     pub(crate) fn report_replies(&mut self, replies: UnreadReplies) {
-        let (node, reported) = (&self.node, &mut self.reported_replies);
+        let node = &self.node;
+        let reported = &mut self.reported_replies;
         replace_part(&node.reply_bytes, &mut reported.bytes, replies.bytes);
         replace_part(&node.largest_reply_bytes, &mut reported.largest_bytes, replies.largest_bytes);
     }
@@ -236,7 +237,8 @@ impl ClientBudget {
         margin_bytes: usize,
     ) -> ReplyClass {
         // Output enters `bytes` only at the next poll.
-        let (bytes, eighth) = (bytes.max(reply_bytes) + margin_bytes, self.bytes_max / 8);
+        let bytes = bytes.max(reply_bytes) + margin_bytes;
+        let eighth = self.bytes_max / 8;
         let other_bytes = reply_bytes.saturating_sub(self.node.largest_reply_bytes.load(Relaxed));
         if bytes < 7 * eighth || reply_bytes <= 2 * eighth {
             ReplyClass::Huge

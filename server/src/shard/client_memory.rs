@@ -118,7 +118,8 @@ impl Shard {
     ///
     /// Only replies that leave without a further read count, or reads would wait for themselves.
     pub(super) fn report_replies(&mut self, wire: &impl Wire) -> bool {
-        let (now_ms, produced_bytes) = (self.env.ctx.now_ms, self.env.budget.produced_bytes());
+        let now_ms = self.env.ctx.now_ms;
+        let produced_bytes = self.env.budget.produced_bytes();
         if !self.env.client_budget.allowance(self.client_bytes(wire) + produced_bytes, 1).is_tight {
             self.env.client_budget.report_replies(UnreadReplies::default());
             self.client_memory.recount_ms = 0;
@@ -257,7 +258,8 @@ impl Shard {
             return;
         }
         self.worker.sessions().for_each(|session| wire.trim(session.conn()));
-        let (budget, own_bytes) = (&self.env.client_budget, self.client_bytes(wire));
+        let budget = &self.env.client_budget;
+        let own_bytes = self.client_bytes(wire);
         let now_ms = self.env.ctx.now_ms;
         let wanted_bytes = budget.wanted_bytes(now_ms);
         let mut excess = budget.excess_bytes(own_bytes).max(wanted_bytes);

@@ -17,7 +17,8 @@ use crate::transaction::table::{Recipient, Start, Transaction};
 impl Shard {
     /// Ends all that relies on the slots of keys, if the routes have closed or opened databases.
     pub(crate) fn follow_colocation(&mut self) {
-        let (next, consumers) = (self.env.routes.colocation, self.store.consumers_mut());
+        let next = self.env.routes.colocation;
+        let consumers = self.store.consumers_mut();
         let before = std::mem::replace(&mut consumers.colocation, next);
         if before == next {
             return;
@@ -47,7 +48,8 @@ impl Shard {
     /// On a standalone node, notes whether the files were written with another `colocate-databases`.
     pub(crate) fn find_displaced_keys(&mut self) {
         for db in 0..DATABASES_MAX as u8 {
-            let (colocates, mut has_any) = (self.env.routes.slots(db).is_colocated(), false);
+            let colocates = self.env.routes.slots(db).is_colocated();
+            let mut has_any = false;
             for slots in slots_to_leave(db, colocates) {
                 let mut cursor = Some(Cursor::at(slots.start));
                 while let Some(from) = cursor.filter(|_| !has_any) {

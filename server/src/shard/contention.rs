@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn turns_in_which_most_tries_fail_pause_borrowing() {
         let pauses = |turns: &[(u32, u32)]| {
-            let (mut contention, pause) = (Contention::default(), BorrowingPause::default());
+            let mut contention = Contention::default();
+            let pause = BorrowingPause::default();
             for &(granted, busy) in turns.iter().cycle().take(10 * SCORE_MAX as usize) {
                 contention.tries = Tries { granted, busy };
                 contention.end_turn(&pause, 1000);

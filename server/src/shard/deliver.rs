@@ -92,7 +92,8 @@ impl Shard {
     pub(crate) fn send_durable_replies(&mut self, wire: &mut impl Wire) {
         let ended = self.env.log.take_ended(self.env.ctx.now_ms);
         self.release_messages(wire);
-        let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
+        let id = self.env.id;
+        let is_idle = !self.env.has_own_batch() && !self.env.has_undelivered();
         ended.into_iter().for_each(|waiter| self.store.end_wait(&mut self.env, waiter));
         if is_idle && self.env.has_own_batch() {
             let batch = self.env.take_batch(id);
@@ -233,7 +234,8 @@ impl Shard {
 
     /// Processes a batch's next entries in the borrowed store of shard `to`.
     fn deliver_in_loan(&mut self, to: ShardId, from: ShardId, batch: &mut MessageBatch) {
-        let (store, mut keys) = (self.loans.store(&mut self.store, to), 0);
+        let store = self.loans.store(&mut self.store, to);
+        let mut keys = 0;
         // Only its owner can report a store's lack of memory.
         while let Some(BatchEntry::Message(message)) =
             batch.entries.pop_front_if(|it| may_need_only_store(it) && !store.is_short_replica())
@@ -279,7 +281,8 @@ impl Shard {
                     end,
                     ..
                 }) if *to == conn => {
-                    let (reply_index, end) = (*reply_index, *end);
+                    let reply_index = *reply_index;
+                    let end = *end;
                     let Some(BatchEntry::SingleReply { tail, .. }) = batch.entries.pop_front()
                     else {
                         break;

@@ -44,8 +44,10 @@ impl Shard {
         for (sum, count) in self.env.node_state.cross_group_writes.iter().zip(counts) {
             sum.fetch_add(count, Relaxed);
         }
-        let (clients, transactions) = (self.worker.clients(), self.worker.transactions());
-        let (consumers, metrics) = (self.store.consumers(), &self.env.metrics);
+        let clients = self.worker.clients();
+        let transactions = self.worker.transactions();
+        let consumers = self.store.consumers();
+        let metrics = &self.env.metrics;
         let sessions = |matches: fn(&Session) -> bool| {
             self.worker.sessions().filter(|it| matches(it)).count() as u64
         };

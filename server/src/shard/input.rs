@@ -83,7 +83,8 @@ impl Shard {
         inputs: &mut Vec<Input>,
         wire: &mut impl Wire,
     ) {
-        let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
+        let now_ms = self.env.ctx.now_ms;
+        let poll = self.env.metrics.poll_times.latest;
         self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
         if session.profile().needs_preparation {
@@ -100,7 +101,8 @@ impl Shard {
             self.throttle_large_request(conn, received, wire);
         }
         let Some(session) = self.worker.session(conn) else { return };
-        let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
+        let is_stalled = session.is_stalled();
+        let inbound = session.inbound_mut();
         if let Some(input) = inbound.input {
             return inputs[input].bytes.append_chunk(&chunk);
         }
@@ -127,7 +129,8 @@ impl Shard {
         else {
             return;
         };
-        let (received, partial) = (pending.len(), session.inbound().parser.partial_request());
+        let received = pending.len();
+        let partial = session.inbound().parser.partial_request();
         self.throttle_large_request(conn, received, wire);
         self.reserve_input(conn, partial.clone(), wire);
         let Some(session) = self.worker.session(conn) else { return };
@@ -143,7 +146,8 @@ impl Shard {
     fn add_pending(&mut self, conn: ConnId, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
         let poll = self.env.metrics.poll_times.latest;
         let Some(session) = self.worker.session(conn) else { return };
-        let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
+        let is_stalled = session.is_stalled();
+        let inbound = session.inbound_mut();
         // A connection in the backlog keeps its position there.
         if !is_stalled && !inbound.in_backlog {
             inbound.input = Some(inputs.len());
@@ -192,7 +196,8 @@ impl Shard {
         }
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
         let mut requests = std::mem::take(&mut self.batch_buffers.requests);
-        let (mut budget, mut commands) = (COMMANDS_PER_TURN_MAX, 0);
+        let mut budget = COMMANDS_PER_TURN_MAX;
+        let mut commands = 0;
         if self.served_other_shard {
             self.env.budget.begin_slice(wire.now_ns());
         }
@@ -226,17 +231,19 @@ impl Shard {
     /// or their connections would hold up all others.
     fn has_window(&self) -> bool {
         let others = self.env.node_state.shard_count().max(2) - 1;
-        let (awaited, window) =
-            (self.awaited(), self.env.budget.window().min(REQUESTS_PER_SHARD_MAX * others));
+        let awaited = self.awaited();
+        let window = self.env.budget.window().min(REQUESTS_PER_SHARD_MAX * others);
         awaited < window || awaited < window + self.env.node_state.lock_waiters.of(self.env.id)
     }
 
     /// Adds connections with requests left from an earlier turn.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
-        let (poll, received) = (self.env.metrics.poll_times.latest, inputs.len());
+        let poll = self.env.metrics.poll_times.latest;
+        let received = inputs.len();
         while let Some(conn) = self.worker.clients_mut().backlog.pop(inputs.len() - received) {
             let Some(session) = self.worker.session(conn) else { continue };
-            let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
+            let is_stalled = session.is_stalled();
+            let inbound = session.inbound_mut();
             inbound.in_backlog = false;
             if is_stalled {
                 continue;
@@ -246,8 +253,8 @@ impl Shard {
                 continue;
             }
             inbound.input = Some(inputs.len());
-            let (pending, since_ns) =
-                (std::mem::take(&mut inbound.pending), inbound.leftover.since_ns(poll));
+            let pending = std::mem::take(&mut inbound.pending);
+            let since_ns = inbound.leftover.since_ns(poll);
             inputs.push(Input::new(conn, inbound, pending, since_ns));
         }
     }
@@ -322,7 +329,9 @@ impl Shard {
         if self.store.is_replicated() {
             self.prefetch_logs(&mut prepared);
         }
-        let (mut first, mut commands, mut clock_ns) = (0, 0, is_contended.then(|| wire.now_ns()));
+        let mut first = 0;
+        let mut commands = 0;
+        let mut clock_ns = is_contended.then(|| wire.now_ns());
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
             if first > 0 && self.env.budget.is_exhausted() {
@@ -509,7 +518,8 @@ impl Shard {
 
     /// Keeps what did not run for a later turn.
     fn keep_rest(&mut self, input: Input, wire: &mut impl Wire) {
-        let (conn, poll) = (input.conn, self.env.metrics.poll_times.latest);
+        let conn = input.conn;
+        let poll = self.env.metrics.poll_times.latest;
         // The connection may have been closed while its requests ran.
         let Some(session) = self.worker.session(conn) else {
             return self.store.release_input(input.bytes);

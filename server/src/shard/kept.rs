@@ -123,7 +123,8 @@ pub(crate) fn full_databases(engine: &Engine) -> DatabaseSet {
 /// Whether kept databases might make a write of this many bytes fail half way. A full cache does not.
 #[inline(never)]
 pub(crate) fn is_tight(engine: &Engine, db: Option<u8>, bytes: u64) -> bool {
-    let (limits, memory) = (engine.limits(), &engine.effects().memory);
+    let limits = engine.limits();
+    let memory = &engine.effects().memory;
     let is_near_limit =
         || limits.items_max.is_some() || engine.kept_headroom() < bytes + TIGHT_BYTES;
     let fills_quota = || {
@@ -143,7 +144,8 @@ pub(crate) fn needed_quota(
 ) -> Option<(u64, u64)> {
     let for_kept = is_enabled(engine).then(|| engine.limit_for_kept_databases(now_ms)).flatten();
     let for_spared = engine.limit_for_spared_items();
-    let (bytes, memory) = (for_kept.max(for_spared)?, &engine.effects().memory);
+    let bytes = for_kept.max(for_spared)?;
+    let memory = &engine.effects().memory;
     let kept_bytes_max = if is_enabled(engine) { engine.limits().kept_bytes_max } else { 0 };
     let unkept_bytes = memory.node_bytes.saturating_sub(kept_bytes_max);
     let cache_bytes = unkept_bytes - for_spared.map_or(0, |_| unkept_bytes / JOB_DATA_SHARE);

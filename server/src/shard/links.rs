@@ -208,7 +208,8 @@ impl Shard {
     /// Sends the changes that this shard has made to their replicas, and releases acknowledged
     /// replies.
     pub(crate) fn replicate(&mut self, wire: &mut impl Wire) {
-        let (due, id) = (self.env.coalescing.take_due(), self.env.id);
+        let due = self.env.coalescing.take_due();
+        let id = self.env.id;
         let is_out_of_reach = |shard: &ShardId| {
             *shard != id && (self.env.has_undelivered() || self.borrow(*shard).is_err())
         };
@@ -243,7 +244,8 @@ impl Shard {
                 link.update_cork(false, wire);
                 continue;
             };
-            let (before, mut may_wait) = (out.len(), expects_requests);
+            let before = out.len();
+            let mut may_wait = expects_requests;
             for (core, address) in peer.addresses.iter().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 may_wait = may_wait && batch.has_only_requests();
@@ -285,8 +287,8 @@ impl Shard {
                 let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
                 largest_write_bytes = largest_write_bytes.max(completed_bytes);
                 for log in link.lane.logs() {
-                    let (all, node_log) =
-                        (self.store.replication_mut(), (&mut self.env.log, now_ms));
+                    let all = self.store.replication_mut();
+                    let node_log = (&mut self.env.log, now_ms);
                     all.with_replica(node_log, log, |it| it.is_sending(now_ms, link.peer));
                 }
             }

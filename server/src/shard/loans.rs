@@ -310,7 +310,8 @@ impl Loans {
     /// Gives back all stores but `kept`, and wakes the shards that need them. What this shard has
     /// to send must have its position, or the next user's messages could overtake it.
     pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<ShardId>, wire: &mut impl Wire) {
-        let (mut borrowed, mut woken) = (std::mem::take(&mut self.borrowed), Woken::default());
+        let mut borrowed = std::mem::take(&mut self.borrowed);
+        let mut woken = Woken::default();
         for &shard in &borrowed {
             if Some(shard) != kept {
                 let mut store = self.stores[shard.index()].take().expect("it is borrowed");

@@ -135,7 +135,8 @@ impl Shard {
     /// their replies.
     fn warn_of_unread_replies(&mut self, wire: &impl Wire) {
         let now_ms = self.env.ctx.now_ms;
-        let (mut clients, mut first) = (0, None);
+        let mut clients = 0;
+        let mut first = None;
         for session in self.worker.sessions_mut() {
             if session.take_unread_warning(now_ms) {
                 clients += 1;

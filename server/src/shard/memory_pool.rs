@@ -246,7 +246,8 @@ impl PoolHandle {
     /// The handle of one of `shards` shards, which share `node_bytes`.
     pub(super) fn new(pool: Arc<Pool>, shard: ShardId, shards: u64, node_bytes: u64) -> Self {
         pool.job_data.get_or_init(|| (0..shards).map(|_| CachePadded::default()).collect());
-        let (shard, fair_share_bytes) = (shard.index(), node_bytes / shards);
+        let shard = shard.index();
+        let fair_share_bytes = node_bytes / shards;
         Self { pool, fair_share_bytes, node_bytes, shards, shard, ..Self::default() }
     }
 
@@ -372,7 +373,8 @@ mod tests {
 
     #[test]
     pub(super) fn one_request_at_a_time_and_promises_do_not_exceed_it() {
-        let (pool, estimate) = (Pool::default(), EvictionEstimate { score: 7, idle_ms: 9 });
+        let pool = Pool::default();
+        let estimate = EvictionEstimate { score: 7, idle_ms: 9 };
         let [first, second] = [0, 1].map(ShardId::new);
         assert!(pool.begin_request(first, 10, estimate, 1000));
         assert!(!pool.begin_request(second, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX - 1));

@@ -154,7 +154,8 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        let (id, update) = (self.env.id, Update { cluster: cluster.clone(), me });
+        let id = self.env.id;
+        let update = Update { cluster: cluster.clone(), me };
         self.env.require_contact(cluster.requires_contact(me.node));
         let is_for_log = self.env.with_log(|log| log.take_update(id, update.clone()));
         if !is_for_log {
@@ -258,7 +259,8 @@ impl Shard {
         if endpoint.is_flushed() && !self.env.mail.outbox.has_local() {
             return None;
         }
-        let (queued_ns, mut large_to) = (self.env.metrics.poll_times.latest.since_ns, None);
+        let queued_ns = self.env.metrics.poll_times.latest.since_ns;
+        let mut large_to = None;
         let take = |env: &mut Env, to| {
             let batch = env.take_batch(to);
             if batch.is_large() && to != env.id {

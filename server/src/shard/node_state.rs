@@ -383,7 +383,8 @@ impl NodeState {
     /// a replica at 0 for one that is loading, so the offsets of a cluster begin at 1.
     pub(crate) fn offset_of(&self, member: Member) -> u64 {
         let Some(topology) = self.cluster_topology() else { return 0 };
-        let (master, vitals) = (topology.master().info.member, self.vitals());
+        let master = topology.master().info.member;
+        let vitals = self.vitals();
         let report = vitals.of(master);
         let offset =
             if master.node == self.node { Some(self.offset()) } else { report.map(|it| it.offset) };
@@ -431,7 +432,8 @@ impl NodeState {
 
     /// A node becomes ready only once it knows the memory of the others, which limits its writes.
     pub(crate) fn review_readiness(&self) {
-        let (vitals, view) = (self.vitals(), self.cluster.lock());
+        let vitals = self.vitals();
+        let view = self.cluster.lock();
         let mut nodes = view.reported.iter().flat_map(|cluster| cluster.nodes.values());
         if view.has_settled && nodes.all(|it| it.is_down || vitals.of(it.info.member).is_some()) {
             self.has_synced.store(true, Ordering::Relaxed);

@@ -95,8 +95,8 @@ impl Env {
 
     /// A receipt also covers the messages that still wait for a quorum.
     fn promise_receipt(&mut self, to: ShardId, conn: ConnId) {
-        let (audience, mark) =
-            (Audience::Receipt { to, conn }, Publication::new(Topic::Channel, b"", b""));
+        let audience = Audience::Receipt { to, conn };
+        let mark = Publication::new(Topic::Channel, b"", b"");
         if self.deferred_messages.defer(self.ctx.now_ms, audience, mark).is_some() {
             self.owe_receipt(to, conn);
         }
@@ -157,7 +157,9 @@ impl Env {
         &mut self,
         count: impl Fn(&SubscriberCounts) -> u32,
     ) -> (SmallVec<ShardId, 8>, u32) {
-        let (now_ms, mut addresses, mut sum) = (self.ctx.now_ms, SmallVec::new(), 0_u32);
+        let now_ms = self.ctx.now_ms;
+        let mut addresses = SmallVec::new();
+        let mut sum = 0_u32;
         if self.routes.members().is_empty() {
             return (addresses, sum);
         }
@@ -252,12 +254,14 @@ impl Env {
 
     /// Once a tick: acknowledges messages, and gives up those of nodes that have been away too long.
     pub(crate) fn review_streams(&mut self) {
-        let (routes, now_ms) = (self.routes.clone(), self.ctx.now_ms);
+        let routes = self.routes.clone();
+        let now_ms = self.ctx.now_ms;
         self.receipts.expire(now_ms);
         self.send_due_receipts();
         let member_of = |member| routes.members().iter().find(|it| it.member == member);
         for member in self.streams.all.iter().map(|it| it.member).collect::<Vec<_>>() {
-            let (peer, stream) = (member_of(member), self.streams.of(member));
+            let peer = member_of(member);
+            let stream = self.streams.of(member);
             let state = match peer {
                 Some(peer) if routes.is_up(peer) => PeerState::Up,
                 Some(_) => PeerState::Down,

@@ -234,8 +234,10 @@ impl Replication {
     /// As one entry, if a message can take it.
     #[inline(never)]
     fn append_to_group(&mut self, env: &mut Env, changes: &[RecordedChange]) {
-        let (group, all) = (changes[0].slot.group(), changes.iter().map(|it| &it.change));
-        let (now_ms, mut actions) = (env.ctx.now_ms, std::mem::take(&mut self.actions));
+        let group = changes[0].slot.group();
+        let all = changes.iter().map(|it| &it.change);
+        let now_ms = env.ctx.now_ms;
+        let mut actions = std::mem::take(&mut self.actions);
         let (replica, status) = self.logs.of_group(group).expect("it is the primary");
         status.confirmed = Some(replica.position().seq()).min(status.confirmed);
         let joins = changes.len() > 1
@@ -282,8 +284,8 @@ impl Replication {
         (store, stored): (ShardId, &mut DeferredReplies),
     ) {
         debug_assert!(!receipt.is_empty());
-        let (&Receipt { ref groups, level, only_reads, durability }, now_ms) =
-            (receipt, env.ctx.now_ms);
+        let &Receipt { ref groups, level, only_reads, durability } = receipt;
+        let now_ms = env.ctx.now_ms;
         let needs_barrier = |it: &Self, env: &Env, group| {
             only_reads
                 && (caller.consistency.is_some()

@@ -126,8 +126,8 @@ impl Results {
 
     /// Keeps the reservations that are still needed. Returns how many places in the window that frees.
     fn retain(&mut self, is_needed: impl FnMut(&Reservation) -> bool) -> usize {
-        let (mut reservations, before) =
-            (std::mem::take(&mut self.reservations), self.medium_count);
+        let mut reservations = std::mem::take(&mut self.reservations);
+        let before = self.medium_count;
         reservations.retain(is_needed);
         (self.large_bytes, self.medium_count) = (0, 0);
         reservations.iter().for_each(|it| self.count(it.bytes));
@@ -181,14 +181,17 @@ impl Shard {
             _ if !commands::returns_data(spec, command) => return 0,
             _ => {}
         }
-        let (mut keys, mut measured, mut bytes) = (0, 0, 0_usize);
+        let mut keys = 0;
+        let mut measured = 0;
+        let mut bytes = 0_usize;
         for key in keys_of(command) {
             keys += 1;
             if keys <= MEASURED_KEYS_MAX
                 && let Some(store) = self.acquired_store(self.env.routes.shard_of_key(db, key))
             {
                 // A shared value takes memory once its key is overwritten, and a link copies it.
-                let (engine, now_ms) = (store.engine(), self.env.ctx.now_ms);
+                let engine = store.engine();
+                let now_ms = self.env.ctx.now_ms;
                 let shares_values = self.env.routes.is_local(to) && engine.pinned_bytes() == 0;
                 let len = commands::reply_len(engine, command, (db, key), now_ms, shares_values);
                 (measured, bytes) = (measured + 1, bytes.saturating_add(len));
@@ -225,7 +228,8 @@ impl Shard {
         is_delayed: bool,
         wire: &impl Wire,
     ) -> bool {
-        let (own_bytes, fresh_bytes) = (self.client_bytes(wire), self.env.budget.produced_bytes());
+        let own_bytes = self.client_bytes(wire);
+        let fresh_bytes = self.env.budget.produced_bytes();
         if !is_delayed
             && self.env.client_budget.largest_reply(own_bytes, fresh_bytes) == ReplyClass::Huge
         {
@@ -312,7 +316,8 @@ impl Shard {
             return;
         }
         let job = transaction.job.clone();
-        let (to, db) = (job.client_shard, job.caller.db);
+        let to = job.client_shard;
+        let db = job.caller.db;
         let bytes = match (&job.work, job.command()) {
             (Work::Exec { queued, .. }, _) => self.exec_reply_len(to, db, queued.calls()),
             (_, Some((spec, command))) => self.reply_len(to, db, spec, &command),
@@ -325,7 +330,8 @@ impl Shard {
 
     /// Takes a reservation for a client's script or split command that is about to go to other shards.
     pub(crate) fn reserve_for_other_shards(&mut self, session: &Session) {
-        let (conn, reply_index) = (session.conn(), session.replies().next_index());
+        let conn = session.conn();
+        let reply_index = session.replies().next_index();
         self.reserve(Producer::Shard { conn, reply_index }, UNKNOWN_BYTES);
     }
 
@@ -337,7 +343,8 @@ impl Shard {
     /// Ends the reservations of the reads that have their replies, or wait for something else for
     /// long. The `current` connection, whose request is being admitted, is not in the worker's table.
     fn release_produced(&mut self, current: Option<&Session>) {
-        let (worker, now_ms) = (&mut self.worker, self.env.ctx.now_ms);
+        let worker = &mut self.worker;
+        let now_ms = self.env.ctx.now_ms;
         let released = self.results.retain(|it| match it.producer {
             Producer::Transaction(id) => worker.transactions_mut().get(id).is_some_and(|running| {
                 !(running.has_committed
@@ -366,7 +373,8 @@ impl Shard {
     #[cold]
     pub(super) fn resume_reads(&mut self, wire: &impl Wire) {
         self.release_produced(None);
-        let (capacity, mut left) = (self.capacity(0, wire), 0..RESULTS_RESUMED_MAX);
+        let capacity = self.capacity(0, wire);
+        let mut left = 0..RESULTS_RESUMED_MAX;
         self.worker.resume(&mut self.env, |reason| {
             matches!(reason, Reason::ReplyMemory(need) if capacity.admits(need))
                 && left.next().is_some()
@@ -406,7 +414,8 @@ impl Shard {
 
     #[inline(never)]
     fn review_reply_memory(&mut self, wire: &mut impl Wire) -> Option<u64> {
-        let (now_ms, is_tight) = (self.env.ctx.now_ms, self.report_replies(wire));
+        let now_ms = self.env.ctx.now_ms;
+        let is_tight = self.report_replies(wire);
         self.release_produced(None);
         let capacity = self.capacity(0, wire);
         let accepted = self.env.client_budget.largest_remote_reply(self.client_bytes(wire));

@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_script_in_use_is_not_evicted_and_script_exists_agrees() {
-        let (mut client, [used, idle]) = (TestClient::new(), ["return 1", "return 2"]);
+        let mut client = TestClient::new();
+        let [used, idle] = ["return 1", "return 2"];
         client
             .check(&[(&format!("EVAL \"{used}\" 0"), ":1"), (&format!("EVAL \"{idle}\" 0"), ":2")]);
         let [used, idle] = [used, idle].map(|source| sha1_of(source.as_bytes()));
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn loaded_scripts_are_limited_by_their_bytes_alone() {
-        let (scripts, store) = (super::ScriptSources::default(), Default::default());
+        let scripts = super::ScriptSources::default();
+        let store = Default::default();
         (0..20_000).for_each(|at| scripts.add_loaded(&at.to_string(), b"return 1").unwrap());
         let large = vec![b' '; 40 << 20];
         assert!(scripts.add_evaluated("evaluated", &large));

@@ -112,7 +112,8 @@ pub(super) struct Client<A> {
 impl<A: Actor> Client<A> {
     pub(super) fn new(actor: A, shard: usize, conn: ConnId) -> Self {
         let parser = ReplyParser::new();
-        let (outgoing, received) = (Vec::new(), Vec::new());
+        let outgoing = Vec::new();
+        let received = Vec::new();
         Self { actor, shard, conn, state: ConnState::Open, done: false, outgoing, received, parser }
     }
 

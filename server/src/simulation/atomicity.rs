@@ -70,7 +70,8 @@ impl TransferClient {
     fn transfer(&mut self, from: usize, to: usize, balances: &[i64]) {
         let set =
             |account: usize, amount: i64| argv(&format!("SET {} {amount}", self.accounts[account]));
-        let (debit, credit) = (set(from, balances[0] - 7), set(to, balances[1] + 7));
+        let debit = set(from, balances[0] - 7);
+        let credit = set(to, balances[1] + 7);
         self.to_send = vec![argv("MULTI"), debit, credit, argv("EXEC")];
         self.phase = Phase::Draining { replies: 4 };
     }

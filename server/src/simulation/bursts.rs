@@ -67,7 +67,8 @@ fn no_acknowledged_write_of_a_burst_is_lost() {
             SimCluster::with_options(seed, false, chunk_bytes_for(seed).max(CHUNK_BYTES_MIN));
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         for id in 0..3 {
-            let (before, highest) = ([0; KEYS], [0; KEYS]);
+            let before = [0; KEYS];
+            let highest = [0; KEYS];
             sim.connect(Counter {
                 id,
                 bursts_left: BURSTS,

@@ -111,14 +111,16 @@ impl ModelShard {
     /// Makes random changes and returns their append-only log records. `transaction_seq` is the
     /// number of a transaction that commits in this turn.
     fn turn(&mut self, transaction_seq: Option<u64>, rng: &mut SmallRng) -> Vec<u8> {
-        let (mut items, mut records) = (self.items().clone(), Vec::new());
+        let mut items = self.items().clone();
+        let mut records = Vec::new();
         for _ in 0..rng.random_range(1..6) {
             let key = rng.random_range(0..SHARED_KEY);
             self.version += 1;
             if items.contains_key(&key) && rng.random_ratio(1, 3) {
                 items.remove(&key);
                 let change = Change::Removed { key: &[key], cause: Cause::Deleted };
-                let (slot, version) = (Slot::from_index(self.number), Version(self.version));
+                let slot = Slot::from_index(self.number);
+                let version = Version(self.version);
                 aof::push_effect(&Effect { slot, db: 0, version, change }, &mut records);
             } else {
                 items.insert(key, self.version);
@@ -141,7 +143,8 @@ impl ModelShard {
             self.snapshot_cursor = (snapshot, Some(0));
         }
         let Some((snapshot, from)) = snapshot.zip(self.snapshot_cursor.1) else { return };
-        let (mut items, until) = (Vec::new(), from + 4);
+        let mut items = Vec::new();
+        let until = from + 4;
         for (key, version) in self.items().range(from..until) {
             push_write(self.number, &[*key], *version, b"value", &mut items);
         }
@@ -213,12 +216,14 @@ fn run_until_crash(
     aof.set_on(wants_aof);
     let (snapshots, _, mut logs) = open_files(&aof);
     let writer = Writer::new(disk.clone(), rng.random(), next_frame, FILE_BYTES_MAX);
-    let (aof_threads, mut fsync) = (AofThreads::new(aof.clone(), writer, || 0), None);
+    let aof_threads = AofThreads::new(aof.clone(), writer, || 0);
+    let mut fsync = None;
     let mut snapshot_writer = SnapshotThread::new(snapshots.clone(), disk.clone());
     // For each submission, each shard's last turn that is logged by then.
     let mut logged = vec![shards.each_ref().map(ModelShard::turn_count)];
     // Each shard's last logged turn when the current snapshot began, and the last published one.
-    let (mut saving, mut saved) = (logged[0], [0; SHARDS]);
+    let mut saving = logged[0];
+    let mut saved = [0; SHARDS];
     let mut aof_enabled = [wants_aof; SHARDS];
     let mut transaction_seq = shards[0].last_transaction();
     let mut turns_left = rng.random_range(1..30);
@@ -338,8 +343,8 @@ fn check(seed: u64, mode: AofMode) {
                 "partial transaction"
             );
             for (number, shard) in shards.iter().enumerate() {
-                let (turns, durable_turns) =
-                    (shard.turn_matching(&recovered_items[number]), durable_turns[number]);
+                let turns = shard.turn_matching(&recovered_items[number]);
+                let durable_turns = durable_turns[number];
                 assert!(
                     turns >= durable_turns,
                     "{turns} of {durable_turns} turns of shard {number}"
@@ -417,7 +422,8 @@ fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops()
 fn flipped_bit_is_detected_or_truncates_the_aof() {
     each_seed("flipped bits", 2000, |seed| {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (disk, mut shards) = (SimulatedDisk::default(), std::array::from_fn(ModelShard::new));
+        let disk = SimulatedDisk::default();
+        let mut shards = std::array::from_fn(ModelShard::new);
         run_until_crash(&disk, 1, &mut shards, AofMode::On, &mut rng);
         let disk = disk.crashed(&mut rng);
         disk.flip_bit(&mut rng);

@@ -97,7 +97,8 @@ impl File {
 }
 
 fn write_sector(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
-    let (start, end) = (at * SECTOR, at * SECTOR + sector.len());
+    let start = at * SECTOR;
+    let end = at * SECTOR + sector.len();
     if content.len() < end {
         content.resize(end, 0);
     }

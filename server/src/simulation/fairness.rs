@@ -54,7 +54,8 @@ fn longest_waiting_connection_runs_first() {
             assert!(replies > *before, "{conn:?} waited for more than a round, at turn {turn}");
             *before = replies;
         }
-        let (min, max) = (before.iter().min(), before.iter().max());
+        let min = before.iter().min();
+        let max = before.iter().max();
         let spread = max.expect("some") - min.expect("some");
         assert!(spread <= COMMANDS_PER_CONNECTION_PER_TURN_MAX, "{before:?} at turn {turn}");
     }

@@ -49,7 +49,9 @@ impl HistoryClient {
         let mut keys: Vec<&str> = self.keys.iter().map(String::as_str).collect();
         keys.shuffle(rng);
         keys.truncate(rng.random_range(2..=keys.len()));
-        let (key, other, all) = (keys[0], keys[1], keys.join(" "));
+        let key = keys[0];
+        let other = keys[1];
+        let all = keys.join(" ");
         let pairs = format!("{} {number}", keys.join(&format!(" {number} ")));
         Request::Command(match rng.random_range(0..if within_exec { 11 } else { 22 }) {
             0 | 1 => format!("GET {key}"),

@@ -40,7 +40,8 @@ impl Node {
 
     fn connect(&mut self) -> ConnId {
         self.connections += 1;
-        let (conn, turn) = (ConnId::new(1, self.connections), &mut self.turns[CLIENT]);
+        let conn = ConnId::new(1, self.connections);
+        let turn = &mut self.turns[CLIENT];
         turn.wire.open(conn);
         turn.shard.worker.open(&turn.shard.env, conn, Profile::default(), Scope::Cluster);
         conn

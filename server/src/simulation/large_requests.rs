@@ -58,8 +58,11 @@ fn requests_with_very_many_keys_are_read_in_place_and_keep_their_order() {
     let expected = format!("+OK\r\n+PONG\r\n*{KEYS}\r\n{values}:{KEYS}\r\n");
     for chunk_len in [10_007, CHUNK_LEN] {
         let mut harness = harness(u64::MAX).with_clock_step(TURN_SLICE_NS_MAX / 4);
-        let (conn, bytes) = (harness.open(0), requests.concat());
-        let (mut chunks, mut replies, mut was_in_place) = (bytes.chunks(chunk_len), vec![], false);
+        let conn = harness.open(0);
+        let bytes = requests.concat();
+        let mut chunks = bytes.chunks(chunk_len);
+        let mut replies = vec![];
+        let mut was_in_place = false;
         for _ in 0..100_000 {
             if harness.is_reading(conn) {
                 chunks.next().into_iter().for_each(|chunk| harness.send(conn, chunk));

@@ -34,7 +34,8 @@ type Client = (usize, ConnId);
 impl Node {
     fn new() -> Self {
         let sim_config = SimConfig { shards: SHARDS, has_aof: true, ..SimConfig::default() };
-        let (mut turns, disk) = (Shards::new(0, &sim_config).turns, SimulatedDisk::default());
+        let mut turns = Shards::new(0, &sim_config).turns;
+        let disk = SimulatedDisk::default();
         turns.iter_mut().for_each(|turn| turn.wire = SimulatedWire::new(1));
         let aof = turns[0].shard.env.node_state.aof.clone().expect("the AOF is on");
         aof.set_fsync_policy(FsyncPolicy::EverySec);
@@ -49,8 +50,8 @@ impl Node {
 
     /// Has a new client send a write, and runs one turn of its shard.
     fn write(&mut self, at: usize) -> Client {
-        let (conn, Turn { wire, shard, .. }) =
-            (ConnId::new(1, self.client_count), &mut self.turns[at]);
+        let conn = ConnId::new(1, self.client_count);
+        let Turn { wire, shard, .. } = &mut self.turns[at];
         self.client_count += 1;
         wire.open(conn);
         shard.worker.open(&shard.env, conn, Profile::default(), Scope::Cluster);

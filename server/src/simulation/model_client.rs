@@ -173,7 +173,8 @@ impl ModelClient {
     }
 
     fn use_hash(&mut self, rng: &mut SmallRng, fresh: String) -> (String, Expected) {
-        let (hash, entry_key) = (self.hash.clone(), (self.db, rng.random_range(0..5)));
+        let hash = self.hash.clone();
+        let entry_key = (self.db, rng.random_range(0..5));
         let field = entry_key.1;
         let (request, reply) = match rng.random_range(0..4) {
             0 => {
@@ -204,7 +205,8 @@ impl ModelClient {
 
     /// RENAME or RENAMENX of the first key to the last.
     fn rename(&mut self, keys: &[String]) -> (String, Expected) {
-        let (from, to) = (&keys[0], &keys[keys.len() - 1]);
+        let from = &keys[0];
+        let to = &keys[keys.len() - 1];
         let is_nx = keys.len() % 2 == 1;
         let free = self.get(to).is_none();
         let reply = match self.get(from).cloned() {
@@ -224,8 +226,10 @@ impl ModelClient {
 
     /// COPY of the first key to the last, into any database.
     fn copy(&mut self, keys: &[String], rng: &mut SmallRng) -> (String, Expected) {
-        let (from, to) = (&keys[0], &keys[keys.len() - 1]);
-        let (db, replaces) = (rng.random_range(0..2), rng.random_bool(0.5));
+        let from = &keys[0];
+        let to = &keys[keys.len() - 1];
+        let db = rng.random_range(0..2);
+        let replaces = rng.random_bool(0.5);
         let request = format!("COPY {from} {to} DB {db}{}", if replaces { " REPLACE" } else { "" });
         if db == self.db && from == to {
             let same = "ERR source and destination objects are the same";
@@ -271,7 +275,8 @@ impl ModelClient {
 
     /// SETBIT in the low nibble of a byte, so that values remain ASCII.
     fn set_bit(&mut self, key: &str, rng: &mut SmallRng) -> (String, Expected) {
-        let (at, bit) = (rng.random_range(0..20), rng.random_range(4..8));
+        let at = rng.random_range(0..20);
+        let bit = rng.random_range(4..8);
         let mut bytes = self.get(key).cloned().unwrap_or_default().into_bytes();
         let old = bytes.get(at).copied();
         bytes.resize(bytes.len().max(at + 1), 0);
@@ -409,7 +414,8 @@ impl ModelClient {
         self.push_request(out, "MULTI".into(), Expected::Always(Reply::ok()));
         let before = (self.data.clone(), self.fields.clone(), self.db);
         let was_dirty = self.dirty;
-        let (mut replies, mut has_error) = (Vec::new(), false);
+        let mut replies = Vec::new();
+        let mut has_error = false;
         self.within_multi = true;
         for _ in 0..rng.random_range(0..6) {
             self.request_count += 1;

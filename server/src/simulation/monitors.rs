@@ -97,7 +97,8 @@ fn every_command_is_shown_once_and_in_its_clients_order() {
 
 #[test]
 fn slow_monitor_is_notified_of_dropped_commands() {
-    let (mut notice_total, count) = (0, 60);
+    let mut notice_total = 0;
+    let count = 60;
     for seed in 0..40 {
         // With this weight a monitor may leave only a few bytes unread.
         let mut node = Node::new(seed, SimConfig { unread_weight: 8192, ..SimConfig::default() });
@@ -119,7 +120,8 @@ fn slow_monitor_is_notified_of_dropped_commands() {
             let line = line.strip_prefix("\"(")?;
             line.strip_suffix(" commands are not shown)\"")?.parse::<usize>().ok()
         });
-        let (notices, missing) = (missing.clone().count(), missing.sum::<usize>());
+        let notices = missing.clone().count();
+        let missing = missing.sum::<usize>();
         assert_eq!(monitored.len() - notices + missing, count + 1, "{monitored:?}");
         assert_eq!(monitored.last(), Some(&r#""ECHO" "end""#));
         notice_total += notices;

@@ -57,7 +57,8 @@ impl CachingClient {
 
     fn request(&mut self, rng: &mut SmallRng) -> Vec<Argv> {
         let mut key = || format!("key:{}", rng.random_range(0..KEYS));
-        let (one, other) = (key(), key());
+        let one = key();
+        let other = key();
         let read =
             |keys: &[&String]| PendingReply::Read(keys.iter().map(|key| key.to_string()).collect());
         match rng.random_range(0..12) {

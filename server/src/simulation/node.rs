@@ -143,7 +143,8 @@ impl Shards {
             let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
             node_state.attach_files(aof, mailboxes.clone());
         }
-        let (node_state, routes) = (Arc::new(node_state), routes_of(count));
+        let node_state = Arc::new(node_state);
+        let routes = routes_of(count);
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
         let lending = Arc::new(Lending::new(count));
         let turn = |id: usize| {
@@ -449,7 +450,8 @@ impl<A: Actor> Node<A> {
     /// Delivers bytes of a client, split at a random position unless `all`.
     fn deliver_input(&mut self, number: usize, all: bool) {
         let client = &mut self.clients[number];
-        let (wire, conn) = (&mut self.turns[client.shard].wire, client.conn);
+        let wire = &mut self.turns[client.shard].wire;
+        let conn = client.conn;
         while !client.outgoing.is_empty() && wire.is_reading(conn) {
             let len = match self.rng.random_range(0..4) {
                 0 => self.rng.random_range(1..=client.outgoing.len().min(8)),
@@ -468,7 +470,8 @@ impl<A: Actor> Node<A> {
     /// Reports a client's connection to shard `at` if it has closed. Returns whether it has.
     fn report_closed(&mut self, number: usize, at: usize) -> bool {
         let client = &self.clients[number];
-        let (wire, conn) = (&mut self.turns[at].wire, client.conn);
+        let wire = &mut self.turns[at].wire;
+        let conn = client.conn;
         let ended = client.shard == at && client.state != ConnState::Closed && wire.reap(conn);
         if ended {
             wire.events.push_back(Event::Closed { conn });

@@ -62,7 +62,8 @@ impl Actor for PubSubClient {
             Self::Subscriber { to_send, .. } => to_send.take().map(|text| vec![argv(text)]),
             Self::Publisher { sent: MESSAGES, .. } => None,
             Self::Publisher { name, sent, pending, .. } => {
-                let (mut requests, in_multi) = (Vec::new(), rng.random_ratio(1, 3));
+                let mut requests = Vec::new();
+                let in_multi = rng.random_ratio(1, 3);
                 if in_multi {
                     let key = rng.random_range(0..100);
                     requests.extend([argv("MULTI"), argv(&format!("SET key:{key} {sent}"))]);

@@ -151,7 +151,8 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
 #[test]
 fn write_is_not_rejected_while_other_shards_have_free_memory() {
     each_seed("unevicted quotas", 6, |seed| {
-        let (quota_bytes, step_ms_max) = (16 << 20, 2);
+        let quota_bytes = 16 << 20;
+        let step_ms_max = 2;
         let sim_config =
             SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
@@ -183,7 +184,8 @@ fn value_may_exceed_the_quota_of_a_shard() {
 #[test]
 fn full_node_evicts_for_a_value_larger_than_the_quota_of_a_shard() {
     each_seed("large values in a full node", 4, |seed| {
-        let (quota_bytes, step_ms_max) = (6 << 20, 5);
+        let quota_bytes = 6 << 20;
+        let step_ms_max = 5;
         let sim_config =
             SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
@@ -218,7 +220,8 @@ fn full_node_evicts_for_a_value_larger_than_the_quota_of_a_shard() {
 fn cold_items_are_evicted_for_fresh_items_of_other_shards() {
     let policies = ["allkeys-lru", "allkeys-lfu", "fifo", "allkeys-random", "s3fifo", "ttl"];
     each_seed("starved shards", 6, |seed| {
-        let (quota_bytes, policy) = (4 << 20, policies[seed as usize % policies.len()]);
+        let quota_bytes = 4 << 20;
+        let policy = policies[seed as usize % policies.len()];
         let sim_config = SimConfig { shards: SHARDS, quota_bytes, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
@@ -244,7 +247,8 @@ fn cold_items_are_evicted_for_fresh_items_of_other_shards() {
 fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
     let policies = ["allkeys-lru", "allkeys-lfu", "fifo", "allkeys-random", "s3fifo", "ttl"];
     each_seed("busy lists", 6, |seed| {
-        let (quota_bytes, policy) = (6 << 20, policies[seed as usize % policies.len()]);
+        let quota_bytes = 6 << 20;
+        let policy = policies[seed as usize % policies.len()];
         let sim_config =
             SimConfig { shards: SHARDS, quota_bytes, step_ms_max: 2, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
@@ -283,7 +287,8 @@ fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
 #[test]
 fn equally_loaded_shards_keep_equal_quotas() {
     each_seed("equal loads", 2, |seed| {
-        let (quota_bytes, step_ms_max) = (4 << 20, 300);
+        let quota_bytes = 4 << 20;
+        let step_ms_max = 300;
         let sim_config =
             SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
@@ -318,7 +323,8 @@ fn a_lowered_limit_is_reached_while_quota_moves() {
     each_seed("lowered quotas", 6, |seed| {
         let sim_config = SimConfig { shards: SHARDS, quota_bytes: 8 << 20, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);
-        let (high, low) = (32 << 20, 16 << 20);
+        let high = 32 << 20;
+        let low = 16 << 20;
         node.connect(Writer::default());
         enqueue_more(&mut node, |writer| {
             writer.flood(1, 1600, 10_000);

@@ -60,7 +60,9 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
             false,
         ));
     }
-    let (mut now_ms, mut peak_bytes, mut has_ended) = (NOW_MS, [0; 2], [false; 2]);
+    let mut now_ms = NOW_MS;
+    let mut peak_bytes = [0; 2];
+    let mut has_ended = [false; 2];
     while has_ended != [true; 2] {
         now_ms += 1100;
         for (shard, engine) in engines.iter_mut().enumerate() {
@@ -78,7 +80,8 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
 }
 
 fn written<'a>(key: &'a [u8], value: &'a [u8], expires_at_ms: u64) -> Change<'a> {
-    let (value, expires_at_ms) = (ValueRef::Inline(value), NonZeroU64::new(expires_at_ms));
+    let value = ValueRef::Inline(value);
+    let expires_at_ms = NonZeroU64::new(expires_at_ms);
     Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 }
 }
 
@@ -118,7 +121,8 @@ fn keys_that_expired_first_make_room_in_a_replay() {
         (Policy::NoEviction, 3000, 10, Some(1000)),
         (Policy::default(), 10_000, 10_000, None),
     ] {
-        let (value, sessions) = (vec![7; len], [b"0 session", b"1 session"]);
+        let value = vec![7; len];
+        let sessions = [b"0 session", b"1 session"];
         let keys: Vec<_> = (0..count).map(u64::to_be_bytes).collect();
         let mut changes = vec![written(b"lasting", b"1", 0)];
         changes.extend(sessions.map(|it| written(it, b"2", PAST_MS)));

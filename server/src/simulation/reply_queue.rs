@@ -57,9 +57,11 @@ fn reply(number: u64) -> Reply {
 /// Sends requests that wait for random reasons, and checks the order of their replies.
 fn check(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut queue, mut progress) = (ReplyQueue::default(), Progress::default());
+    let mut queue = ReplyQueue::default();
+    let mut progress = Progress::default();
     let mut waiting: Vec<(u32, u64, Wait)> = Vec::new();
-    let (mut received, mut expected) = (String::new(), String::new());
+    let mut received = String::new();
+    let mut expected = String::new();
     let mut number = 0;
     while number < 200 || !waiting.is_empty() {
         if number < 200 && rng.random_ratio(1, 3) {

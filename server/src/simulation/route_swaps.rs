@@ -7,7 +7,8 @@ use super::seeds::each_seed;
 #[test]
 fn slot_table_swap_under_load_loses_no_reply() {
     each_seed("tables", 60, |seed| {
-        let (kills, weight) = ([0, 30][seed as usize % 2], [1, 8192][seed as usize / 2 % 2]);
+        let kills = [0, 30][seed as usize % 2];
+        let weight = [1, 8192][seed as usize / 2 % 2];
         let sim_config =
             SimConfig { route_swaps: 150, kills, unread_weight: weight, ..SimConfig::default() };
         let mut node = Node::new(seed, sim_config);

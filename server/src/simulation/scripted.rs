@@ -209,7 +209,8 @@ fn value_equal_to_a_key_name_does_not_affect_the_condition() {
 #[test]
 fn conditional_string_writes_span_shards() {
     let [a, b, c, d] = keys();
-    let (one, none) = (Reply::Integer(1), Reply::Integer(0));
+    let one = Reply::Integer(1);
+    let none = Reply::Integer(0);
     let in_multi = format!("MSETEX 2 {a} 4 {c} 4 XX");
     check(&[
         (&format!("MSETEX 2 {a} 1 {b} 1 XX"), none.clone()),
@@ -303,7 +304,9 @@ fn tiny_maxmemory_rejects_writes_or_evicts() {
     let [a, b, ..] = keys();
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
     let aborted = "EXECABORT Transaction discarded because of previous errors.";
-    let (set, get, del) = (format!("SET {a} 1"), format!("GET {a}"), format!("DEL {a}"));
+    let set = format!("SET {a} 1");
+    let get = format!("GET {a}");
+    let del = format!("DEL {a}");
     check(&[
         (&set, ok()),
         ("CONFIG SET maxmemory 100 maxmemory-policy noeviction", ok()),
@@ -354,7 +357,8 @@ fn errors_are_counted_wherever_they_arise() {
     let [a, b, ..] = keys();
     let no_integer = "ERR value is not an integer or out of range";
     let set = format!("MSET {a} x {b} x");
-    let (one, other) = (format!("INCR {a}"), format!("INCR {b}"));
+    let one = format!("INCR {a}");
+    let other = format!("INCR {b}");
     for seed in 0..20 {
         let mut node = Node::new(seed, SimConfig::default());
         node.connect(ScriptedClient::new(seed % 2 == 0));

@@ -63,9 +63,11 @@ impl Searcher {
 
     fn write(&self, number: usize, rng: &mut SmallRng) -> Vec<Argv> {
         let [key, other] = [(); 2].map(|()| format!("doc:{}", rng.random_range(0..KEYS)));
-        let (value, tag) = (rng.random_range(0..1_000), ["a", "b"][rng.random_range(0..2)]);
+        let value = rng.random_range(0..1_000);
+        let tag = ["a", "b"][rng.random_range(0..2)];
         let hset = with_vector(&format!("HSET {key} t {tag} n {value} v"), value);
-        let (own, count) = (format!("own:{number}"), self.operations_left);
+        let own = format!("own:{number}");
+        let count = self.operations_left;
         match rng.random_range(0..12) {
             0..3 => vec![hset],
             3 => vec![hset, argv(&format!("PEXPIRE {key} {}", rng.random_range(1..SETTLE_MS / 2)))],
@@ -112,7 +114,8 @@ impl Searcher {
 
     fn check_audit(&mut self) {
         let (searches, reads) = self.replies.split_at(3);
-        let (mut tagged, mut numbers) = (Vec::new(), BTreeMap::new());
+        let mut tagged = Vec::new();
+        let mut numbers = BTreeMap::new();
         for (at, read) in reads.iter().enumerate() {
             let (key, Reply::Array(fields)) = (format!("doc:{at}"), read) else { panic!("{read}") };
             tagged.extend((fields[0] == Reply::Bulk("a".into())).then(|| key.clone()));

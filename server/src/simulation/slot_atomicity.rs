@@ -27,7 +27,8 @@ fn keys(slot: usize) -> Vec<String> {
 
 impl SlotWriter {
     fn write(rng: &mut SmallRng) -> Vec<Argv> {
-        let (keys, number) = (keys(rng.random_range(0..SLOTS)), rng.random_range(0..1_000_000));
+        let keys = keys(rng.random_range(0..SLOTS));
+        let number = rng.random_range(0..1_000_000);
         let set = |key: &String| argv(&format!("SET {key} {number}"));
         match rng.random_range(0..3) {
             0 => {

@@ -60,7 +60,8 @@ impl TestClient {
         node_state.memory_bytes_max = MEMORY_BYTES.into();
         node_state.machine_memory_bytes = 1 << 30;
         let routes = Arc::new(Routes::standalone(1));
-        let (node_state, mailboxes) = (Arc::new(node_state), Arc::new(Mailboxes::new(1)));
+        let node_state = Arc::new(node_state);
+        let mailboxes = Arc::new(Mailboxes::new(1));
         let mut shard = Shard::new(
             ShardId::FIRST,
             engine,
@@ -126,7 +127,8 @@ impl TestClient {
     /// Like `send`, but returns the reply in wire format.
     pub(crate) fn send_raw(&mut self, request: &str) -> String {
         let Self { shard, wire, conn, .. } = self;
-        let (mut arg_buf, line) = (ArgBuf::new(), format!("{request}\n"));
+        let mut arg_buf = ArgBuf::new();
+        let line = format!("{request}\n");
         let limits = RequestLimits::default();
         let parsed = RequestParser::new().next(line.as_bytes(), &mut arg_buf, &limits);
         assert!(matches!(parsed, Parsed::Command { .. }), "{request}: {parsed:?}");

@@ -73,7 +73,8 @@ impl SimulatedWire {
     }
 
     pub(super) fn open(&mut self, conn: ConnId) {
-        let (state, output) = (SocketState::Open, Vec::new());
+        let state = SocketState::Open;
+        let output = Vec::new();
         let fresh = Connection {
             state,
             output,

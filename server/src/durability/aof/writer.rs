@@ -262,7 +262,8 @@ impl<D: Disk> Frames<D> {
             return Ok(Outcome::Idle);
         }
         let syncs = served.is_none() && aof.fsync_policy() == FsyncPolicy::Always;
-        let (is_quick, began_ns) = (!syncs && self.is_batch_quick(), clock());
+        let is_quick = !syncs && self.is_batch_quick();
+        let began_ns = clock();
         aof.write_timer.begin();
         let appended = self.append_batch(syncs);
         aof.write_timer.end();

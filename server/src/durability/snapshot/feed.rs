@@ -171,7 +171,8 @@ impl Feed {
         let is_due = matches!(queue.state, State::Ended(_))
             || self.change_bytes() >= SNAPSHOT_CHANGE_BYTES_MIN
             || Arc::strong_count(&self.permits) > 1;
-        let (mut frame, mut bytes) = (Vec::new(), 0);
+        let mut frame = Vec::new();
+        let mut bytes = 0;
         while let Some(piece) = queue.pieces.pop_front_if(|_| is_due && bytes < FRAME_BYTES_TARGET)
         {
             let records = match piece {

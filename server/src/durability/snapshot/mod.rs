@@ -110,7 +110,8 @@ pub(crate) struct AlreadyRunning;
 
 impl Snapshots {
     pub(crate) fn new(shards: usize, aof: Arc<Aof>, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
-        let (feed, quiescence) = (Arc::new(Feed::new(shards)), Quiescence::new(shards));
+        let feed = Arc::new(Feed::new(shards));
+        let quiescence = Quiescence::new(shards);
         Arc::new(Self { feed, quiescence, mailboxes, aof, ..Self::default() })
     }
 

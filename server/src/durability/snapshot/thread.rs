@@ -59,7 +59,8 @@ impl<D: Disk> SnapshotThread<D> {
     /// Writes a snapshot whenever one is requested or due, until the node stops.
     pub(super) fn run(&mut self, host: &dyn SnapshotHost, old_aof_bytes: u64, growth_min: u64) {
         let shared = Arc::clone(&self.shared);
-        let (mut began, mut failed_at) = ((Instant::now(), 0, 0), None::<Instant>);
+        let mut began = (Instant::now(), 0, 0);
+        let mut failed_at = None::<Instant>;
         let mut saved_at = Instant::now();
         while !shared.is_stopping.load(Ordering::SeqCst) {
             let aof_bytes = old_aof_bytes + shared.aof.written_bytes();

@@ -162,7 +162,8 @@ impl ExpiryPlanner {
 /// A shard's part of a `limit`, of which each gets at least `minimum`. If the limit covers all `needs`, the
 /// shards get equal parts of the rest. Otherwise each lacks the same share. The parts add up to the limit.
 pub(super) fn quota(limit: u64, minimum: u64, needs: &[u64], shard: ShardId) -> u64 {
-    let (shard, shards) = (shard.index(), needs.len() as u64);
+    let shard = shard.index();
+    let shards = needs.len() as u64;
     let available = limit.saturating_sub(shards * minimum);
     let needed_before = |end: usize| needs[..end].iter().map(|it| it.saturating_sub(minimum)).sum();
     let needed: u64 = needed_before(needs.len());

@@ -114,7 +114,8 @@ impl Replay {
         chunk: &FrameChunk,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let (metadata, mut batch) = (RefCell::new(Vec::new()), Vec::new());
+        let metadata = RefCell::new(Vec::new());
+        let mut batch = Vec::new();
         let on_metadata = |bytes| metadata.borrow_mut().push(bytes);
         for effect in chunk.effects(&on_metadata) {
             let Some(effect) = effect else {
@@ -263,7 +264,8 @@ fn evict_excess(engine: &mut Engine, now_ms: u64) -> Result<(), EngineError> {
 }
 
 fn has_live_items(engine: &Engine, now_ms: u64) -> bool {
-    let (mut from, mut found) = (Some(0), false);
+    let mut from = Some(0);
+    let mut found = false;
     while let Some(at) = from.filter(|_| !found) {
         from = engine.export_range(SlotRange::ALL, at, 1, now_ms, &mut |_, _| found = true);
     }

@@ -20,7 +20,8 @@ impl Store {
         let Some(cluster) = &routes.cluster else { return };
         let all = self.engine.take_accesses(self.replication.effects, env.ctx.now_ms);
         for accesses in all.chunk_by(|one, other| one.slot().group() == other.slot().group()) {
-            let (slot, words) = (accesses[0].slot(), accesses.iter().map(|it| it.0));
+            let slot = accesses[0].slot();
+            let words = accesses.iter().map(|it| it.0);
             let replicas = cluster.group(slot).configuration.copies.iter();
             for to in replicas.filter_map(|it| routes.replica_address(slot.group().own_log(), *it))
             {

@@ -27,7 +27,8 @@ impl Store {
     /// Without `db`, they may go to any database.
     #[inline]
     pub(crate) fn is_tight(&self, db: Option<u8>, bytes: u64) -> bool {
-        let (engine, limits) = (&self.engine, self.engine.limits());
+        let engine = &self.engine;
+        let limits = self.engine.limits();
         let available = || limits.memory_bytes_max + engine.effects().memory.spare_bytes();
         engine.policy().can_reject_writes()
             && (limits.items_max.is_some()

@@ -63,8 +63,8 @@ impl Store {
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.
     pub(crate) fn update_backpressure(&mut self, env: &Env, now_ns: u64) -> bool {
-        let (snapshots, memory_bytes_max) =
-            (env.node_state.snapshots.as_deref(), || env.node_state.memory_bytes_max.load(Relaxed));
+        let snapshots = env.node_state.snapshots.as_deref();
+        let memory_bytes_max = || env.node_state.memory_bytes_max.load(Relaxed);
         self.has_failed_snapshot = snapshots.is_some_and(|it| it.rejects_writes(&env.config));
         let awaits_snapshot =
             snapshots.is_some_and(|it| it.is_final() || it.delays_writes(memory_bytes_max()));
@@ -120,7 +120,8 @@ impl Store {
             env.node_state.snapshots.iter().for_each(|it| it.feed().count_changes(records.len()));
         }
         self.counted_bytes = 0;
-        let (era, snapshot) = (self.aof.as_deref().map(Aof::era), self.snapshot_cursor.recording());
+        let era = self.aof.as_deref().map(Aof::era);
+        let snapshot = self.snapshot_cursor.recording();
         Some(Buffer { records: env.log.take_records(records), era, snapshot })
     }
 

@@ -59,7 +59,8 @@ impl Store {
             self.replication.actions = actions;
             return false;
         };
-        let (was_primary, replication_position) = (replica.is_primary(), replica.standing());
+        let was_primary = replica.is_primary();
+        let replication_position = replica.standing();
         update(replica, env.ctx.now_ms, &mut actions);
         let is_primary = replica.is_primary();
         if replica.standing() != replication_position {
@@ -157,7 +158,8 @@ impl Store {
         group: GroupId,
         from: u64,
     ) -> (Vec<(Version, Change)>, Option<u64>) {
-        let (mut items, mut scratch) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut scratch = Vec::new();
         let mut add = |key: &Key<'_>, item: &Item<'_>| {
             items.push((Version::default(), Change::of(&item.written(key), &mut scratch)));
         };

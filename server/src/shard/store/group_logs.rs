@@ -62,7 +62,8 @@ impl Store {
 
     /// Prefetches the replicas and keys of the first messages, and returns how many those are.
     fn prefetch_changes(&self, messages: &[GroupMessage]) -> usize {
-        let (mut keys, mut count) = (SmallVec::<Key<'_>, COMMANDS_PER_BATCH_MAX>::new(), 0);
+        let mut keys = SmallVec::<Key<'_>, COMMANDS_PER_BATCH_MAX>::new();
+        let mut count = 0;
         while keys.len().max(count) < COMMANDS_PER_BATCH_MAX / 2
             && let Some((_, message)) = messages.get(count)
         {
@@ -88,7 +89,8 @@ impl Store {
         if message.resynchronises() {
             self.replication.resyncs_until_ms = env.ctx.now_ms + RESYNC_QUIET_MS;
         }
-        let (mut is_complete, mut is_prepared) = (true, false);
+        let mut is_complete = true;
+        let mut is_prepared = false;
         let mut prepared_value = |_, write: &Effect<'_>, _| {
             is_prepared = true;
             self.ledger().prepared_value(group, write)

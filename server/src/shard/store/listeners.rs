@@ -74,7 +74,8 @@ impl Store {
         command: &Command<'_>,
         ctx: &ExecContext,
     ) -> bool {
-        let (waiters, mut is_promised) = (&self.engine.effects().waiters, false);
+        let waiters = &self.engine.effects().waiters;
+        let mut is_promised = false;
         if waiters.is_empty()
             || matches!(command, Command::ReadStreams(_))
             || command.block_ms().is_none()

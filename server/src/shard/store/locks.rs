@@ -52,7 +52,8 @@ impl Store {
         participant: &mut Participant,
     ) -> bool {
         let latest = env.mail.order.current();
-        let (position, locks) = (participant.journal().position, &mut self.participants().locks);
+        let position = participant.journal().position;
+        let locks = &mut self.participants().locks;
         let TransactionStep { locks: wanted, now_ms: clock_ms, may_wait, .. } =
             &participant.steps[0].step;
         if wanted.is_empty() {
@@ -86,7 +87,8 @@ impl Store {
         if env.has_undelivered() {
             return false;
         }
-        let (position, wanted) = (env.mail.order.advance(), LockSet::one(slot, Mode::Shared));
+        let position = env.mail.order.advance();
+        let wanted = LockSet::one(slot, Mode::Shared);
         env.mail.order.advance();
         let granted = self.participants().locks.acquire(position, wanted, waiter);
         granted.map(|_| self.participants().release(position)).is_none()

@@ -31,7 +31,9 @@ impl Store {
         ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Option<LongOperation> {
-        let (engine, db, now_ms) = (self.engine(), caller.db, ctx.now_ms);
+        let engine = self.engine();
+        let db = caller.db;
+        let now_ms = ctx.now_ms;
         if let Some(work) = LongPacked::of(engine, command, (db, caller.proto), received, ctx) {
             return Some(LongOperation::Packed { work: Box::new(work), began_ns: wire.now_ns() });
         }
@@ -109,7 +111,8 @@ impl Store {
             (mode, &mut *long, command.route())
         {
             step_packed(env, work, wire)?;
-            let (engine, key) = (self.engine(), commands::hash_key(self.engine(), caller.db, key));
+            let engine = self.engine();
+            let key = commands::hash_key(self.engine(), caller.db, key);
             return Ok(OpResult::Output(
                 work.finish_trial(engine, &key, ctx).map(|()| Output::Done),
             ));

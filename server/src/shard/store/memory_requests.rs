@@ -89,8 +89,8 @@ impl Store {
     /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self, env: &Env) {
         let memory_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
-        let (pool, shards) =
-            (Arc::clone(&env.node_state.memory_pool), env.node_state.shard_count());
+        let pool = Arc::clone(&env.node_state.memory_pool);
+        let shards = env.node_state.shard_count();
         self.engine.effects_mut().memory =
             PoolHandle::new(pool, self.id, shards as u64, memory_bytes);
         kept::configure(&mut self.engine, env);
@@ -202,7 +202,8 @@ impl Store {
 
     /// Whether the owner would request memory, or collect some, if it had a turn now.
     pub(super) fn has_memory_to_request(&self, env: &Env) -> bool {
-        let (now_ms, requests) = (env.ctx.now_ms, &self.memory_requests);
+        let now_ms = env.ctx.now_ms;
+        let requests = &self.memory_requests;
         let memory = &self.engine.effects().memory;
         let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
         let lacks_margin = |(bytes, margin): (u64, u64)| bytes + margin > available_bytes;
@@ -228,7 +229,8 @@ impl Store {
         let (needed_bytes, margin_bytes) = needed.filter(|_| can_request).unwrap_or((0, 0));
         // Keep more than the margin, so that requests are less frequent.
         self.memory_requests.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
-        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
+        let now_ms = env.ctx.now_ms;
+        let memory = &self.engine.effects().memory;
         let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
         let shortfall_bytes = (needed_bytes + margin_bytes).saturating_sub(available_bytes);
         let has_donors =
@@ -252,7 +254,8 @@ impl Store {
     #[cold]
     fn request_some_memory(&mut self, env: &mut Env) {
         let memory = &self.engine.effects().memory;
-        let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
+        let step_bytes = memory.step_bytes();
+        let has_spare = memory.spare_bytes() > 0;
         let must_wait = self.memory_requests.request.is_some()
             || env.ctx.now_ms < self.memory_requests.backoff_until_ms
             || env.node_state.is_replaying();
@@ -266,7 +269,8 @@ impl Store {
 
     /// Requests memory, unless another shard is already requesting.
     fn call(&mut self, env: &mut Env, bytes: u64, estimate: EvictionEstimate, is_urgent: bool) {
-        let (id, since_ms) = (env.id, env.ctx.now_ms);
+        let id = env.id;
+        let since_ms = env.ctx.now_ms;
         if self.engine.effects().memory.pool.begin_request(id, bytes, estimate, since_ms) {
             self.memory_requests.request =
                 Some(MemoryRequest { bytes_left: bytes, since_ms, is_urgent });
@@ -278,7 +282,8 @@ impl Store {
     /// Takes the memory granted to this shard. The request ends when it is satisfied or the grants
     /// stop.
     fn take_granted_memory(&mut self, env: &Env) {
-        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
+        let now_ms = env.ctx.now_ms;
+        let memory = &self.engine.effects().memory;
         let bytes = memory.pool.granted.take(memory.generation, u64::MAX);
         let mut request = self.memory_requests.request.take();
         if let Some(request) = request.as_mut().filter(|_| bytes > 0) {
@@ -308,7 +313,8 @@ impl Store {
     #[cold]
     fn help(&mut self, env: &mut Env, requester: ShardId, wire: &impl Wire) -> bool {
         let memory = &self.engine.effects().memory;
-        let (step_bytes, mut min_bytes) = (memory.step_bytes(), memory.min_bytes());
+        let step_bytes = memory.step_bytes();
+        let mut min_bytes = memory.min_bytes();
         // Busy collections are evicted only for a write that would otherwise be rejected.
         if memory.pool.estimate() != EvictionEstimate::BEST {
             min_bytes = min_bytes.max(self.memory_requests.busy_limit_bytes);
@@ -400,7 +406,8 @@ impl Store {
             self.memory_requests.waiting.take_if(|waiting| waiting.len == value_len);
             return false;
         }
-        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
+        let now_ms = env.ctx.now_ms;
+        let memory = &self.engine.effects().memory;
         let spare_bytes = memory.pool.spare.take(memory.generation, shortfall_bytes);
         if spare_bytes > 0 {
             self.gain_memory(spare_bytes);
@@ -437,7 +444,8 @@ impl Store {
 
     /// Whether the other shards could free this much, judging by their published metrics.
     fn can_others_free(&self, env: &Env, bytes: u64) -> bool {
-        let (policy, min_bytes) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
+        let policy = self.engine.policy();
+        let min_bytes = self.engine.effects().memory.min_bytes();
         let reclaimable_bytes = |it: Snapshot| {
             let evictable: u64 = match policy {
                 Policy::NoEviction => 0,

@@ -93,7 +93,8 @@ impl Store {
         operation: &Operation<'_>,
         minds_eviction: bool,
     ) -> Result<(), Stop> {
-        let (Operation { db, key, .. }, caller) = (operation, op.request.caller);
+        let Operation { db, key, .. } = operation;
+        let caller = op.request.caller;
         if !self.has_room(env, operation.stored_len()) {
             return Err(Stop::Paused);
         }
@@ -179,7 +180,8 @@ impl Store {
         spec: Option<&Spec>,
         writes: bool,
     ) -> Result<(), Unavailable> {
-        let (group, level) = (request.slot.group(), env.level_of(&request.caller));
+        let group = request.slot.group();
+        let level = env.level_of(&request.caller);
         match spec {
             _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
             _ if !writes => self.serves(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
@@ -257,7 +259,8 @@ impl Store {
         let cursor = Cursor(scan.cursor & CURSOR_MASK);
         let end = env.routes.end_of_run(cursor.slot().min(SLOT_COUNT - 1));
         let slots = slots_matching(scan.pattern, env.routes.slots(caller.db));
-        let (from, mut page) = (cursor.max(Cursor::at(slots.start)), commands::Page::default());
+        let from = cursor.max(Cursor::at(slots.start));
+        let mut page = commands::Page::default();
         let next = page.scan(&mut self.engine, scan, (from, end.min(slots.end)), caller.db, ctx);
         let next = next.unwrap_or(Cursor::at(end));
         page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, scan.slot.is_some(), out);

@@ -107,7 +107,8 @@ impl Store {
     /// This shard's quota of items if the node's limit were `items`. It is 0 on every shard if
     /// there are fewer items than shards.
     pub(crate) fn item_quota(&self, env: &Env, items: Option<u64>) -> Option<u64> {
-        let (shards, id) = (env.node_state.shard_count() as u64, u64::from(env.id.number()));
+        let shards = env.node_state.shard_count() as u64;
+        let id = u64::from(env.id.number());
         let items = items?;
         if items < shards {
             return Some(0);
@@ -136,7 +137,8 @@ impl Store {
             node_limits.memory_bytes = memory_bytes;
         }
         if let Some(items) = items {
-            let (from, to) = (node_limits.items.unwrap_or(0), items.unwrap_or(0));
+            let from = node_limits.items.unwrap_or(0);
+            let to = items.unwrap_or(0);
             node_limits.record_change(Scale::new(shards, 1, from, to));
             node_limits.items = items;
         }

@@ -128,7 +128,8 @@ impl Store {
     pub(super) fn tick_replica_memory(&mut self, env: &Env) {
         let Some(cluster) = &env.routes.cluster else { return };
 
-        let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
+        let vitals = env.node_state.vitals();
+        let led = self.replication.primary_epochs();
         let configuration_of = |group: GroupId| &cluster.groups[group.index()].configuration;
         let groups = led.map(|(group, _)| configuration_of(group));
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
@@ -142,8 +143,8 @@ impl Store {
         };
         let is_renewed = self.engine.replica_headroom() >= 0
             || self.can_reject_writes() && self.replication.me.is_some_and(is_needed);
-        let (from, stored) =
-            (&mut self.replication.shortages.overdraft_from_bytes, self.engine.stored_bytes());
+        let from = &mut self.replication.shortages.overdraft_from_bytes;
+        let stored = self.engine.stored_bytes();
         *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
@@ -192,7 +193,8 @@ impl Store {
 
     /// How many more bytes fit. As in Redis, one write may exceed the limit, however large it is.
     fn capacity(&self, overdraft: u64) -> u64 {
-        let (engine, headroom) = (&self.engine, self.engine.replica_headroom());
+        let engine = &self.engine;
+        let headroom = self.engine.replica_headroom();
         let whole = engine.limits().memory_bytes_max + engine.effects().memory.spare_bytes();
         overdraft.saturating_add_signed(headroom).max(if headroom >= 0 { whole } else { 0 })
     }
@@ -246,7 +248,8 @@ impl Store {
 
     /// The size of the items beyond the item limit, unless that limit is far too low to be meant.
     fn excess_item_bytes(&self) -> u64 {
-        let (engine, limit) = (&self.engine, self.engine.limits().items_max);
+        let engine = &self.engine;
+        let limit = self.engine.limits().items_max;
         let is_undersized = limit.is_some_and(|items_max| {
             engine.policy() != Policy::NoEviction
                 && engine.unkept_items() > items_max.saturating_mul(kept::UNDERSIZED_FACTOR)
@@ -281,7 +284,8 @@ impl Store {
             let peer = env.routes.peer(from);
             peer.and_then(|it| env.node_state.lags().remove(&it.member)).unwrap_or_default()
         };
-        let (report, stored_bytes) = ((from, shortfall_bytes), self.engine.stored_bytes());
+        let report = (from, shortfall_bytes);
+        let stored_bytes = self.engine.stored_bytes();
         let excess_bytes = self.replication.shortages.receive(now_ms, report, stored_bytes, lag);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {

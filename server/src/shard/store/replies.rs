@@ -65,8 +65,8 @@ impl Store {
             (Confirms::Reads, Level::All) if caller.consistency.is_none() => Level::Quorum,
             (Confirms::Vote(level), _) | (Confirms::Changes | Confirms::Reads, level) => level,
         };
-        let (only_reads, durability) =
-            (confirms != Confirms::Changes, self.promise().filter(|_| has_logged));
+        let only_reads = confirms != Confirms::Changes;
+        let durability = self.promise().filter(|_| has_logged);
         let mut receipt =
             Receipt { groups: Groups::new(), level: Level::One, only_reads, durability };
         for group in groups.into_iter().filter(|_| level != Level::One) {

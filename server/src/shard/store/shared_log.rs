@@ -19,7 +19,8 @@ use crate::shard::store::Store;
 impl Store {
     /// Does this store's tasks in the current round, if it has any.
     pub(crate) fn run_log_tasks(&mut self, env: &mut Env, tasks: Vec<Task>) {
-        let (id, is_owner) = (self.id, self.id == env.id);
+        let id = self.id;
+        let is_owner = self.id == env.id;
 
         if tasks.is_empty() {
             return;
@@ -110,7 +111,9 @@ impl Store {
 
     /// Exports adjacent groups of this store. An item has its group in place of a version.
     fn send_log_range(&mut self, env: &mut Env, request: RangeRequest) {
-        let (mut all, mut bytes, mut until) = (Vec::new(), 0, Some(request.from));
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        let mut until = Some(request.from);
         for _ in 0..RANGE_GROUPS_MAX {
             let Some(from) = until.filter(|_| bytes < RANGE_BYTES_MAX) else { break };
             let group = export_slot(from).group();
@@ -149,7 +152,8 @@ impl Store {
     /// Reports a follower's memory.
     pub(super) fn tick_shared_log(&mut self, env: &mut Env) {
         if self.replication.has_one_order() {
-            let (id, capacity) = (self.id, self.log_capacity(env));
+            let id = self.id;
+            let capacity = self.log_capacity(env);
             let is_parallel = env.node_state.connection_shards > 1;
             env.with_log(|log| {
                 log.set_capacity(id, capacity);

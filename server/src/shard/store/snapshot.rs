@@ -52,8 +52,8 @@ impl Store {
             return false;
         }
         if saving.lock.is_none() && !env.has_undelivered() {
-            let (position, wanted) =
-                (env.mail.order.advance(), LockSet::one(saving.slot, Mode::Shared));
+            let position = env.mail.order.advance();
+            let wanted = LockSet::one(saving.slot, Mode::Shared);
             env.mail.order.advance();
             let locks = &mut self.participants().locks;
             if locks.is_free(&wanted, position) {
@@ -105,15 +105,16 @@ impl Store {
         if from == 0 && *databases != DatabaseMap::default() {
             items.push_database_map(databases);
         }
-        let (wall_offset_ms, until_ms) =
-            (env.ctx.wall_offset_ms, env.ctx.now_ms + STRING_LOCK_MS_MAX);
+        let wall_offset_ms = env.ctx.wall_offset_ms;
+        let until_ms = env.ctx.now_ms + STRING_LOCK_MS_MAX;
         self.snapshot_cursor.next = self
             .engine
             .export_stores(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
                 if let ValueRef::Large(string) = item.value
                     && string.len() >= LOCKED_STRING_BYTES_MIN
                 {
-                    let (string, slot) = (Arc::clone(string), key.slot);
+                    let string = Arc::clone(string);
+                    let slot = key.slot;
                     let other_references = Arc::strong_count(&string);
                     self.snapshot_cursor.saving =
                         Some(SavedString { string, other_references, slot, lock: None, until_ms });

@@ -36,16 +36,18 @@ impl Store {
     /// WAIT and WAITAOF: answers once all that this shard has written so far is where it must be, or
     /// when time is up. Later writes do not count.
     pub(crate) fn wait(&mut self, env: &mut Env, to: ShardId, request: &Request, wait: Wait) {
-        let (replicas, until_ms) =
-            (usize::try_from(wait.replicas).unwrap_or(0), wait.until_ms(env.ctx.now_ms));
+        let replicas = usize::try_from(wait.replicas).unwrap_or(0);
+        let until_ms = wait.until_ms(env.ctx.now_ms);
         let number = self.deferred_replies.defer(self.id, DeferredReply::new(to, request));
         let mut pending_acks = 1;
-        let (mut positions, mut replicas_max) = (Vec::new(), None);
+        let mut positions = Vec::new();
+        let mut replicas_max = None;
         for group in self.replication.hosted.iter() {
             let Some(replica) = self.replication.replica(group).filter(|it| it.is_primary()) else {
                 continue;
             };
-            let (others, in_step) = (replica.lags().count(), replica.copies_in_step());
+            let others = replica.lags().count();
+            let in_step = replica.copies_in_step();
             replicas_max = Some(others.min(replicas_max.unwrap_or(others)));
             positions.extend(
                 (in_step < others || wait.local_fsync.is_some())
@@ -138,8 +140,9 @@ impl Store {
         mut is_over: bool,
     ) {
         let FsyncWait { counted, asked, synced, .. } = &mut wait;
-        let (mut have_all, mut count, mut wanted) =
-            (BTreeMap::new(), None, counted.replicas_wanted);
+        let mut have_all = BTreeMap::new();
+        let mut count = None;
+        let mut wanted = counted.replicas_wanted;
         let own = counted.positions.iter().map(|&(group, position)| (group.own_log(), position));
         let shared = counted.shared_position.map(|it| (LogId::SHARED, it));
         for (log, position) in own.chain(shared) {

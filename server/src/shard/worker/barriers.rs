@@ -51,7 +51,8 @@ impl Worker {
         if awaited.is_empty() {
             return reply.send(env);
         }
-        let (id, until_ms) = (self.barriers.next_id, env.ctx.now_ms + BARRIER_MS_MAX);
+        let id = self.barriers.next_id;
+        let until_ms = env.ctx.now_ms + BARRIER_MS_MAX;
         self.barriers.next_id += 1;
         for shard in &awaited {
             if env.has_link(*shard) {

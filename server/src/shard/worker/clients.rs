@@ -91,7 +91,8 @@ impl Worker {
             profile.sentinel_use = SentinelUse::Referred;
         }
         profile.anonymous_user = env.config.memcached_user.clone().filter(|_| profile.is_memcached);
-        let (user, is_memcached) = (self.first_user(&profile), profile.is_memcached);
+        let user = self.first_user(&profile);
+        let is_memcached = profile.is_memcached;
         let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
         session.options_mut().scope = scope;
@@ -272,7 +273,8 @@ pub(crate) fn profile(socket: &OwnedFd, listener: ListenerKind) -> Profile {
         if unix { local_text.clone() } else { format_address(socket.peer_addr().ok().as_ref()) };
     let is_memcached = listener.service == Service::Memcached;
     let is_on_sentinel_port = listener.service == Service::Sentinel;
-    let (local, is_encrypted) = (local_text, listener.is_encrypted);
+    let local = local_text;
+    let is_encrypted = listener.is_encrypted;
     Profile { peer, local, is_memcached, is_on_sentinel_port, is_encrypted, ..Profile::default() }
 }
 

@@ -12,7 +12,8 @@ impl Worker {
     /// Called at every tick.
     pub(crate) fn drain(&mut self, env: &Env, wire: &mut impl Wire) {
         let Some((stage, since_ms)) = env.node_state.drain.stage() else { return };
-        let (now_ms, topology) = (env.ctx.now_ms, env.node_state.cluster_topology());
+        let now_ms = env.ctx.now_ms;
+        let topology = env.node_state.cluster_topology();
         if stage == Stage::Closing {
             self.dismiss_all(|it| it.is_blocking() && !it.profile().is_http, wire);
         }

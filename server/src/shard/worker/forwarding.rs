@@ -204,8 +204,8 @@ impl Worker {
             let slot = if is_moving { ANY_SLOT } else { request.slot };
             QueueKey { slot, ..QueueKey::of(from, &request) }
         });
-        let (queue, args) =
-            (self.forwarding.queues.entry(key).or_default(), ArgumentBuffer::of(args));
+        let queue = self.forwarding.queues.entry(key).or_default();
+        let args = ArgumentBuffer::of(args);
         queue.waiting.push_back(WaitingRequest { until_ms, request, spec, args });
         self.forwarding.waiting_count += 1;
     }
@@ -359,7 +359,8 @@ impl Worker {
         // Newest first: a read is repeated only if all that follow it in its batch are.
         lost.sort_unstable_by_key(|(id, _)| self.forwarding.next_id.wrapping_sub(*id));
         for (id, SentRequest { queue, retry, .. }) in lost {
-            let (request, writes) = (retry.request, retry.writes());
+            let request = retry.request;
+            let writes = retry.writes();
             if !writes
                 && !addresses.contains(queue.from)
                 && let Some(queue) = self.forwarding.queues.get_mut(&queue)

@@ -86,7 +86,8 @@ impl Worker {
 
     fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: ShardRange) {
         let awaited = session.replies().awaited_from(lost).into_iter().map(|it| it.0).collect();
-        let (client, mut repeated) = (session.client(env.id).clone(), Vec::new());
+        let client = session.client(env.id).clone();
+        let mut repeated = Vec::new();
         for (read, args) in session.pipeline().sent_reads.repeatable(&awaited) {
             let ticket = Ticket::Reply { conn: session.conn(), reply_index: read.reply_index };
             let request = Request { ticket, caller: read.caller, slot: read.slot, args: read.args };

@@ -23,10 +23,12 @@ pub(crate) fn parses_as_login(
     if session.user().is_none() {
         return true;
     }
-    let (mut parser, mut words) = (Parser::Memcached(Default::default()), ArgBuf::new());
+    let mut parser = Parser::Memcached(Default::default());
+    let mut words = ArgBuf::new();
     parser.restart(session.inbound().parser.framing());
     let Parsed::Command { .. } = parser.next(bytes, &mut words, limits) else { return false };
-    let (args, has_own_user) = (words.args(bytes), session.profile().anonymous_user.is_some());
+    let args = words.args(bytes);
+    let has_own_user = session.profile().anonymous_user.is_some();
     if is_login(&env.node_state.users.get(), args, has_own_user) {
         return true;
     }

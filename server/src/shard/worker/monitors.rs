@@ -69,7 +69,8 @@ impl MonitorBuffer {
         peer: &str,
         exec: Option<([u8; 4], u8)>,
     ) -> Record {
-        let (mut buffer, mut selected) = (Self { dropped, ..Self::default() }, None);
+        let mut buffer = Self { dropped, ..Self::default() };
+        let mut selected = None;
         for Monitored { spec, args, db, is_from_script } in commands {
             let mut db = *db;
             if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
@@ -189,7 +190,8 @@ impl Worker {
                 session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;
             }
-            let (mut notice, dropped) = (String::new(), &mut session.profile_mut().monitor_dropped);
+            let mut notice = String::new();
+            let dropped = &mut session.profile_mut().monitor_dropped;
             append_dropped_notice(&mut notice, dropped, env.ctx.wall_ms());
             push(session, wire, |out| {
                 out.encoded(notice.as_bytes());
@@ -201,7 +203,8 @@ impl Worker {
 
 /// Writes the start of a MONITOR line: `+1700000000.123000 [0 127.0.0.1:50000]`.
 fn begin_line(lines: &mut String, wall_ms: u64, db: u8, client: &str) {
-    let (s, ms) = (wall_ms / 1000, wall_ms % 1000);
+    let s = wall_ms / 1000;
+    let ms = wall_ms % 1000;
     // Writing to a string cannot fail.
     let _ = write!(lines, "+{s}.{ms:03}000 [{db} {client}]");
 }

@@ -279,8 +279,10 @@ impl Worker {
         if is_reserved(&publication.channel) {
             return 0;
         }
-        let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
-        let (mut receivers, mut in_doubt) = (0, Vec::new());
+        let pubsub = &self.pubsub;
+        let sessions = &mut self.sessions;
+        let mut receivers = 0;
+        let mut in_doubt = Vec::new();
         let event_db = database_of_channel(&publication.channel);
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
@@ -352,7 +354,8 @@ impl Worker {
         }
         if !conns.is_empty() {
             self.sessions.lost_subscribers += conns.len() as u64;
-            let (subscribers, reason) = (conns.len(), loss.reason());
+            let subscribers = conns.len();
+            let reason = loss.reason();
             tracing::warn!(subscribers, reason, "closed subscribers that may have missed messages");
         }
     }

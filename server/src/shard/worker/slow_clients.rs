@@ -22,7 +22,8 @@ impl Worker {
             if since_ms.is_some_and(|since_ms| now_ms > since_ms + u64::from(soft_s) * 1000) {
                 close_for_output(env, session, wire);
             } else if let Some(why) = session.timeout(now_ms, env.config.timeout_ms) {
-                let (client, peer) = (session.id(), &session.profile().peer);
+                let client = session.id();
+                let peer = &session.profile().peer;
                 tracing::debug!(client, peer, why, "closed");
                 wire.abort(session.conn());
             }

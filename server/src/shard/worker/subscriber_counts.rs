@@ -17,7 +17,8 @@ impl Worker {
         changes: Vec<CountChange>,
         reply: Option<(Ticket, Vec<u8>)>,
     ) {
-        let (routes, update) = (env.routes.clone(), self.pubsub.node_counts.change(changes));
+        let routes = env.routes.clone();
+        let update = self.pubsub.node_counts.change(changes);
         let peers = routes.members().iter();
         let peers = peers.filter(|peer| routes.is_up(peer) || env.has_link(peer.addresses.start));
         let awaited: Vec<ShardId> = peers.map(|peer| peer.addresses.start).collect();

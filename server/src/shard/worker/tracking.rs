@@ -215,7 +215,8 @@ impl Worker {
         wire: &mut impl Wire,
     ) {
         let Some(session) = self.session(conn) else { return };
-        let (from, redirect) = (session.id(), session.tracking().and_then(|it| it.redirect));
+        let from = session.id();
+        let redirect = session.tracking().and_then(|it| it.redirect);
         if let Some(to) = redirect {
             return send_redirected(env, from, to, keys);
         }

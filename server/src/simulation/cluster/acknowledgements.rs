@@ -107,7 +107,8 @@ fn wait_counts_the_replicas_while_other_clients_write() {
 #[test]
 fn wait_counts_the_replicas_through_a_handover() {
     let mut sim = cluster(Consistency::Quorum);
-    let (key, client) = (sim.key_on_node(VICTIM), sim.connect_to(0));
+    let key = sim.key_on_node(VICTIM);
+    let client = sim.connect_to(0);
     let member = sim.nodes[VICTIM].as_ref().unwrap().member;
     sim.commit(Change::Yield { member, is_yielding: true });
     let end_ms = sim.now_ms + 1_500;
@@ -140,7 +141,8 @@ fn wait_answers_in_time_while_a_replica_hangs() {
 fn wait_without_a_timeout_ends_with_unblock_or_its_client() {
     for mode in [Some("TIMEOUT"), Some("ERROR"), None] {
         let mut sim = cluster(Consistency::Quorum);
-        let (client, admin) = (sim.connect_to(0), sim.connect_to(0));
+        let client = sim.connect_to(0);
+        let admin = sim.connect_to(0);
         let id = sim.request(client, "CLIENT ID").replace(':', "");
         pause(&mut sim, VICTIM);
         let write = with_keys(&sim, "SET @B 1", 0);
@@ -166,7 +168,8 @@ fn no_write_at_all_is_acknowledged_while_a_replica_hangs() {
     for (default, level) in [(all, None), (Consistency::Quorum, Some(all))] {
         let mut sim = cluster(default);
         let pops = ["BLPOP @A 0", "BLPOP @B 0", "BLMOVE @A @B LEFT LEFT 0", "BLPOP @B @A 0"];
-        let (mut clients, pusher) = (Vec::new(), connect(&mut sim, 0, Some(Consistency::Quorum)));
+        let mut clients = Vec::new();
+        let pusher = connect(&mut sim, 0, Some(Consistency::Quorum));
         for (number, pop) in pops.into_iter().enumerate() {
             clients.push((pop, connect(&mut sim, 0, level)));
             sim.send(clients[number].1, &with_keys(&sim, pop, number));
@@ -222,7 +225,9 @@ fn no_flush_at_all_is_acknowledged_while_a_replica_hangs() {
 #[test]
 fn a_lost_link_fails_one_watched_exec() {
     let mut sim = cluster(Consistency::Quorum);
-    let (key, client, other) = (sim.key_on_node(1), sim.connect_to(0), sim.connect_to(1));
+    let key = sim.key_on_node(1);
+    let client = sim.connect_to(0);
+    let other = sim.connect_to(1);
     assert_eq!(sim.request(client, &format!("WATCH {key}")), "+OK");
     sim.links.iter_mut().for_each(|link| link.is_cut = true);
     sim.advance_time(1_000);

@@ -9,7 +9,8 @@ use crate::limits::LINK_SILENCE_MS_MAX;
 fn a_replica_that_stalls_under_load_needs_no_resynchronisation() {
     for (seed, shards) in (0..).zip([1, 3, 1, 3]) {
         let (mut sim, primary) = if seed < 2 { with_separate_logs } else { cluster }(seed, shards);
-        let (client, stalled) = (sim.connect_to(primary), (primary + 1) % 3);
+        let client = sim.connect_to(primary);
+        let stalled = (primary + 1) % 3;
         let resumes_ms = sim.now_ms + LINK_SILENCE_MS_MAX + 500;
         sim.nodes[stalled].as_mut().expect("the node is running").paused_until_ms = resumes_ms;
         while sim.now_ms < resumes_ms + 500 {

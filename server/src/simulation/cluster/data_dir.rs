@@ -43,7 +43,8 @@ impl DataDir {
             // A change of any setting applies these too.
             (shard.env.config.appendonly, shard.env.config.appendfsync) =
                 (true, FsyncPolicy::Always);
-            let (id, now_ms) = (shard.env.id, shard.env.ctx.now_ms);
+            let id = shard.env.id;
+            let now_ms = shard.env.ctx.now_ms;
             let engine = shard.store.engine_mut();
             engine.set_replica(SlotRange::ALL, true, now_ms);
             let owns_slot = Box::new(move |slot: Slot| core_in_order(slot.group(), count) == id);

@@ -68,9 +68,11 @@ fn writes_to_one_group_wait_for_replicas_without_locks() {
 /// No command may return a value, or its absence, that a failover could take back.
 fn read_unconfirmed_value(seed: u64) {
     let (mut sim, [tag, other]) = cluster(seed);
-    let (writer, reader) = (sim.connect_to(0), sim.connect_to(0));
+    let writer = sim.connect_to(0);
+    let reader = sim.connect_to(0);
     sim.request(writer, &format!("SET {other} 1"));
-    let (get, set) = ("redis.call('GET','@')", "redis.call('SET',KEYS[1],1)");
+    let get = "redis.call('GET','@')";
+    let set = "redis.call('SET',KEYS[1],1)";
     for requests in [
         "GET @".to_owned(),
         "MGET # @".into(),
@@ -103,7 +105,8 @@ fn a_read_waits_for_no_other_slot_of_its_group() {
     let is_neighbour =
         |key: &String| key_slot(key.as_bytes()).number() == key_slot(tag.as_bytes()).number() ^ 1;
     let neighbour = (0..1_000_000).map(|it| it.to_string()).find(is_neighbour).unwrap();
-    let (writer, reader) = (sim.connect_to(0), sim.connect_to(0));
+    let writer = sim.connect_to(0);
+    let reader = sim.connect_to(0);
     sim.request(writer, &format!("SET {neighbour} 1"));
     isolate(&mut sim, 0);
     send_in_vain(&mut sim, writer, &format!("INCR {tag}"));

@@ -89,7 +89,8 @@ fn a_script_may_declare_keys_of_several_shards_of_one_node() {
     });
     let script = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";
     for at in 0..3 {
-        let (client, request) = (sim.connect_to(at), format!("EVAL \"{script}\" 2 {one} {other}"));
+        let client = sim.connect_to(at);
+        let request = format!("EVAL \"{script}\" 2 {one} {other}");
         assert_eq!(sim.request(client, &request), format!(":{}", at + 1));
     }
     sim.recover_and_check_replicas();
@@ -101,7 +102,8 @@ fn a_script_may_declare_keys_of_several_shards_of_one_node() {
 fn back_to_back_writes_to_an_idle_group_reach_quorum() {
     each_seed("idle groups", 3, |seed| {
         let mut sim = SimCluster::<HistoryClient>::formed(seed);
-        let (key, clients) = (sim.key_on_node(0), [0; 2].map(|at| sim.connect_to(at)));
+        let key = sim.key_on_node(0);
+        let clients = [0; 2].map(|at| sim.connect_to(at));
         for idle_ms in (940..1_000).step_by(4) {
             sim.advance_time(idle_ms);
             for client in clients {
@@ -117,8 +119,10 @@ fn back_to_back_writes_to_an_idle_group_reach_quorum() {
 fn late_wakeup_for_one_list_does_not_serve_a_pop_of_another() {
     each_seed("late wakeups", 3, |seed| {
         let mut sim = SimCluster::<HistoryClient>::formed(seed);
-        let (jobs, empty) = (sim.key_on_node(1), sim.key_on_node(2));
-        let (worker, pusher) = (sim.connect_to(0), sim.connect_to(1));
+        let jobs = sim.key_on_node(1);
+        let empty = sim.key_on_node(2);
+        let worker = sim.connect_to(0);
+        let pusher = sim.connect_to(1);
         // The job arrives at varying times around the first timeout.
         for delay_ms in (0..150).step_by(3) {
             sim.send(worker, &format!("BLPOP {jobs} 0.08\nBLPOP {empty} 0.2"));
@@ -172,7 +176,8 @@ fn blocked_client_is_served_after_links_reconnect() {
     each_seed("relinked waiters", 3, |seed| {
         let mut sim = SimCluster::<HistoryClient>::formed(seed);
         let key = sim.key_on_node(0);
-        let (worker, pusher) = (sim.connect_to(1), sim.connect_to(0));
+        let worker = sim.connect_to(1);
+        let pusher = sim.connect_to(0);
         sim.send(worker, &format!("BLPOP {key} 0"));
         sim.advance_time(200);
         sim.links.iter_mut().for_each(|link| link.is_cut = true);
@@ -188,7 +193,8 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     let client = sim.connect_to(0);
     let session = sim.shards_of(0).nth(client.shard).and_then(|it| it.worker.session(client.conn));
     let caller = session.expect("the connection is open").caller();
-    let (mut batch, mut args) = (MessageBatch::default(), ArgumentBuffer::default());
+    let mut batch = MessageBatch::default();
+    let mut args = ArgumentBuffer::default();
     args.push([&b"TS.ADD"[..], b"k"].into_iter());
     let args = batch.args.push_received(args.all());
     batch.push_request(
@@ -205,7 +211,9 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
         },
     );
     let end = &sim.links[0].ends[1];
-    let (at, shard, conn) = (end.member.node.0 as usize - 1, end.shard, end.conn);
+    let at = end.member.node.0 as usize - 1;
+    let shard = end.shard;
+    let conn = end.conn;
     let mut frame = Vec::new();
     write_frame(&mut frame, ShardId::from_index(shard), ShardId::FIRST, |out| batch.write(out));
     let turn = &mut sim.nodes[at].as_mut().expect("the node is running").shards.turns[shard];

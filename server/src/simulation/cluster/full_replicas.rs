@@ -58,7 +58,8 @@ fn min_replica_count(sim: &mut SimCluster<HistoryClient>, keys: &[String]) -> us
 fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
     each_seed("full replicas", 3, |seed| {
         let mut sim = cluster_with_small_node(seed, Policy::NoEviction);
-        let (client, mut stored) = (sim.connect_to(0), Vec::new());
+        let client = sim.connect_to(0);
+        let mut stored = Vec::new();
         for round in 0..60 {
             stored.extend(write(&mut sim, client, &format!("k{round}"), 50, 4_000));
         }
@@ -119,7 +120,8 @@ fn a_replica_with_lower_limits_for_items_and_values_loses_nothing() {
             Limits { items_max: Some(20), value_len_max: 100, ..*shard.store.engine().limits() };
         shard.store.engine_mut().set_limits(limits).expect("the limits are valid");
     }
-    let (client, mut stored) = (sim.connect_to(0), Vec::new());
+    let client = sim.connect_to(0);
+    let mut stored = Vec::new();
     for round in 0..20 {
         stored.extend(write(&mut sim, client, &format!("k{round}"), 20, 9_000));
     }

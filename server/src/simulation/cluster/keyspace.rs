@@ -37,7 +37,8 @@ fn keys_are_counted_once_during_failover_and_failback() {
         let client = sim.connect_to(0);
         fill(&mut sim, client);
         (sim.nodes[1], sim.restart_at_ms[1]) = (None, sim.now_ms + 2_000);
-        let (end_ms, mut complete) = (sim.now_ms + 12_000, 0);
+        let end_ms = sim.now_ms + 12_000;
+        let mut complete = 0;
         for (request, expected) in [("DBSIZE", ':'), ("KEYS *", '*')].into_iter().cycle() {
             let reply = sim.request(client, request);
             let first = reply.split(' ').next().unwrap_or_default();
@@ -86,7 +87,8 @@ fn keys_are_not_listed_without_a_lease_and_a_quorum() {
         }
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         sim.advance_time(1_000);
-        let (at, slot) = (sim.primary_of("doubtful"), velodrome_ring::key_slot(b"doubtful"));
+        let at = sim.primary_of("doubtful");
+        let slot = velodrome_ring::key_slot(b"doubtful");
         let cursor = velodrome_engine::Cursor::at(slot.index()).0;
         let reads = [
             (Scope::Cluster, format!("SCAN {cursor} COUNT 1")),

@@ -46,7 +46,8 @@ fn move_values(sim: &mut SimCluster<HistoryClient>) -> (usize, usize) {
     sim.recover_and_check_replicas();
     sim.power_off_all();
     sim.run_until("the restart", SimCluster::is_fully_replicated);
-    let (requests, text) = ("GET text4\r\nPERSIST text4\r\n", "\0".repeat(99_999));
+    let requests = "GET text4\r\nPERSIST text4\r\n";
+    let text = "\0".repeat(99_999);
     for at in 0..sim.nodes.len() {
         sim.exchange(
             at,
@@ -89,7 +90,8 @@ fn a_small_write_overtakes_large_ones_through_any_node() {
         let (mut sim, primary) = cluster(0, shards);
         sim.link_read_bytes_max = 4_000;
         let writers = [(); 20].map(|()| sim.connect_to((primary + offset) % 3));
-        let (client, began_ms) = (sim.connect_to(primary), sim.now_ms);
+        let client = sim.connect_to(primary);
+        let began_ms = sim.now_ms;
         writers.into_iter().for_each(|writer| sim.send(writer, write));
         sim.advance_time(150);
         let sent_ms = sim.now_ms;
@@ -105,7 +107,8 @@ fn a_small_write_overtakes_large_ones_through_any_node() {
 #[test]
 fn steps_from_another_node_keep_to_the_output_budget_of_a_turn() {
     let (mut sim, primary) = cluster(0, 1);
-    let (writer, value) = (sim.connect_to(primary), "v".repeat(40_000));
+    let writer = sim.connect_to(primary);
+    let value = "v".repeat(40_000);
     for id in 1..=5 {
         sim.request(writer, &format!("XADD stream {id} field {value}"));
     }

@@ -97,7 +97,8 @@ fn inject<A: Actor>(sim: &mut SimCluster<A>, fault: Fault, victims: &[usize], ms
 #[test]
 fn no_acknowledged_write_is_lost_however_long_a_fault_lasts() {
     all_seeds("long faults", 8, |seed| {
-        let (nodes, is_durable) = (4 + seed as usize % 4, seed / 4 % 2 == 0);
+        let nodes = 4 + seed as usize % 4;
+        let is_durable = seed / 4 % 2 == 0;
         let keys = bank_keys(seed);
         let mut sim = cluster::<Teller>(seed, nodes, is_durable, &keys);
         open_bank(&mut sim, u64::MAX);
@@ -110,7 +111,8 @@ fn no_acknowledged_write_is_lost_however_long_a_fault_lasts() {
             let timeouts_ms = if round == 0 { &[REPLACE_AFTER_MS][..] } else { &TIMEOUTS_MS };
             let ms = timeouts_ms.choose(&mut sim.rng).unwrap()
                 + sim.rng.random_range(EXCESS_MS_MAX / 3..EXCESS_MS_MAX);
-            let (fault, key) = (*faults.choose(&mut sim.rng).unwrap(), keys.choose(&mut sim.rng));
+            let fault = *faults.choose(&mut sim.rng).unwrap();
+            let key = keys.choose(&mut sim.rng);
             let mut victims = replicas_first(&mut sim, key.unwrap());
             // Most of a group's replicas, with or without its primary.
             victims.rotate_left(sim.rng.random_range(0..2));

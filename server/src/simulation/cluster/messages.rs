@@ -31,7 +31,8 @@ fn notifying(seed: u64, shards: usize) -> (Sim, usize) {
 fn subscribed(seed: u64, shards: usize) -> (Sim, usize, [TestConn; 2]) {
     let (mut sim, primary) = notifying(seed, shards);
     let subscribers = [primary, (primary + 1) % 3].map(|at| {
-        let (client, bytes) = (sim.connect_to(at), Chunk::copied(b"PSUBSCRIBE [_n]*\n"));
+        let client = sim.connect_to(at);
+        let bytes = Chunk::copied(b"PSUBSCRIBE [_n]*\n");
         sim.wire_of(client).events.push_back(Event::Received { conn: client.conn, bytes });
         sim.advance_time(CONTROL_MS);
         assert!(sim.wire_of(client).take(client.conn, usize::MAX).ends_with(b":1\r\n"));

@@ -203,7 +203,8 @@ impl Actor for HistoryClient {
             return None;
         }
         self.operations_left -= 1;
-        let (key, number) = (rng.random_range(0..KEYS), rng.random_range(1..1000));
+        let key = rng.random_range(0..KEYS);
+        let number = rng.random_range(1..1000);
         let name = &self.keys[key];
         let pad = "x".repeat(1_200);
         let (on_string, on_hash) = match rng.random_range(0..7) {
@@ -301,7 +302,8 @@ impl<A: Actor> SimCluster<A> {
 
     /// Waits for the replies to one `send`, and returns them with CRLF replaced by spaces.
     fn replies(&mut self, client: TestConn) -> String {
-        let (mut received, end_ms) = (Vec::new(), self.now_ms + RECOVERY_MS);
+        let mut received = Vec::new();
+        let end_ms = self.now_ms + RECOVERY_MS;
         loop {
             received.extend(self.wire_of(client).take(client.conn, usize::MAX));
             if let Some(replies) = received.strip_suffix(b"\r\n$3\r\nend\r\n") {
@@ -517,7 +519,8 @@ impl<A: Actor> SimCluster<A> {
         self.voters.replace_missing(self.leader_side);
         for at in 0..self.nodes.len() {
             let Some(state) = self.cluster.nodes.get(&NodeId(at as u64 + 1)) else { continue };
-            let (member, is_down) = (state.info.member, !self.leader_side.contains(at));
+            let member = state.info.member;
+            let is_down = !self.leader_side.contains(at);
             if is_down != state.is_down {
                 self.commit(Change::Down { member, is_down });
             }
@@ -531,7 +534,8 @@ impl<A: Actor> SimCluster<A> {
 
     /// Tells the nodes that no unclean failover can have replaced them, where that holds.
     fn confirm_contact(&mut self) {
-        let (network, at_ns) = (self.network(), self.now_ms * 1_000_000);
+        let network = self.network();
+        let at_ns = self.now_ms * 1_000_000;
         let has_contact = |at: &usize| {
             self.nodes[*at].as_ref().is_some_and(|Node { member, .. }| {
                 self.cluster.requires_contact(member.node) && self.cluster.is_live(*member)
@@ -539,7 +543,8 @@ impl<A: Actor> SimCluster<A> {
                 && !self.voters.could_exclude(*at, network)
         };
         for at in (0..self.nodes.len()).filter(has_contact).collect::<Vec<_>>() {
-            let (node, seals) = (self.nodes[at].as_mut().expect("it runs"), self.cluster.seals());
+            let node = self.nodes[at].as_mut().expect("it runs");
+            let seals = self.cluster.seals();
             node.notify(|| ControlEvent::Contact { at_ns, seals });
         }
     }
@@ -673,7 +678,8 @@ impl<A: Actor> SimCluster<A> {
         if node.paused_until_ms > now_ms {
             return;
         }
-        let (has_leader, me) = (self.leader_side.contains(at), node.member);
+        let has_leader = self.leader_side.contains(at);
+        let me = node.member;
         while has_leader && node.cluster_updates.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
         {
             let (_, cluster) = node.cluster_updates.pop_front().expect("it exists");
@@ -799,7 +805,8 @@ impl<A: Actor> SimCluster<A> {
             client.send_requests(&mut self.rng, at_ms);
         }
         if !client.outgoing.is_empty() && wire.is_reading(client.conn) {
-            let (conn, bytes) = (client.conn, Chunk::copied(&client.outgoing));
+            let conn = client.conn;
+            let bytes = Chunk::copied(&client.outgoing);
             client.outgoing.clear();
             wire.events.push_back(WireEvent::Received { conn, bytes });
         }
@@ -861,7 +868,8 @@ impl<A: Actor> SimCluster<A> {
         requests: &str,
         expected: &str,
     ) {
-        let (mut received, end_ms) = (Vec::new(), self.now_ms + RECOVERY_MS);
+        let mut received = Vec::new();
+        let end_ms = self.now_ms + RECOVERY_MS;
         let mut unsent = Some(Chunk::copied(requests.as_bytes()));
         while received.len() < expected.len() && self.now_ms < end_ms {
             let node = self.nodes[at].as_mut().expect("the node is running");
@@ -905,7 +913,8 @@ impl<A: Actor> SimCluster<A> {
         let Some(node) = &self.nodes[at] else { return false };
         self.groups.iter().all(|number| {
             let group = &self.cluster.groups[number.index()];
-            let (replicas, epoch) = (&group.configuration.copies, group.configuration.epoch);
+            let replicas = &group.configuration.copies;
+            let epoch = group.configuration.epoch;
             let is_intact = |replica: &&Member| {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
                 node.is_some_and(|node| node.position(number).epoch() == epoch)
@@ -966,7 +975,8 @@ impl<A: Actor> SimCluster<A> {
         for Turn { shard, .. } in
             &self.nodes[at].as_ref().expect("the node is running").shards.turns
         {
-            let (now_ms, slots) = (shard.env.ctx.now_ms, SlotRange::ALL);
+            let now_ms = shard.env.ctx.now_ms;
+            let slots = SlotRange::ALL;
             let rest = shard.store.engine().export_range(
                 slots,
                 0,
@@ -1045,7 +1055,6 @@ fn items_in(turns: &[Turn<SimulatedWire>], slots: SlotRange) -> Items {
         let now_ms = shard.env.ctx.now_ms;
         let mut from = Some(0);
         while let Some(start) = from {
-            let slots = slots;
             from = shard.store.engine().export_range(
                 slots,
                 start,
@@ -1066,7 +1075,8 @@ fn check_history(mut sim: SimCluster<HistoryClient>) {
     let history = Rc::new(RefCell::new(Vec::new()));
     let in_hashes = sim.seed % 2 == 1;
     for _ in 0..CLIENTS {
-        let (keys, history) = (keys.clone(), history.clone());
+        let keys = keys.clone();
+        let history = history.clone();
         sim.connect(HistoryClient {
             keys,
             operations_left: OPERATIONS,
@@ -1149,9 +1159,11 @@ fn replies_during_large_write(seed: u64) -> usize {
     let (shard, setter) = sim.open(0, Profile::default());
     let mut getters = std::iter::repeat_with(|| sim.open(0, Profile::default()));
     let (_, getter) = getters.find(|(at, _)| *at == shard).expect("both use the same link");
-    let (mut set, get) = (Vec::new(), format!("GET {}\r\n", keys[1]));
+    let mut set = Vec::new();
+    let get = format!("GET {}\r\n", keys[1]);
     encode_command(&mut set, &[b"SET", keys[0].as_bytes(), &[b'v'; 100_000]]);
-    let (mut requests, mut reply_count) = (vec![(setter, set), (getter, get.clone().into())], 0);
+    let mut requests = vec![(setter, set), (getter, get.clone().into())];
+    let mut reply_count = 0;
     let end_ms = sim.now_ms + RECOVERY_MS;
     while sim.now_ms < end_ms {
         let node = sim.nodes[0].as_mut().expect("the node is running");
@@ -1186,7 +1198,8 @@ fn small_requests_do_not_wait_for_large_values() {
 #[test]
 fn malformed_chunks_close_their_link() {
     let frame = |to: ShardId, bytes: &[u8]| {
-        let (len, to) = ((bytes.len() as u32).to_le_bytes(), to.number().to_le_bytes());
+        let len = (bytes.len() as u32).to_le_bytes();
+        let to = to.number().to_le_bytes();
         [&len[..], &to, &[0; 2], bytes].concat()
     };
     let malformed = [
@@ -1241,7 +1254,8 @@ fn replica_ttls_match_the_primary_across_clock_steps() {
                 let replicas: Vec<u64> =
                     ttls.iter().filter_map(|it| it.get(key).copied()).collect();
                 assert_eq!(replicas.len(), 3);
-                let (min, max) = (replicas.iter().min().unwrap(), replicas.iter().max().unwrap());
+                let min = replicas.iter().min().unwrap();
+                let max = replicas.iter().max().unwrap();
                 let left_ms = end_ms - sim.now_ms;
                 assert!(
                     max - min <= 100 && max.abs_diff(left_ms) < 2_000,
@@ -1277,7 +1291,8 @@ fn ttls_loaded_before_clock_synchronisation_are_not_extended() {
         for (key, end_ms) in [(&b"old"[..], old_ms), (b"new", new_ms)] {
             let ttls = (0..sim.nodes.len()).map(|at| sim.ttls_ms(at).get(key).copied());
             let ttls: Vec<u64> = ttls.flatten().collect();
-            let (min, max) = (ttls.iter().min().unwrap(), ttls.iter().max().unwrap());
+            let min = ttls.iter().min().unwrap();
+            let max = ttls.iter().max().unwrap();
             let left_ms = end_ms - sim.now_ms;
             assert!(ttls.len() == 3 && max - min <= 100, "{ttls:?}");
             assert!(max.abs_diff(left_ms) < 2_000, "{ttls:?}, {left_ms}");
@@ -1294,7 +1309,8 @@ fn evictions_are_replicated() {
     each_seed("evictions", 1, |seed| {
         let mut sim = SimCluster::<HistoryClient>::with_options(seed, false, CHUNK_BYTES);
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
-        let (value, conn) = ("v".repeat(100), sim.open(0, Profile::default()));
+        let value = "v".repeat(100);
+        let conn = sim.open(0, Profile::default());
         for round in 0..ROUNDS {
             let set = |number: usize| format!("SET {round}:{number} {value}\r\n");
             let sets: String = (0..PIPELINE_LEN).map(set).collect();

@@ -30,7 +30,8 @@ fn lose_requests(sim: &mut Sim, client: TestConn, requests: &str, victim: usize)
 #[test]
 fn a_lost_read_is_repeated() {
     let mut sim = Sim::formed(1);
-    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+    let key = sim.key_on_node(1);
+    let client = sim.connect_to(0);
     assert_eq!(sim.request(client, &format!("SET {key} a")), "+OK");
     lose_requests(&mut sim, client, &format!("GET {key}\nSTRLEN {key}"), 1);
     assert_eq!(sim.replies(client), "$1 a :1");
@@ -40,7 +41,8 @@ fn a_lost_read_is_repeated() {
 fn a_repeated_read_may_be_lost_again() {
     each_seed("flapping links", 12, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+        let key = sim.key_on_node(1);
+        let client = sim.connect_to(0);
         assert_eq!(sim.request(client, &format!("SET {key} a")), "+OK");
         sim.send(client, &format!("GET {key}\nSTRLEN {key}"));
         for _ in 0..20 {
@@ -54,7 +56,9 @@ fn a_repeated_read_may_be_lost_again() {
 #[test]
 fn a_lost_write_closes_the_connection_after_the_earlier_replies() {
     let mut sim = Sim::formed(1);
-    let (here, there, client) = (sim.key_on_node(0), sim.key_on_node(1), sim.connect_to(0));
+    let here = sim.key_on_node(0);
+    let there = sim.key_on_node(1);
+    let client = sim.connect_to(0);
     lose_requests(&mut sim, client, &format!("INCR {here}\nINCR {there}"), 1);
     sim.advance_time(FAILOVER_MS);
     assert_eq!(sim.wire_of(client).take(client.conn, usize::MAX), b":1\r\n");
@@ -67,7 +71,8 @@ fn a_lost_write_closes_the_connection_after_the_earlier_replies() {
 fn a_lost_write_is_an_error_for_a_client_that_chose_its_consistency() {
     let mut sim = Sim::formed(1);
     sim.consistency = Some(Consistency::Quorum);
-    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+    let key = sim.key_on_node(1);
+    let client = sim.connect_to(0);
     lose_requests(&mut sim, client, &format!("INCR {key}"), 1);
     assert!(sim.replies(client).starts_with("-UNCERTAIN"));
 }
@@ -76,7 +81,9 @@ fn a_lost_write_is_an_error_for_a_client_that_chose_its_consistency() {
 fn a_transaction_runs_once_whenever_a_participant_dies() {
     each_seed("dying participants", 12, |seed| {
         let mut sim = Sim::formed(seed);
-        let (one, other, client) = (sim.key_on_node(1), sim.key_on_node(2), sim.connect_to(0));
+        let one = sim.key_on_node(1);
+        let other = sim.key_on_node(2);
+        let client = sim.connect_to(0);
         sim.send(client, &format!("MULTI\nINCR {one}\nINCR {other}\nEXEC\nMGET {one} {other}"));
         sim.advance_time(seed % 12 * sim.delay_ms_max.max(4) / 3);
         kill(&mut sim, 1);
@@ -88,7 +95,8 @@ fn a_transaction_runs_once_whenever_a_participant_dies() {
 fn a_blocking_pop_loses_no_element_whenever_the_primary_dies() {
     each_seed("dying queues", 12, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+        let key = sim.key_on_node(1);
+        let client = sim.connect_to(0);
         assert_eq!(sim.request(client, &format!("RPUSH {key} a b")), ":2");
         sim.send(client, &format!("BLPOP {key} 0\nLLEN {key}"));
         sim.advance_time(seed % 12 * sim.delay_ms_max.max(4) / 3);
@@ -101,8 +109,10 @@ fn a_blocking_pop_loses_no_element_whenever_the_primary_dies() {
 fn a_client_blocked_on_keys_of_several_nodes_follows_them_through_a_failover() {
     each_seed("parted keys", 3, |seed| {
         let mut sim = Sim::formed(seed);
-        let (one, other) = (sim.key_on_node(1), sim.key_on_node(2));
-        let (worker, pusher) = (sim.connect_to(0), sim.connect_to(2));
+        let one = sim.key_on_node(1);
+        let other = sim.key_on_node(2);
+        let worker = sim.connect_to(0);
+        let pusher = sim.connect_to(2);
         sim.send(worker, &format!("BLPOP {one} {other} 0"));
         sim.advance_time(500);
         kill(&mut sim, 1);
@@ -115,8 +125,10 @@ fn a_client_blocked_on_keys_of_several_nodes_follows_them_through_a_failover() {
 #[test]
 fn a_push_waits_for_the_writes_before_it() {
     let mut sim = Sim::formed(1);
-    let (data, queue) = (sim.key_on_node(1), sim.key_on_node(0));
-    let (producer, consumer) = (sim.connect_to(0), sim.connect_to(0));
+    let data = sim.key_on_node(1);
+    let queue = sim.key_on_node(0);
+    let producer = sim.connect_to(0);
+    let consumer = sim.connect_to(0);
     pause(&mut sim, 1, 400);
     sim.send(producer, &format!("SET {data} a\nRPUSH {queue} 1"));
     sim.advance_time(100);
@@ -144,7 +156,9 @@ fn links_of_an_earlier_incarnation_are_closed() {
 #[test]
 fn swapdb_covers_all_nodes() {
     let mut sim = Sim::formed(1);
-    let (one, other, client) = (sim.key_on_node(1), sim.key_on_node(2), sim.connect_to(0));
+    let one = sim.key_on_node(1);
+    let other = sim.key_on_node(2);
+    let client = sim.connect_to(0);
     let requests = format!("MSET {one} a {other} b\nSWAPDB 0 1\nDBSIZE\nSELECT 1");
     assert_eq!(sim.request(client, &requests), "+OK +OK :0 +OK");
     kill(&mut sim, 1);
@@ -154,8 +168,10 @@ fn swapdb_covers_all_nodes() {
 #[test]
 fn independent_keys_of_one_remote_node_work_without_isolation() {
     let mut sim = Sim::formed(1);
-    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
-    let (one, other) = (format!("{{{key}}}1"), format!("{{{key}}}2"));
+    let key = sim.key_on_node(1);
+    let client = sim.connect_to(0);
+    let one = format!("{{{key}}}1");
+    let other = format!("{{{key}}}2");
     let requests = format!("CLIENT CONSISTENCY ONE\nMSET {one} ab {other} b\nLCS {one} {other}");
     assert_eq!(sim.request(client, &requests), "+OK +OK $1 b");
     let requests = format!("WATCH {one} {other}\nDEL {other}\nMULTI\nGET {one}\nEXEC");

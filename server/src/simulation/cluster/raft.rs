@@ -43,7 +43,8 @@ impl Network<'_> {
         if self.partitions.is_empty() {
             return self.running;
         }
-        let (mut side, mut next) = (NodeSet::from_iter([at]), vec![at]);
+        let mut side = NodeSet::from_iter([at]);
+        let mut next = vec![at];
         while let Some(one) = next.pop() {
             for other in self.running.iter() {
                 if !side.contains(other) && !self.partitions.contains(&pair(one, other)) {
@@ -83,7 +84,8 @@ impl Voters {
     /// Replaces the voters that the leader cannot reach, as far as other nodes are left.
     pub(super) fn replace_missing(&mut self, leader_side: NodeSet) {
         let Self(NodeSet(voters)) = *self;
-        let (missing, spare) = (NodeSet(voters & !leader_side.0), NodeSet(leader_side.0 & !voters));
+        let missing = NodeSet(voters & !leader_side.0);
+        let spare = NodeSet(leader_side.0 & !voters);
         missing.iter().zip(spare.iter()).for_each(|(old, new)| self.0.0 ^= 1 << old | 1 << new);
     }
 

@@ -23,7 +23,8 @@ fn an_evaluated_script_is_known_on_every_route_and_after_restarts() {
     each_seed("script cache", 3, |seed| {
         let mut sim = cluster(seed);
         let at = (sim.primary_of("a") + 1) % sim.nodes.len();
-        let (client, source) = (sim.connect_to(at), "return redis.call('INCR', KEYS[1])");
+        let client = sim.connect_to(at);
+        let source = "return redis.call('INCR', KEYS[1])";
         let sha1 = sha1_of(source.as_bytes());
         assert_eq!(sim.request(client, &format!("EVALSHA {sha1} 1 a")), format!("-{NO_SCRIPT}"));
         assert_eq!(sim.request(client, &format!("EVAL {source:?} 1 a")), ":1");
@@ -57,7 +58,8 @@ fn script_kill_reaches_the_node_that_runs_the_script() {
     each_seed("script kill", 2, |seed| {
         let mut sim = cluster(seed);
         let at = (sim.primary_of("a") + 1) % sim.nodes.len();
-        let (client, operator) = (sim.connect_to(at), sim.connect_to(at));
+        let client = sim.connect_to(at);
+        let operator = sim.connect_to(at);
         sim.send(client, "EVAL \"while true do end\" 1 a");
         sim.advance_time(100);
         assert_eq!(sim.request(operator, "SCRIPT KILL"), "+OK");

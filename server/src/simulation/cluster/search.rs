@@ -23,7 +23,8 @@ fn searches_through_every_node_equal_a_scan_after_failovers() {
         sim.run_with_faults(4_000);
         sim.recover_and_check_replicas();
 
-        let (evicting, now_ms) = (sim.rng.random_range(0..sim.nodes.len()), START_MS + sim.now_ms);
+        let evicting = sim.rng.random_range(0..sim.nodes.len());
+        let now_ms = START_MS + sim.now_ms;
         let shard = sim.shards_of(evicting).next().expect("a shard");
         shard.store.engine_mut().evict_down_to(0, now_ms);
         sim.advance_time(SETTLE_MS);

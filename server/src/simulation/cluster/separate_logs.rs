@@ -30,7 +30,8 @@ fn changes(sim: &mut Sim, at: usize) -> u64 {
 fn a_commit_takes_two_changes_and_removes_the_earlier_records() {
     for (seed, shards) in (0..).zip([1, 4]) {
         let (mut sim, primary) = with_separate_logs(seed, shards);
-        let (client, before) = (sim.connect_to(primary), changes(&mut sim, primary));
+        let client = sim.connect_to(primary);
+        let before = changes(&mut sim, primary);
         for _ in 0..10 {
             sim.request(client, COUNT_TWICE);
             sim.advance_time(BEAT_MS);

@@ -228,12 +228,14 @@ fn a_node_survives_messages_with_impossible_numbers() {
     let (mut sim, _) = cluster(0, 2);
     let numbers = [0, 0, 0, 1, 1, 2, 511, 512, 1 << 20, 1 << 36, 1 << 50, u64::MAX];
     let configuration = sim.cluster.first_configuration().clone();
-    let (epoch, revision) = (configuration.epoch, configuration.revision);
+    let epoch = configuration.epoch;
+    let revision = configuration.revision;
     for _ in 0..3_000 {
         let [seq, after, barrier, other] = [(); 4].map(|()| *numbers.choose(&mut sim.rng).unwrap());
         let bytes: Vec<u8> = (0..other % 40).map(|_| sim.rng.random_range(0..3)).collect();
         let items = vec![(Version(seq), Entry::Bytes(bytes.into())); barrier as usize % 600];
-        let (until, origin) = (sim.rng.random::<bool>().then_some(other), Some(Version(other)));
+        let until = sim.rng.random::<bool>().then_some(other);
+        let origin = Some(Version(other));
         let message = match sim.rng.random_range(0..3) {
             0 => Message::Append { epoch, origin, oldest: after, effects: items.into(), barrier },
             1 => Message::Range { epoch, seq, after, until, items },
@@ -302,7 +304,8 @@ fn a_signal_does_not_outlive_the_write_before_it() {
 #[test]
 fn a_write_is_acknowledged_only_once_a_follower_has_applied_it() {
     let (mut sim, primary) = cluster(0, 4);
-    let (client, followers) = (sim.connect_to(primary), [1, 2].map(|at| (primary + at) % 3));
+    let client = sim.connect_to(primary);
+    let followers = [1, 2].map(|at| (primary + at) % 3);
     followers.into_iter().for_each(|at| forbid_shortcuts(&mut sim, at));
     sim.send(client, "SET a 1");
     // Only the shards with the log's links run.
@@ -419,7 +422,8 @@ fn planted_bugs_are_found() {
 fn logs_split_and_merge_under_load_without_an_error_or_a_copy() {
     for (seed, shards) in (0..).zip([1, 3]) {
         let (mut sim, primary) = cluster(seed, shards);
-        let (clients, mut count) = ([0, 1, 2].map(|at| sim.connect_to(at)), 0);
+        let clients = [0, 1, 2].map(|at| sim.connect_to(at));
+        let mut count = 0;
         for primaries in [Primaries::Spread, Primaries::Together].repeat(2) {
             sim.commit(Change::Primaries(primaries));
             let until_ms = sim.now_ms + 3_000;
@@ -440,7 +444,8 @@ fn logs_split_and_merge_under_load_without_an_error_or_a_copy() {
 #[test]
 fn a_log_splits_while_a_follower_is_down() {
     let (mut sim, primary) = cluster(0, 2);
-    let (client, down) = (sim.connect_to(primary), (primary + 1) % 3);
+    let client = sim.connect_to(primary);
+    let down = (primary + 1) % 3;
     sim.nodes[down].as_mut().unwrap().paused_until_ms = u64::MAX;
     sim.advance_time(2_000);
     assert_eq!(together(&mut sim, [(client, COUNT_TWICE)]), ["*2 :1 :1"]);
@@ -457,7 +462,8 @@ fn a_blocked_client_is_served_before_the_next_transaction() {
     let [blocked, pusher, popper] = [(); 3].map(|()| sim.connect_to(primary));
     sim.send(blocked, "BLPOP c 1");
     sim.advance_time(100);
-    let (push, pop) = ("MULTI\nINCR a\nRPUSH c x\nEXEC", "MULTI\nINCR a\nLPOP c\nEXEC");
+    let push = "MULTI\nINCR a\nRPUSH c x\nEXEC";
+    let pop = "MULTI\nINCR a\nLPOP c\nEXEC";
     assert_eq!(together(&mut sim, [(pusher, push), (popper, pop)]), ["*2 :1 :1", "*2 :2 $-1"]);
     assert_eq!(sim.replies(blocked), "*2 $1 c $1 x");
     assert_eq!(atomic_commits(&mut sim, primary), 0);

@@ -34,7 +34,8 @@ fn spreads_keys_and_survives_a_failure(nodes: usize, shards: usize) {
     }
     let busiest = primaries.into_iter().max().unwrap();
     assert!(busiest <= GROUP_COUNT * 105 / 100 / nodes + 2, "{busiest}");
-    let (writer, reader) = (sim.connect_to(0), sim.connect_to(nodes - 1));
+    let writer = sim.connect_to(0);
+    let reader = sim.connect_to(nodes - 1);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     assert_eq!(sim.request(writer, &format!("MSET {} v", keys.join(" v "))), "+OK");
     (sim.nodes[1], sim.restart_at_ms[1]) = (None, u64::MAX);
@@ -58,7 +59,8 @@ fn fifty_nodes_of_sixteen_shards_work() {
 fn messages_go_only_to_nodes_with_subscribers_and_miss_none() {
     each_seed("pub/sub interest", 4, |seed| {
         let mut sim = formed(seed, 5, 2);
-        let (publisher, subscriber) = (sim.connect_to(0), sim.connect_to(3));
+        let publisher = sim.connect_to(0);
+        let subscriber = sim.connect_to(3);
         for _ in 0..200 {
             sim.request(publisher, "PUBLISH news early");
             sim.advance_time(2);

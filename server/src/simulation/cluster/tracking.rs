@@ -42,7 +42,8 @@ fn replicated_key(sim: &Sim) -> String {
 fn reads_from_a_replica_are_invalidated() {
     each_seed("tracked replica reads", 1, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (replicated_key(&sim), sim.connect_to(1));
+        let key = replicated_key(&sim);
+        let writer = sim.connect_to(1);
         let reader = replica_reader(&mut sim, "");
         let one = invalidation_of(&key);
         for (write, wait_ms, expected) in [
@@ -65,7 +66,8 @@ fn reads_from_a_replica_are_invalidated() {
 fn a_replica_invalidates_what_a_bcast_client_has_read() {
     each_seed("BCAST replica reads", 1, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (replicated_key(&sim), sim.connect_to(1));
+        let key = replicated_key(&sim);
+        let writer = sim.connect_to(1);
         let reader = replica_reader(&mut sim, "BCAST");
         received(&mut sim, reader, 300);
         sim.request(reader, &format!("GET {key}"));
@@ -82,7 +84,8 @@ fn invalidations_overtake_a_blocked_command_but_no_read() {
         for (owner, command) in
             [(0, "BLPOP jobs 0"), (2, "XREAD BLOCK 0 STREAMS events $"), (1, "WAIT 2 0")]
         {
-            let (key, reader) = (sim.key_on_node(owner), sim.connect_to(0));
+            let key = sim.key_on_node(owner);
+            let reader = sim.connect_to(0);
             sim.request(reader, "HELLO 3\nCLIENT TRACKING ON");
             if command.starts_with("WAIT") {
                 let until_ms = sim.now_ms + 1_000;
@@ -101,7 +104,8 @@ fn invalidations_overtake_a_blocked_command_but_no_read() {
 fn a_read_that_waits_for_a_lease_flushes_no_cache() {
     each_seed("tracked retries", 2, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (sim.key_on_node(0), sim.connect_to(0));
+        let key = sim.key_on_node(0);
+        let writer = sim.connect_to(0);
         let readers = [0, 0, 1].map(|node| sim.connect_to(node));
         for reader in readers {
             sim.request(reader, "HELLO 3\nCLIENT TRACKING ON");

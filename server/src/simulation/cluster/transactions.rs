@@ -84,7 +84,8 @@ fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
 fn multi_key_histories_are_strictly_serializable() {
     each_seed("distributed histories", 12, |seed| {
         let keys: Vec<_> = (0..4).map(|number| key(seed, "key", number)).collect();
-        let (mut sim, history) = (cluster(seed, &keys), Rc::new(RefCell::new(Vec::new())));
+        let mut sim = cluster(seed, &keys);
+        let history = Rc::new(RefCell::new(Vec::new()));
         for _ in 0..CLIENTS {
             sim.connect(HistoryClient::new(keys.clone(), history.clone(), true));
         }
@@ -110,7 +111,8 @@ impl Teller {
     }
 
     fn check_transfers(&mut self, count: i64) {
-        let (min, max) = (std::mem::replace(&mut self.transfers.0, count), self.transfers.1);
+        let min = std::mem::replace(&mut self.transfers.0, count);
+        let max = self.transfers.1;
         assert!((min..=max).contains(&count), "{count} transfers instead of {min} to {max}");
     }
 }
@@ -142,8 +144,9 @@ impl Actor for Teller {
             return None;
         }
         let [from, to] = [(); 2].map(|()| key(self.seed, "account", rng.random_range(0..ACCOUNTS)));
-        let (amount, counter, kind) =
-            (rng.random_range(1..1000), counter(self.seed, self.number), rng.random_range(0..6));
+        let amount = rng.random_range(1..1000);
+        let counter = counter(self.seed, self.number);
+        let kind = rng.random_range(0..6);
         let requests = match kind {
             0 => format!("MGET {}", accounts(self.seed)),
             1 => format!("EVAL return(redis.call('MGET',unpack(ARGV))) 0 {}", accounts(self.seed)),

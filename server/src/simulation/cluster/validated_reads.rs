@@ -33,7 +33,8 @@ fn three_nodes(seed: u64) -> (SimCluster<HistoryClient>, impl Fn(&str) -> String
 
 fn run(seed: u64, ((one, other), writes, torn): Race) {
     let (mut sim, named) = three_nodes(seed);
-    let (reader, writer) = (sim.connect_to(0), sim.connect_to(1));
+    let reader = sim.connect_to(0);
+    let writer = sim.connect_to(1);
     if seed.is_multiple_of(2) {
         // From now on, the values have an age.
         sim.request(reader, &named("MGET @0 @1 @2"));
@@ -92,7 +93,8 @@ fn only_values_that_have_changed_since_the_last_read_are_validated() {
 fn a_key_that_expires_during_a_read_is_validated() {
     each_seed("expiry during a read", 2, |seed| {
         let (mut sim, named) = three_nodes(seed);
-        let (reader, writer) = (sim.connect_to(0), sim.connect_to(1));
+        let reader = sim.connect_to(0);
+        let writer = sim.connect_to(1);
         sim.request(writer, &named("PEXPIRE @2 2400"));
         sim.request(reader, &named("MGET @1 @2"));
         let ttl_ms: u64 = sim.request(writer, &named("PTTL @2"))[1..].parse().expect("a TTL");

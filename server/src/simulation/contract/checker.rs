@@ -69,7 +69,8 @@ pub(super) fn describe(histories: &Histories<'_>, unmarked: &[usize]) -> String 
 fn check(histories: &Histories<'_>) -> Result<(), Vec<usize>> {
     let start = State { completed: vec![0; histories.len()], model: Model::default() };
     let mut longest = start.completed.clone();
-    let (mut stack, mut visited) = (vec![start], HashSet::new());
+    let mut stack = vec![start];
+    let mut visited = HashSet::new();
     while let Some(state) = stack.pop() {
         if visited.contains(&state) {
             continue;
@@ -249,7 +250,8 @@ mod tests {
     #[test]
     fn write_skew_between_scripts_is_rejected() {
         let script = |read: &str, written: &str| {
-            let (even, odd) = (format!("INCR {written}"), "LLEN l".into());
+            let even = format!("INCR {written}");
+            let odd = "LLEN l".into();
             let steps = vec![Step::Branch { key: read.into(), even, odd }];
             Request::Script { declared: Vec::new(), steps }
         };

@@ -186,7 +186,8 @@ fn pass_expiry_time(name: &str, seeds: u64, request: fn(&mut Fixture, &mut Small
         };
         let clients: Vec<usize> = (0..CLIENTS).map(connect).collect();
         // Skip to about the expiry time at a random point of a random request.
-        let (client, answered) = (*pick(&clients, &mut node.rng), node.rng.random_range(0..2));
+        let client = *pick(&clients, &mut node.rng);
+        let answered = node.rng.random_range(0..2);
         while node.client(client).answered() < answered && node.step() {}
         (0..node.rng.random_range(0..40)).for_each(|_| _ = node.step());
         let target_ms = fixture.expiry_ms + node.rng.random_range(0..4) - 1;

@@ -143,7 +143,8 @@ impl Workload {
     }
 
     fn string_command(&mut self) -> String {
-        let ([a, b], value) = (pick_two(&self.keys.strings, &mut self.rng), self.last_value);
+        let [a, b] = pick_two(&self.keys.strings, &mut self.rng);
+        let value = self.last_value;
         match self.rng.random_range(0..16) {
             0..3 => format!("GET {a}"),
             3..5 => format!("SET {a} {value}"),
@@ -173,7 +174,8 @@ impl Workload {
             let timeout = pick(&TIMEOUTS, &mut self.rng);
             return self.blocking_command(timeout);
         }
-        let ([a, b], value) = (pick_two(&self.keys.lists, &mut self.rng), self.last_value);
+        let [a, b] = pick_two(&self.keys.lists, &mut self.rng);
+        let value = self.last_value;
         match self.rng.random_range(0..13) {
             0..4 => format!("RPUSH {a} {value}"),
             4 => format!("RPUSH {a} {value} {}", value + 1),

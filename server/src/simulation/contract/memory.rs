@@ -36,8 +36,10 @@ enum Shortage {
 
 /// A request that takes a job from the first list, or one that only adds data.
 fn request(keys: &Keys, rng: &mut SmallRng) -> Request {
-    let (jobs, reserved) = (&keys.lists[0], pick(&keys.lists[1..], rng));
-    let (pop, push) = (format!("LPOP {jobs}"), format!("RPUSH {reserved}"));
+    let jobs = &keys.lists[0];
+    let reserved = pick(&keys.lists[1..], rng);
+    let pop = format!("LPOP {jobs}");
+    let push = format!("RPUSH {reserved}");
     let count = format!("INCR {}", pick(&keys.strings, rng));
     let declared = declare([&pop, &push, &count], rng);
     let reserve = Step::Pipe { from: pop, to: push };

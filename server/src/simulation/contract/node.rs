@@ -280,8 +280,8 @@ impl Node {
     fn step_shard(&mut self) -> bool {
         let count = self.shard_count();
         // An odd stride visits every shard, because their number is a power of two.
-        let (first, stride) =
-            (self.rng.random_range(0..count), self.rng.random_range(0..count) | 1);
+        let first = self.rng.random_range(0..count);
+        let stride = self.rng.random_range(0..count) | 1;
         let mut shards = (0..count).map(|n| (first + n * stride) % count);
         let Some(shard) = shards.find(|shard| self.can_run(*shard)) else { return false };
         if self.preempted.is_none() && self.rng.random_ratio(1, 8) {

@@ -82,7 +82,8 @@ impl Producer {
 }
 
 fn command(keys: &Keys, rng: &mut SmallRng) -> String {
-    let ([a, b], [from, to]) = (pick_two(&keys.strings, rng), pick_two(&keys.lists, rng));
+    let [a, b] = pick_two(&keys.strings, rng);
+    let [from, to] = pick_two(&keys.lists, rng);
     let value = rng.random::<u16>();
     match rng.random_range(0..7) {
         0 => format!("MSET {a} {value} {b} {value}"),
@@ -125,7 +126,8 @@ fn small_requests(keys: &Keys, count: usize, rng: &mut SmallRng) -> Vec<Request>
 
 /// Requests that each write more than a frame.
 fn large_requests(keys: &Keys, rng: &mut SmallRng) -> Vec<Request> {
-    let ([a, b], [from, to]) = (pick_two(&keys.strings, rng), pick_two(&keys.lists, rng));
+    let [a, b] = pick_two(&keys.strings, rng);
+    let [from, to] = pick_two(&keys.lists, rng);
     let value = "x".repeat(FRAME_BYTES_TARGET + 1);
     let (write, transfer) = match rng.random() {
         true => (format!("SET {a} {value}"), format!("RENAME {a} {b}")),
@@ -240,7 +242,8 @@ fn a_killed_process_loses_no_acknowledged_write() {
 pub(super) fn writes_behind_a_reserved_entry_get_their_replies() {
     each_config("behind a reservation", 60, |seed, sim_config| {
         let node = &mut Node::new(seed, SimConfig { has_aof: true, ..sim_config });
-        let (placement, disk) = (Placement::new(node), SimulatedDisk::default());
+        let placement = Placement::new(node);
+        let disk = SimulatedDisk::default();
         let (aof, threads) = open_aof(node, &disk);
         aof.set_fsync_policy(FsyncPolicy::EverySec);
         let connect = |name: char| {
@@ -266,7 +269,8 @@ pub(super) fn writes_behind_a_reserved_entry_get_their_replies() {
 pub(super) fn a_snapshot_alone_is_the_state_at_one_instant() {
     each_config("snapshots alone", 60, |seed, sim_config| {
         let sim_config = SimConfig { has_snapshots: true, quota_bytes: QUOTA_BYTES, ..sim_config };
-        let (node, disk) = (&mut Node::new(seed, sim_config), SimulatedDisk::default());
+        let node = &mut Node::new(seed, sim_config);
+        let disk = SimulatedDisk::default();
         let producers = connect_producers(node, seed, REQUESTS_PER_SAVED_CLIENT);
         open_aof(node, &disk);
         let snapshots = node.turns[0].shard.env.node_state.snapshots.clone();

@@ -197,13 +197,15 @@ pub(super) fn side_effects_happen_once() {
         let placement = Placement::new(node);
         let keys = Keys::new(&placement, "", &mut node.rng);
         let observers = observe(node, &keys);
-        let (mut all, mut clients) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut clients = Vec::new();
         for client in 0..CLIENTS {
             let rng = &mut node.rng;
             let generate = |n| requests(&keys, &placement.key(&format!("f{client}{n}"), rng), rng);
             let requests: Vec<_> = (0..REQUESTS_PER_CLIENT).flat_map(generate).collect();
             all.extend_from_slice(&requests);
-            let (shard, pipeline_max) = (placement.client_shard(rng), *pick(&[1, 4], rng));
+            let shard = placement.client_shard(rng);
+            let pipeline_max = *pick(&[1, 4], rng);
             clients.push(node.connect(shard, requests, pipeline_max));
         }
         node.run();

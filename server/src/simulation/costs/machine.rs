@@ -124,7 +124,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Runs until this many pipelines have their replies.
     pub(super) fn run(&mut self, pipelines: u64) -> Counts {
-        let (batches, number) = (self.batches(), self.draw_number());
+        let batches = self.batches();
+        let number = self.draw_number();
         self.counts = Counts::default();
         for _ in 0..STEPS_MAX {
             if self.counts.pipelines >= pipelines {
@@ -159,7 +160,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Lets a shard do the next phase of its turn. Returns whether it may have woken others.
     fn step(&mut self, id: usize) -> bool {
-        let (now_ns, cpu) = (self.now_ns, &mut self.cpus[id]);
+        let now_ns = self.now_ns;
+        let cpu = &mut self.cpus[id];
         let mut answered = Vec::new();
         cpu.turn.wire.set_time(now_ns, false);
         let (phase, duration_ns) = match cpu.phase {
@@ -187,7 +189,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                 (Phase::Sent, cpu.new_work_ns())
             }
             Phase::Sent => {
-                let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
+                let has_work = cpu.turn.has_work();
+                let spins = cpu.turn.shard.awaits_other_shards();
                 if self.load.lends {
                     cpu.turn.lend_store();
                 }

@@ -101,8 +101,8 @@ impl Run {
 
     /// Prints the result, and returns it if a hundred pipelines exceed one of these ceilings.
     fn excess(self, wake_ups: u64, batches: u64) -> Option<String> {
-        let (Self { workload, popularity, shards, clients, setting, .. }, counts) =
-            (self, self.counts());
+        let Self { workload, popularity, shards, clients, setting, .. } = self;
+        let counts = self.counts();
         let result = format!(
             "{workload:9} {setting:?}, {popularity:?}, {shards} shards, {clients} clients: \
              {:.2} wake-ups and {:.2} batches a pipeline",
