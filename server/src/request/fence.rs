@@ -73,7 +73,7 @@ impl Shard {
         is_sent
     }
 
-    /// The same for an `EXEC`. Its receiver ends the client's watch.
+    /// Like [`Shard::forward_whole`], for an `EXEC`. The other node ends the client's watch.
     pub(super) fn forward_exec(
         &mut self,
         session: &mut Session,

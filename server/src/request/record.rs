@@ -130,7 +130,7 @@ impl Shard {
         self.env.budget.add_output(assembled.bytes.len());
     }
 
-    /// The same for one that begins at `start` of the batch for that shard.
+    /// Records the reply that begins at `start` of the batch for shard `to`.
     #[inline(always)]
     pub(super) fn record_batched_reply(
         &mut self,

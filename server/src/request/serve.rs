@@ -236,7 +236,7 @@ impl Shard {
         }
     }
 
-    /// The same for a command that is one step in several stores.
+    /// Runs a forwarded command that is one step in several stores.
     fn step_for(
         &mut self,
         call: &Call<'_>,

@@ -330,7 +330,7 @@ impl Shard {
         commands::may_be_long(command) && permit.stores().any(|at| self.is_long_in(at, command, db))
     }
 
-    /// The same for its keys in one store.
+    /// Whether a command is long, judged by its keys in one store.
     #[inline]
     pub(crate) fn is_long_in(&mut self, at: StorePermit, command: &Command<'_>, db: u8) -> bool {
         let (env, store) = self.env_and_store(at);

@@ -511,7 +511,7 @@ impl Session {
         self.replies.reserve(self.options.reply_mode != ReplyMode::On, from, writes)
     }
 
-    /// The same for a reply that the client gets even after CLIENT REPLY OFF.
+    /// Reserves the place of a reply that the client gets even after CLIENT REPLY OFF.
     pub(crate) fn reserve_push(&mut self, from: ShardId) -> u32 {
         self.pipeline.write_order.add_unanswered();
         self.replies.reserve(false, from, false)

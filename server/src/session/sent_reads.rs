@@ -54,7 +54,7 @@ impl SentReads {
         }
     }
 
-    /// Those of the `lost` replies whose reads can be repeated in order, oldest first. On its slot,
+    /// The reads with `lost` replies that can be repeated in order, oldest first. On its slot,
     /// such a read is followed only by reads that are lost too.
     pub(crate) fn repeatable(&self, lost: &HashSet<u32>) -> Vec<(&SentRead, Args<'_>)> {
         let mut repeatable = Vec::new();

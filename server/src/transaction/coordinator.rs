@@ -497,7 +497,7 @@ fn memory_error(attempt: &Attempt, call: &Call<'_>) -> Option<&'static str> {
     commands::may_need_memory(call.spec).then(|| attempt.memory_error(call.spec, call.args))?
 }
 
-/// The same for the commands of an `EXEC`, each in the database that is selected by then.
+/// The memory error for the commands of an `EXEC`, each in the database that is selected by then.
 fn exec_memory_error<'a>(
     attempt: &mut Attempt,
     mut calls: impl Iterator<Item = Call<'a>>,

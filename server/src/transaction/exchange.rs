@@ -70,7 +70,7 @@ pub(crate) enum Action {
     AwaitAnnouncement,
     /// Renews the [`View`] for another attempt.
     Restart,
-    /// The same before anything else runs, so that an attempt on this shard alone keeps its position.
+    /// Restarts before anything else runs, so that an attempt on this shard alone keeps its position.
     RestartAt(Position),
     /// Waits for a [`Wake`]. A client that is not registered with its keys polls.
     WaitForKeys { is_registered: bool },
@@ -130,7 +130,7 @@ pub(crate) struct View {
     pub(crate) is_starved: bool,
     /// `min-replicas-to-write` refuses writes.
     pub(crate) lacks_replicas: bool,
-    /// Those of the client's node.
+    /// The slow log's thresholds on the client's node.
     pub(crate) thresholds: Thresholds,
     /// How long a transaction may wait for keys that no node serves.
     pub(crate) retry_timeout_ms: u64,

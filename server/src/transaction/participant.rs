@@ -43,7 +43,7 @@ pub(crate) const MOVES: &str =
 pub(crate) struct Participants {
     pub(crate) locks: Locks<LockWaiter>,
     by_id: HashMap<TransactionId, Box<Participant>>,
-    /// Those whose steps continue in this turn, and in the next.
+    /// The transactions whose steps continue in this turn, and in the next.
     running: VecDeque<TransactionId>,
     paused: Vec<TransactionId>,
     /// The journal of the transaction whose operation runs now.

@@ -31,11 +31,11 @@ pub(crate) struct Transactions {
     entries: Vec<Option<Box<Transaction>>>,
     free: Vec<u32>,
     serial: u32,
-    /// Those that can go on, oldest first.
+    /// The transactions that can go on, oldest first.
     runnable: VecDeque<TransactionId>,
-    /// Those that wait for the routes or the links to change, or for other shards' turns to end.
+    /// The transactions that wait for other routes or links, or for other shards' turns to end.
     delayed: Vec<TransactionId>,
-    /// Those that are doing long work, oldest first. Only the first goes on, which bounds the memory
+    /// The transactions with long work, oldest first. Only the first goes on, which bounds the memory
     /// of their unfinished results.
     long_work: VecDeque<TransactionId>,
     pause: PauseSignal,

@@ -55,7 +55,7 @@ struct Piece {
     /// A shard of that node.
     to: ShardId,
     indexes: SmallVec<u16, 16>,
-    /// Their version, their age and the reply, once they are read.
+    /// The keys' version, their age and the reply, once they are read.
     answer: Vec<u8>,
 }
 
