@@ -392,9 +392,9 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Control(ControlEvent::Contact { at_ns, seals }) => {
                     self.shard.env.record_contact(self.clock.ms_at(at_ns), seals);
                 }
-                ShardEvent::Control(ControlEvent::Settings { cluster, unapplied }) => {
+                ShardEvent::Control(ControlEvent::Settings { cluster, guard }) => {
                     admin::adopt_settings(&mut self.shard, &cluster);
-                    drop(unapplied);
+                    drop(guard);
                 }
                 ShardEvent::Control(ControlEvent::Link { peer, link, socket, session }) => {
                     match self.wire.adopt(socket, session.map(|session| *session)) {

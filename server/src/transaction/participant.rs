@@ -69,7 +69,7 @@ pub(crate) enum LockWaiter {
     Step(TransactionId),
     /// The snapshot, whose next slot has uncommitted changes.
     Snapshot,
-    /// The same for the running step of this transaction, which is a search.
+    /// The running step of this transaction, a search, whose next slot has uncommitted changes.
     Search(TransactionId),
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use velodrome_ids::ShardId;
 
-use crate::event::{ControlEvent, Unapplied};
+use crate::event::{ControlEvent, SettingsGuard};
 use crate::local::{LocalNode, RaftContext};
 use crate::message::{Request, Response};
 use crate::status::WAITING;
@@ -46,8 +46,8 @@ pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
         // Each shard must apply settings itself, and an idle one lends its store with the old ones.
         let (open, mut closed) = mpsc::channel(1);
         for shard in ShardId::all(local.shards.count().into()) {
-            let (cluster, unapplied) = (cluster.clone(), Unapplied { _open: open.clone() });
-            local.shards.notify(shard, ControlEvent::Settings { cluster, unapplied });
+            let (cluster, guard) = (cluster.clone(), SettingsGuard { _open: open.clone() });
+            local.shards.notify(shard, ControlEvent::Settings { cluster, guard });
         }
         drop(open);
         closed.recv().await;

@@ -48,13 +48,13 @@ pub enum ControlEvent {
         /// The current state.
         cluster: Arc<Cluster>,
         /// To be dropped once the shard has applied them.
-        unapplied: Unapplied,
+        guard: SettingsGuard,
     },
 }
 
 /// The control thread waits until all shards have dropped theirs.
 #[derive(Clone, Debug)]
-pub struct Unapplied {
+pub struct SettingsGuard {
     pub(crate) _open: mpsc::Sender<()>,
 }
 

@@ -110,7 +110,7 @@ use velodrome_ring::vitals::{ClusterVitals, Vitals};
 use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
-pub use self::event::{ControlEvent, ControlRequest, Operation, Unapplied};
+pub use self::event::{ControlEvent, ControlRequest, Operation, SettingsGuard};
 pub use self::flags::{Durability, LoadedAof};
 use self::links::Links;
 use self::local::{LocalNode, RaftContext, lock};
