@@ -1,0 +1,1 @@
+import{$ as e,et as t,tt as n}from"./index-FbVTsf6X.js";var r=n(t(),1),i=e();function a({label:e,value:t=``,change:n,className:a,hint:o}){let[s,c]=r.useState();return i.jsx(`input`,{"data-search":!0,type:`search`,className:a,placeholder:e,"aria-label":e,title:o,value:s??t,onFocus:()=>c(t),onBlur:()=>c(void 0),onChange:e=>{c(e.target.value),n(e.target.value)}})}export{a as t};
