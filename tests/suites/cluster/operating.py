@@ -101,7 +101,7 @@ def doctor_names_transactions_that_span_nodes(velodrome: str) -> None:
         names = (f"script {sha}", "function push", "MULTI LPUSH INCRBY EXEC")
         equal(findings(), {f"The transaction {name}": cure for name in names})
 
-        client.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "+@all", "-hotkeys")
+        client.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "+@all", "-hotkeys", "-slowlog")
         (cluster[1].directory / "password").write_text("secret")
         report = doctor(velodrome, cluster[1], "--user=ann", f"--password-file={cluster[1].directory}/password")
         assert "jobs:mail" not in report and "no permission to run HOTKEYS" in report, report
