@@ -463,7 +463,7 @@ impl<E: Effects> Engine<E> {
 
     /// Swaps the keys of two databases. No item is touched, so each keeps its version.
     pub(crate) fn swap_dbs(&mut self, db: u8, with: u8, source_version: Option<Version>) {
-        let version = self.versions.advance(0, source_version);
+        let version = self.versions.advance(Slot::FIRST, source_version);
         self.hasher.databases.swap(db, with);
         self.find_kept_stores(self.hasher.databases);
         self.effects.emit(&Effect {
