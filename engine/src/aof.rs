@@ -17,8 +17,8 @@
 //! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
 //! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
 //!
-//! The `db` of an effect is a store, which `SWAPDB` does not change. The last [`DatabaseMap`] in the
-//! files assigns the stores to databases; without one, each has its own number. Replay therefore
+//! The `db` of an effect is a physical database, which `SWAPDB` does not change. The last [`DatabaseMap`] in the
+//! files assigns the physical databases to databases; without one, each has its own number. Replay therefore
 //! does not depend on where a swap stands among other changes, nor on how often it is recorded.
 //!
 //! Each file begins with a record that has the number of its [`FORMAT`], so that a release refuses what it
@@ -136,7 +136,7 @@ pub fn push_metadata_head(len: usize, records: &mut Vec<u8>) {
     push(records, len, |records| records.extend(METADATA_MARKER));
 }
 
-/// Appends a record that assigns the stores to databases.
+/// Appends a record that assigns the physical databases to databases.
 pub fn push_database_map(databases: &DatabaseMap, records: &mut Vec<u8>) {
     push(records, 0, |records| {
         records.extend(DATABASE_MAP_MARKER.iter().chain(&databases.encode()))
@@ -338,7 +338,10 @@ mod tests {
         assert_eq!(effects(&records, |metadata| found = database_map(metadata)).count(), 0);
         assert_eq!(found, Some(databases));
         *records.last_mut().expect("a record") = 1;
-        assert_eq!(effects(&records, |_| panic!("two databases share a store")).next(), Some(None));
+        assert_eq!(
+            effects(&records, |_| panic!("two databases share a physical database")).next(),
+            Some(None)
+        );
     }
 
     #[test]

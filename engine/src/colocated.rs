@@ -1,7 +1,7 @@
 //! Keys that are in the slot of their database instead of their own.
 //!
 //! The caller decides that, and effects carry the slot, so files and replicas need no setting. A record
-//! does not have its slot. For a store that has had such keys, the index is asked for it.
+//! does not have its slot. For a physical database that has had such keys, the index is asked for it.
 
 use velodrome_ids::Slot;
 
@@ -31,7 +31,7 @@ impl<E: Effects> Engine<E> {
     /// Notes a key that is written to the slot of a database.
     #[cold]
     pub(crate) fn note_colocated(&mut self, key: &Key<'_>) {
-        let place = (key.store, key.slot);
+        let place = (key.physical_db, key.slot);
         if !self.colocated.contains(&place) && (self.slot_of)(key.bytes) != key.slot {
             self.colocated.push(place);
         }
@@ -39,9 +39,9 @@ impl<E: Effects> Engine<E> {
 
     /// The slot of the record at `at`.
     #[inline(always)]
-    pub(crate) fn slot_at(&self, at: Address, store: u8, key: &[u8]) -> Slot {
+    pub(crate) fn slot_at(&self, at: Address, physical_db: u8, key: &[u8]) -> Slot {
         if !self.colocated.is_empty()
-            && let Some(slot) = self.database_slot_at(at, store, key)
+            && let Some(slot) = self.database_slot_at(at, physical_db, key)
         {
             return slot;
         }
@@ -50,8 +50,8 @@ impl<E: Effects> Engine<E> {
 
     #[cold]
     #[inline(never)]
-    fn database_slot_at(&self, at: Address, store: u8, key: &[u8]) -> Option<Slot> {
-        let mut slots = self.colocated.iter().filter(|it| it.0 == store).map(|it| it.1);
-        slots.find(|slot| self.index.contains(self.hasher.hash(store, *slot, key), at))
+    fn database_slot_at(&self, at: Address, physical_db: u8, key: &[u8]) -> Option<Slot> {
+        let mut slots = self.colocated.iter().filter(|it| it.0 == physical_db).map(|it| it.1);
+        slots.find(|slot| self.index.contains(self.hasher.hash(physical_db, *slot, key), at))
     }
 }

@@ -1,8 +1,8 @@
-//! Sets of databases, and the mapping between database numbers and stores.
+//! Sets of databases, and the mapping between database numbers and physical databases.
 
 use crate::limits::DATABASES_MAX;
 
-/// A set of database numbers, or of stores.
+/// A set of database numbers, or of physical databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSet(u16);
 
@@ -54,65 +54,65 @@ impl FromIterator<u8> for DatabaseSet {
     }
 }
 
-/// Which store holds the items of each database. Initially both have the same number.
+/// Which physical database holds the items of each database. Initially both have the same number.
 ///
-/// `SWAPDB` changes only this map, so an item never leaves its store. That is why records, key
-/// hashes and the files on disk refer to stores, not to databases.
+/// `SWAPDB` changes only this map, so an item never leaves its physical database. That is why records, key
+/// hashes and the files on disk refer to physical databases, not to databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatabaseMap {
-    /// The store of each database.
-    stores: [u8; DATABASES_MAX],
-    /// The database of each store.
+    /// The physical database of each database.
+    physical_dbs: [u8; DATABASES_MAX],
+    /// The database of each physical database.
     databases: [u8; DATABASES_MAX],
 }
 
 impl Default for DatabaseMap {
     fn default() -> Self {
         let numbers = core::array::from_fn(|number| number as u8);
-        Self { stores: numbers, databases: numbers }
+        Self { physical_dbs: numbers, databases: numbers }
     }
 }
 
 impl DatabaseMap {
-    /// The store of a database.
+    /// The physical database of a database.
     ///
     /// # Panics
     /// If there is no such database.
     #[inline]
     #[must_use]
     pub fn store(&self, db: u8) -> u8 {
-        self.stores[db as usize]
+        self.physical_dbs[db as usize]
     }
 
-    /// The database of a store.
+    /// The database of a physical database.
     #[inline]
     #[must_use]
-    pub fn database(&self, store: u8) -> u8 {
-        self.databases[store as usize % DATABASES_MAX]
+    pub fn database(&self, physical_db: u8) -> u8 {
+        self.databases[physical_db as usize % DATABASES_MAX]
     }
 
-    /// Swaps the stores of two databases.
+    /// Swaps the physical databases of two databases.
     ///
     /// # Panics
     /// If there is no such database.
     pub fn swap(&mut self, db: u8, with: u8) {
-        self.stores.swap(db.into(), with.into());
+        self.physical_dbs.swap(db.into(), with.into());
         let [one, other] = [db, with].map(|db| usize::from(self.store(db)));
         self.databases.swap(one, other);
     }
 
-    /// The store of each database.
+    /// The physical database of each database.
     pub(crate) fn encode(&self) -> [u8; DATABASES_MAX] {
-        self.stores
+        self.physical_dbs
     }
 
-    /// Decodes a map; `None` unless `bytes` name every store once.
+    /// Decodes a map; `None` unless `bytes` name every physical database once.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let stores: [u8; DATABASES_MAX] = bytes.try_into().ok()?;
+        let physical_dbs: [u8; DATABASES_MAX] = bytes.try_into().ok()?;
         let mut databases = [0; DATABASES_MAX];
-        for (store, db) in databases.iter_mut().enumerate() {
-            *db = stores.iter().position(|it| usize::from(*it) == store)? as u8;
+        for (physical_db, db) in databases.iter_mut().enumerate() {
+            *db = physical_dbs.iter().position(|it| usize::from(*it) == physical_db)? as u8;
         }
-        Some(Self { stores, databases })
+        Some(Self { physical_dbs, databases })
     }
 }

@@ -32,7 +32,7 @@ pub struct Engine<E: Effects> {
     pub(crate) effects: E,
     pub(crate) hasher: KeyHasher,
     pub(crate) slot_of: fn(&[u8]) -> Slot,
-    /// The stores and slots that have had keys for which `slot_of` gives another slot.
+    /// The physical databases and slots that have had keys for which `slot_of` gives another slot.
     pub(crate) colocated: Vec<(u8, Slot)>,
     pub(crate) limits: Limits,
     /// How many engines share the node's memory.
@@ -51,9 +51,9 @@ pub struct Engine<E: Effects> {
     pub(crate) index: Index,
     pub(crate) segments: Segments,
     pub(crate) large: LargeValues,
-    /// By store: the memory of flushed items that are not freed yet, if the flush emptied it.
+    /// By physical database: the memory of flushed items that are not freed yet, if the flush emptied it.
     pub(crate) flushed_bytes: [u64; DATABASES_MAX],
-    /// By store: the memory of job data, apart from out-of-line values.
+    /// By physical database: the memory of job data, apart from out-of-line values.
     pub(crate) job_record_bytes: [u64; DATABASES_MAX],
     pub(crate) wheel: Wheel,
     pub(crate) field_hints: FieldHints,
@@ -71,7 +71,7 @@ pub struct Engine<E: Effects> {
     pub(crate) kept_databases: DatabaseSet,
     pub(crate) allowance: Allowance,
     pub(crate) reserves: crate::eviction::Reserves,
-    /// Reads that have found their key, and that have not, by store.
+    /// Reads that have found their key, and that have not, by physical database.
     pub(crate) reads: [[u64; 2]; DATABASES_MAX],
     pub(crate) accesses: Accesses,
     pub(crate) pool: Pool,
@@ -363,7 +363,7 @@ impl<E: Effects> Engine<E> {
 
     /// The tables of a database; `None` if it was never written to.
     pub(crate) fn directory(&self, db: u8) -> Option<&Directory> {
-        self.index.directory(self.hasher.store(db))
+        self.index.directory(self.hasher.physical_db(db))
     }
 
     /// How many items have expired since the start or the last reset.
@@ -379,7 +379,7 @@ impl<E: Effects> Engine<E> {
 
     /// The hits and the misses in a database's items. Unlike [`Stats`], they include commands' own lookups.
     pub fn reads(&self, db: u8) -> [u64; 2] {
-        self.reads[usize::from(self.hasher.store(db))]
+        self.reads[usize::from(self.hasher.physical_db(db))]
     }
 
     /// Whether some values are large or compressed.

@@ -12,7 +12,7 @@ use velodrome_ids::Slot;
 use crate::databases::DatabaseMap;
 use crate::limits::FRAGMENT_BITS;
 
-/// Hashes keys with the cluster's secrets, and maps databases to stores.
+/// Hashes keys with the cluster's secrets, and maps databases to physical databases.
 #[derive(Clone, Debug)]
 pub struct KeyHasher {
     shared: SharedSeed,
@@ -36,13 +36,13 @@ impl KeyHasher {
     #[inline]
     pub fn key<'a>(&self, db: u8, slot: Slot, bytes: &'a [u8]) -> Key<'a> {
         assert!(slot.is_valid());
-        Key { bytes, fragment: self.fragment(bytes), slot, db, store: self.store(db) }
+        Key { bytes, fragment: self.fragment(bytes), slot, db, physical_db: self.physical_db(db) }
     }
 
     /// Whether `key` is in database `db` now. A swap since its creation has moved it.
     #[inline]
     pub fn is_in(&self, key: &Key<'_>, db: u8) -> bool {
-        key.db == db && key.store == self.store(db)
+        key.db == db && key.physical_db == self.physical_db(db)
     }
 
     /// The seed for hashing members and fields of collections.
@@ -51,8 +51,8 @@ impl KeyHasher {
     }
 
     #[inline]
-    pub(crate) fn hash(&self, store: u8, slot: Slot, bytes: &[u8]) -> KeyHash {
-        KeyHash { slot, store, fragment: self.fragment(bytes) }
+    pub(crate) fn hash(&self, physical_db: u8, slot: Slot, bytes: &[u8]) -> KeyHash {
+        KeyHash { slot, physical_db, fragment: self.fragment(bytes) }
     }
 
     #[inline]
@@ -63,14 +63,14 @@ impl KeyHasher {
     }
 
     #[inline]
-    pub(crate) fn store(&self, db: u8) -> u8 {
+    pub(crate) fn physical_db(&self, db: u8) -> u8 {
         self.databases.store(db)
     }
 
-    /// The database currently mapped to this store.
+    /// The database currently mapped to this physical database.
     #[inline]
-    pub(crate) fn database(&self, store: u8) -> u8 {
-        self.databases.database(store)
+    pub(crate) fn database(&self, physical_db: u8) -> u8 {
+        self.databases.database(physical_db)
     }
 }
 
@@ -85,15 +85,15 @@ pub struct Key<'a> {
     pub slot: Slot,
     /// Database number, below `DATABASES_MAX`.
     pub db: u8,
-    /// The database's store at the time the key was created.
-    pub(crate) store: u8,
+    /// The database's physical database at the time the key was created.
+    pub(crate) physical_db: u8,
 }
 
 impl Key<'_> {
     /// The part of the key that the index stores.
     #[inline]
     pub(crate) fn hash(&self) -> KeyHash {
-        KeyHash { slot: self.slot, store: self.store, fragment: self.fragment }
+        KeyHash { slot: self.slot, physical_db: self.physical_db, fragment: self.fragment }
     }
 }
 
@@ -101,7 +101,7 @@ impl Key<'_> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyHash {
     pub(crate) slot: Slot,
-    pub(crate) store: u8,
+    pub(crate) physical_db: u8,
     pub(crate) fragment: u32,
 }
 
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_exchanges_stores() {
+    fn swap_exchanges_physical_databases() {
         let mut hasher = KeyHasher::new([1, 2]);
         let hashes =
             |hasher: &KeyHasher| [0, 1, 2].map(|db| hasher.key(db, Slot::new(5), b"user:1").hash());
@@ -127,9 +127,9 @@ mod tests {
         hasher.databases.swap(0, 2);
         hasher.databases.swap(1, 1);
         assert_eq!(hashes(&hasher), [before[2], before[1], before[0]]);
-        assert_eq!([0, 1, 2].map(|db| hasher.database(hasher.store(db))), [0, 1, 2]);
+        assert_eq!([0, 1, 2].map(|db| hasher.database(hasher.physical_db(db))), [0, 1, 2]);
         assert_eq!(
-            hasher.hash(before[0].store, Slot::new(5), b"user:1"),
+            hasher.hash(before[0].physical_db, Slot::new(5), b"user:1"),
             before[0],
             "matches the hash of its record"
         );

@@ -57,8 +57,8 @@ pub trait Effects {
     /// which it would evict nothing that is spared.
     fn publish_job_usage(&mut self, _usage: JobUsage, _needed_bytes: u64) {}
 
-    /// Publishes the engine's memory in a store with a reserve, and returns that of the node's other engines.
-    fn exchange_store_bytes(&mut self, _store: u8, _bytes: u64) -> u64 {
+    /// Publishes the engine's memory in a physical database with a reserve, and returns that of the node's other engines.
+    fn exchange_store_bytes(&mut self, _physical_db: u8, _bytes: u64) -> u64 {
         0
     }
 

@@ -57,8 +57,8 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Assigns the stores to their databases, once all items are loaded. Until then each database
-    /// has the store of its own number, so that effects from disk reach the store that they name.
+    /// Assigns the physical databases to their databases, once all items are loaded. Until then each database
+    /// has the physical database of its own number, so that effects from disk reach the physical database that they name.
     pub fn load_database_map(&mut self, databases: DatabaseMap) {
         self.hasher.databases = databases;
         self.find_kept_stores(databases);

@@ -180,11 +180,11 @@ impl<E: Effects> Engine<E> {
             }
             return Ok(());
         }
-        self.store_item(key, found, item, None, now_ms)
+        self.write_shared(key, found, item, None, now_ms)
     }
 
     /// Stores `item` in place of the key's record `found`, and shares a value that is out of line.
-    pub(super) fn store_item(
+    pub(super) fn write_shared(
         &mut self,
         key: &Key<'_>,
         found: Option<Address>,
@@ -207,7 +207,7 @@ impl<E: Effects> Engine<E> {
             }
         };
         let meta = Meta { expires_at_ms, client_flags, tag };
-        self.store(NewItem { key, found, value, meta }, source_version, now_ms).map(drop)
+        self.write_item(NewItem { key, found, value, meta }, source_version, now_ms).map(drop)
     }
 
     /// Drops a reference. If it is the last one, [`Engine::maintain`] frees the value in steps.

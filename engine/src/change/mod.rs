@@ -103,7 +103,7 @@ impl NewItem<'_> {
             Source::Large(_) | Source::Collection(..) => (true, LARGE_NUMBER_LEN),
         };
         let lens = (self.key.bytes.len(), value_len);
-        Shape::new(self.key.store, lens, &self.meta).with_value(large, compressed)
+        Shape::new(self.key.physical_db, lens, &self.meta).with_value(large, compressed)
     }
 }
 
@@ -182,13 +182,15 @@ impl<E: Effects> Engine<E> {
         let (value, number) = match &item.value {
             Source::Inline(bytes) => (*bytes, None),
             Source::Large(value) => {
-                let number = self.large.insert(hash.store, LongValue::String(Arc::clone(value)));
+                let number =
+                    self.large.insert(hash.physical_db, LongValue::String(Arc::clone(value)));
                 value_ref = large_ref(number, COMPRESSED.then_some(value));
                 (&value_ref[if COMPRESSED { 0 } else { COMPRESSED_LENS_LEN }..], Some(number))
             }
             Source::Collection(collection) => {
-                let number =
-                    self.large.insert(hash.store, LongValue::Collection(Arc::clone(collection)));
+                let number = self
+                    .large
+                    .insert(hash.physical_db, LongValue::Collection(Arc::clone(collection)));
                 value_ref = large_ref(number, None);
                 (&value_ref[COMPRESSED_LENS_LEN..], Some(number))
             }
@@ -220,7 +222,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn relocate_record(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Address {
         let queue = self.queue_for_write(hash, found, len);
-        let at = self.segments.allocate(queue, hash.store, len);
+        let at = self.segments.allocate(queue, hash.physical_db, len);
         self.counters.written_bytes += len as u64;
         self.big_keys.on_write(hash, len);
         match found {
@@ -277,7 +279,7 @@ impl<E: Effects> Engine<E> {
             self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
         } else {
             let queue = self.queue_for_write(hash, Some(at), longer.len());
-            to = self.segments.allocate(queue, hash.store, longer.len());
+            to = self.segments.allocate(queue, hash.physical_db, longer.len());
             let tag = self.segments.record(at).meta().tag;
             self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
             self.counters.written_bytes += longer.len() as u64;
@@ -293,7 +295,7 @@ impl<E: Effects> Engine<E> {
         let key = self.segments.record(to).key();
         let change =
             Change::ExpirySet { key, expires_at_ms: scheduled_expiry.map(|it| it.expires_at_ms) };
-        let db = self.hasher.database(hash.store);
+        let db = self.hasher.database(hash.physical_db);
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
     }
 
@@ -334,7 +336,7 @@ impl<E: Effects> Engine<E> {
             return self.count_job_data(hash, at);
         }
         let queue = self.queue_for_write(hash, Some(at), longer.len());
-        let to = self.segments.allocate(queue, hash.store, longer.len());
+        let to = self.segments.allocate(queue, hash.physical_db, longer.len());
         self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
         self.counters.written_bytes += longer.len() as u64;
         self.update_references(hash, at, to);
@@ -359,7 +361,7 @@ impl<E: Effects> Engine<E> {
         cause: Cause,
         source_version: Option<Version>,
     ) -> Version {
-        self.count_against_reserve(hash.store, at);
+        self.count_against_reserve(hash.physical_db, at);
         let version = self.unlink(hash, at, cause, source_version);
         self.segments.free_record(at);
         version
@@ -379,7 +381,7 @@ impl<E: Effects> Engine<E> {
         let version = self.versions.advance(hash.slot, source_version);
         self.index.count_ttl(hash, record.scheduled_expiry().is_some(), false);
         self.index.remove(hash, at);
-        let db = self.hasher.database(hash.store);
+        let db = self.hasher.database(hash.physical_db);
         // The engine that has decided on a removal counts it, and not those that replay it.
         let counted_as = if source_version.is_some() { Cause::Deleted } else { cause };
         match counted_as {
@@ -429,18 +431,18 @@ impl<E: Effects> Engine<E> {
     /// Removes all keys of a slot.
     pub(crate) fn flush_slot(&mut self, db: u8, slot: Slot, source_version: Option<Version>) {
         let version = self.versions.advance(slot, source_version);
-        let store = self.hasher.store(db);
-        self.index.retire_slot(store, slot, self.segments.serial());
-        self.end_flush(store);
+        let physical_db = self.hasher.physical_db(db);
+        self.index.retire_slot(physical_db, slot, self.segments.serial());
+        self.end_flush(physical_db);
         self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
     }
 
     /// Removes all keys of a database, with one effect for each non-empty slot. Replica slots are
     /// skipped.
     pub(crate) fn flush_db(&mut self, db: u8) {
-        let store = self.hasher.store(db);
-        let Some(directory) = self.index.directory(store) else { return };
-        self.reuse_tracker.on_flush(store);
+        let physical_db = self.hasher.physical_db(db);
+        let Some(directory) = self.index.directory(physical_db) else { return };
+        self.reuse_tracker.on_flush(physical_db);
         if self.policy.has_replica_slots {
             let primary_slots: Vec<Slot> = directory.slots(0).collect();
             return primary_slots.into_iter().for_each(|slot| self.flush_slot(db, slot, None));
@@ -449,13 +451,13 @@ impl<E: Effects> Engine<E> {
             let version = self.versions.advance(slot, None);
             self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
         }
-        self.index.retire_store(store, self.segments.serial());
-        self.big_keys.on_flush(store);
-        self.end_flush(store);
+        self.index.retire_physical_db(physical_db, self.segments.serial());
+        self.big_keys.on_flush(physical_db);
+        self.end_flush(physical_db);
     }
 
-    fn end_flush(&mut self, store: u8) {
-        self.count_flush(store);
+    fn end_flush(&mut self, physical_db: u8) {
+        self.count_flush(physical_db);
         if self.index.items() == 0 {
             self.restart_dictionary();
         }

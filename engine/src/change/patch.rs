@@ -45,7 +45,7 @@ impl<E: Effects> Engine<E> {
         };
         let (len, meta) = (patch.len_after(old_len), Meta { tag: patch.tag, ..old_meta });
         self.admit_patch(key, len, patch.bytes.len())?;
-        self.check_kept(key.store, (len - old_len) as u64, source_version)?;
+        self.check_kept(key.physical_db, (len - old_len) as u64, source_version)?;
         let write = PatchWrite { key, patch, old_len, len, meta, source_version };
         let same_tag = found.filter(|_| old_meta.tag == patch.tag);
         if let Some(ValueRef::Large(value)) = same_tag.map(|at| self.item(at).value) {
@@ -53,7 +53,7 @@ impl<E: Effects> Engine<E> {
         } else if len > self.inline_len_max() {
             let old = found.map(|at| self.item(at).value.as_bytes()).unwrap_or_default();
             let value = patched_copy(&old, &write)?;
-            self.store(NewItem { key, found, value, meta }, source_version, now_ms)?;
+            self.write_item(NewItem { key, found, value, meta }, source_version, now_ms)?;
         } else {
             let plain = same_tag.filter(|at| self.segments.record(*at).shape().is_plain());
             match plain.filter(|_| len <= self.compression.effective_threshold) {
@@ -92,7 +92,7 @@ impl<E: Effects> Engine<E> {
         let Some((at, number)) = self.reserve_large(key, &value, len, now_ms)? else {
             let value = patched_copy(&value, write)?;
             let item = NewItem { key, found: None, value, meta };
-            return self.store(item, source_version, now_ms).map(drop);
+            return self.write_item(item, source_version, now_ms).map(drop);
         };
         drop(value);
         patch.write_to(self.large.grow_unshared(number, len)?);
@@ -162,7 +162,7 @@ impl<E: Effects> Engine<E> {
             patch.write_to(&mut value);
             let found = found.filter(|_| growing.is_none());
             let item = NewItem { key, found, value: Source::Inline(&value), meta };
-            self.store(item, source_version, now_ms).map(drop)
+            self.write_item(item, source_version, now_ms).map(drop)
         });
         self.scratch = value;
         stored
@@ -182,7 +182,7 @@ impl<E: Effects> Engine<E> {
         self.without_compressing(at, |engine| engine.reserve(allocated_len, 0, now_ms))?;
         let Some(at) = self.find(key) else { return Ok(None) };
         let queue = self.queue_for_write(key.hash(), Some(at), allocated_len);
-        let to = self.segments.allocate(queue, key.store, allocated_len);
+        let to = self.segments.allocate(queue, key.physical_db, allocated_len);
         self.segments.copy_extended(at, (to, allocated_len), len);
         self.counters.written_bytes += allocated_len as u64;
         self.update_references(key.hash(), at, to);

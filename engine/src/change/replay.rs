@@ -63,7 +63,7 @@ pub(super) fn split_range(
 
 impl<E: Effects> Engine<E> {
     /// One step of a walk over all items: about `items_max` of them from the position `from` on, and the
-    /// position after them. It goes by stores, because databases can be swapped between two steps.
+    /// position after them. It goes by physical databases, because databases can be swapped between two steps.
     pub(crate) fn next_items(
         &self,
         from: u64,
@@ -72,19 +72,22 @@ impl<E: Effects> Engine<E> {
         /// Trees that one step may look up. Most slots of a small dataset have none.
         const TREE_LOOKUPS_MAX: usize = 4096;
         let (mut next, mut entries) = (None, Vec::new());
-        for (slot, store, fragments) in
+        for (slot, physical_db, fragments) in
             split_range(SlotRange::ALL, from, None).take(TREE_LOOKUPS_MAX)
         {
-            next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
-            let Some(tree) = self.index.tree(store, slot) else { continue };
+            next = Some(position(slot, physical_db, 0) + u64::from(FRAGMENTS));
+            let Some(tree) = self.index.tree(physical_db, slot) else { continue };
             let next_fragment = collect(tree, fragments.start, items_max, &mut entries);
             if entries.is_empty() && next_fragment.is_none() {
                 continue;
             }
             let items = entries.iter().map(|entry| {
-                (KeyHash { slot, store, fragment: entry.fragment() }, entry.address())
+                (KeyHash { slot, physical_db, fragment: entry.fragment() }, entry.address())
             });
-            return (items.collect(), next_fragment.map(|it| position(slot, store, it)).or(next));
+            return (
+                items.collect(),
+                next_fragment.map(|it| position(slot, physical_db, it)).or(next),
+            );
         }
         (Vec::new(), next)
     }
@@ -108,7 +111,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Like [`Engine::export_range`], but as if no databases had ever been swapped: a key's `db` is
-    /// its store. A swap between two calls therefore neither skips nor repeats an item. Expired
+    /// its physical database. A swap between two calls therefore neither skips nor repeats an item. Expired
     /// items are included.
     pub fn export_stores(
         &self,
@@ -131,8 +134,8 @@ impl<E: Effects> Engine<E> {
     ) -> Option<u64> {
         let (mut bytes, mut items, mut entries) = (0, 0, Vec::new());
         for (slot, db, fragments) in split_range(slots, from, None) {
-            let store = databases.store(db);
-            let Some(tree) = self.index.tree(store, slot) else { continue };
+            let physical_db = databases.store(db);
+            let Some(tree) = self.index.tree(physical_db, slot) else { continue };
             if items >= SCAN_ITEMS_MAX {
                 return Some(position(slot, db, fragments.start));
             }
@@ -150,7 +153,7 @@ impl<E: Effects> Engine<E> {
                 if !record.is_expired(now_ms) {
                     let item = self.item(entry.address());
                     bytes += record.key().len() + item.value.len();
-                    visit(&Key { store, ..self.hasher.key(db, slot, record.key()) }, &item);
+                    visit(&Key { physical_db, ..self.hasher.key(db, slot, record.key()) }, &item);
                 }
             }
             if let Some(next) = next {
@@ -190,14 +193,14 @@ impl<E: Effects> Engine<E> {
 
     /// Deletes the items of a slot whose key hashes (fragments) are in this range.
     fn clear_fragments(&mut self, db: u8, slot: Slot, fragments: Range<u32>, now_ms: u64) {
-        let (store, mut entries) = (self.hasher.store(db), Vec::new());
+        let (physical_db, mut entries) = (self.hasher.physical_db(db), Vec::new());
         let mut from = Some(fragments.start);
         while let Some(start) = from.filter(|from| *from < fragments.end) {
-            let Some(tree) = self.index.tree(store, slot) else { break };
+            let Some(tree) = self.index.tree(physical_db, slot) else { break };
             from = collect(tree, start, SCAN_ITEMS_MAX, &mut entries);
             entries.retain(|entry| entry.fragment() < fragments.end);
             for entry in entries.drain(..) {
-                let hash = KeyHash { slot, store, fragment: entry.fragment() };
+                let hash = KeyHash { slot, physical_db, fragment: entry.fragment() };
                 self.remove(hash, entry.address(), Cause::Deleted, None);
             }
             self.enforce_limit(now_ms);
@@ -220,7 +223,7 @@ impl<E: Effects> Engine<E> {
         if found.is_some_and(|at| self.segments.record(at).version() >= item.version) {
             return Ok(false);
         }
-        self.store_item(key, found, item, Some(item.version), now_ms).map(|()| true)
+        self.write_shared(key, found, item, Some(item.version), now_ms).map(|()| true)
     }
 
     /// Removes all keys of a slot at once; `maintain` frees their memory. The slot's version is not

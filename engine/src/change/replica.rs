@@ -38,7 +38,7 @@ impl<E: Effects> Engine<E> {
 
     /// Number of items that the policy may evict.
     pub fn evictable_items(&self) -> u64 {
-        let kept = self.policy.skipped_stores();
+        let kept = self.policy.skipped_physical_dbs();
         match self.policy.kind {
             Policy::NoEviction => 0,
             volatile if volatile.can_reject_writes() => {
@@ -61,7 +61,11 @@ impl<E: Effects> Engine<E> {
 
     /// Number of items outside kept databases, including replica slots.
     pub fn unkept_items(&self) -> u64 {
-        let kept = self.policy.kept_stores().iter().map(|store| self.index.items_in(store));
+        let kept = self
+            .policy
+            .kept_physical_dbs()
+            .iter()
+            .map(|physical_db| self.index.items_in(physical_db));
         self.index.items() - kept.sum::<u64>()
     }
 
@@ -76,7 +80,7 @@ impl<E: Effects> Engine<E> {
     ) -> usize {
         let (mut bytes, mut entries) = (0, Vec::new());
         for (slot, db, fragments) in split_range(slots, from, until) {
-            let Some(tree) = self.index.tree(self.hasher.store(db), slot) else { continue };
+            let Some(tree) = self.index.tree(self.hasher.physical_db(db), slot) else { continue };
             let mut next = Some(fragments.start);
             while let Some(start) = next.filter(|next| *next < fragments.end && bytes < bytes_max) {
                 next = collect(tree, start, SCAN_ITEMS_MAX, &mut entries);

@@ -152,7 +152,9 @@ impl<E: Effects> Engine<E> {
             (Some(item), Some(at)) if engine.segments.record(at).version() == item.version => {
                 engine.retag(key, item.tag, now_ms)
             }
-            (Some(item), found) => engine.store_item(key, found, item, Some(item.version), now_ms),
+            (Some(item), found) => {
+                engine.write_shared(key, found, item, Some(item.version), now_ms)
+            }
         })
     }
 }

@@ -101,7 +101,7 @@ impl<E: Effects> Engine<E> {
         let SpliceWrite { key, splices, old_len, len, buffer_len, .. } = *write;
         self.admit_patch(key, len, splices.growth())?;
         if len > old_len {
-            self.check_kept(key.store, (len - old_len) as u64, write.source_version)?;
+            self.check_kept(key.physical_db, (len - old_len) as u64, write.source_version)?;
         }
         match found.map(|at| (at, self.item(at).value)) {
             Some((at, ValueRef::Large(_))) if len == old_len && buffer_len == len => {
@@ -142,7 +142,7 @@ impl<E: Effects> Engine<E> {
         let SpliceWrite { key, splices, old_len, len, buffer_len, meta, source_version } = *write;
         let Some((at, number)) = self.reserve_large(key, &value, buffer_len, now_ms)? else {
             let item = NewItem { key, found: None, value: spliced_copy(&value, write)?, meta };
-            return self.store(item, source_version, now_ms).map(drop);
+            return self.write_item(item, source_version, now_ms).map(drop);
         };
         drop(value);
         splices.write_to(self.large.grow_unshared(number, buffer_len)?, old_len);
@@ -170,7 +170,7 @@ impl<E: Effects> Engine<E> {
         self.reserve(item.shape(false).len(), item.value.mapped_len() as u64, now_ms)?;
         // Reserving memory may have moved or evicted the record.
         match self.find(key) {
-            None if existed => return self.store(item, source_version, now_ms).map(drop),
+            None if existed => return self.write_item(item, source_version, now_ms).map(drop),
             None => {
                 let access = self.policy.initial_access(self.index.items());
                 self.write_record::<false>(&item, None, Version::default(), None, access);

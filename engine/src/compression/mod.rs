@@ -292,7 +292,7 @@ impl<E: Effects> Engine<E> {
     /// Reserves memory for an item and writes it, compressed if it is long enough and compresses
     /// well.
     #[inline(never)]
-    pub(crate) fn store(
+    pub(crate) fn write_item(
         &mut self,
         item: NewItem<'_>,
         source_version: Option<Version>,
@@ -465,8 +465,14 @@ impl<E: Effects> Engine<E> {
     fn replace_raw(&mut self, candidate: Candidate, value: Source<'_>, now_ms: u64) -> Option<()> {
         let record = self.segments.record(self.find_raw(candidate, now_ms)?);
         let (bytes, meta) = (record.key().to_vec(), record.meta());
-        let KeyHash { slot, store, fragment } = candidate.hash;
-        let key = Key { bytes: &bytes, fragment, slot, db: self.hasher.database(store), store };
+        let KeyHash { slot, physical_db, fragment } = candidate.hash;
+        let key = Key {
+            bytes: &bytes,
+            fragment,
+            slot,
+            db: self.hasher.database(physical_db),
+            physical_db,
+        };
         let item = NewItem { key: &key, found: None, value, meta };
         self.reserve(item.shape(true).len(), item.value.mapped_len() as u64, now_ms).ok()?;
         // Reserving memory may have moved or evicted the record.

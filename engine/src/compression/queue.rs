@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     fn candidate(number: u32) -> Candidate {
-        let hash = KeyHash { slot: Slot::new(1), store: 0, fragment: number };
+        let hash = KeyHash { slot: Slot::new(1), physical_db: 0, fragment: number };
         Candidate { hash, version: Version(u64::from(number)) }
     }
 

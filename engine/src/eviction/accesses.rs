@@ -85,10 +85,10 @@ impl<E: Effects> Engine<E> {
 
     #[inline(never)]
     fn queue_access(&mut self, at: Address, access: u32) {
-        let KeyHash { slot, store, fragment } = self.hash_at(at);
-        let (db, counter) = (self.hasher.database(store), self.counter_of(access));
+        let KeyHash { slot, physical_db, fragment } = self.hash_at(at);
+        let (db, counter) = (self.hasher.database(physical_db), self.counter_of(access));
         let is_wanted = !(self.is_replica(slot)
-            || self.policy.kept_stores().contains(store)
+            || self.policy.kept_physical_dbs().contains(physical_db)
             || self.policy.is_paused());
         let accesses = &mut self.accesses;
         if is_wanted && accesses.pending.len() < PENDING_MAX {
@@ -139,7 +139,8 @@ impl<E: Effects> Engine<E> {
     pub fn repeat_access(&mut self, access: Access) {
         let (db, counter) = ((access.0 >> 40) as u8 % DATABASES_MAX as u8, (access.0 >> 32) as u8);
         let fragment = access.0 as u32 % (1 << FRAGMENT_BITS);
-        let hash = KeyHash { slot: access.slot(), store: self.hasher.store(db), fragment };
+        let hash =
+            KeyHash { slot: access.slot(), physical_db: self.hasher.physical_db(db), fragment };
         let Some(at) = self.index.find(hash, |_| true) else { return };
         let counter =
             self.counter_of(self.segments.record(at).shape().access()).max(counter.into());

@@ -153,7 +153,7 @@ impl<E: Effects> Engine<E> {
         }
         let raw = self.item(at).value.as_bytes().into_owned();
         let queue = self.queue_for_write(hash, Some(at), shape.len());
-        let to = self.segments.allocate(queue, hash.store, shape.len());
+        let to = self.segments.allocate(queue, hash.physical_db, shape.len());
         self.uncount_job_data(hash, at);
         self.segments.copy_with_value(at, to, shape, &raw);
         self.count_job_data(hash, to);

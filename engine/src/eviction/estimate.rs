@@ -47,10 +47,10 @@ impl<E: Effects> Engine<E> {
             found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
         };
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
-            self.index.sample(&mut rng, self.policy.skipped_stores(), SAMPLE_RUN, &mut visit);
+            self.index.sample(&mut rng, self.policy.skipped_physical_dbs(), SAMPLE_RUN, &mut visit);
         }
         if self.is_mostly_spared() {
-            sample_unspared(&self.index, &mut rng, self.policy.skipped_stores(), &mut visit);
+            sample_unspared(&self.index, &mut rng, self.policy.skipped_physical_dbs(), &mut visit);
         }
         self.rng = rng;
         self.counters.longest_step.record_max(Work { items: found.len(), ..Work::default() });

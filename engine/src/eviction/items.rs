@@ -77,7 +77,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether there are few enough items to compare all of them.
     pub(super) fn is_small_dataset(&self) -> bool {
-        self.index.count(self.policy.skipped_stores(), Directory::len) <= EXACT_ITEMS_MAX
+        self.index.count(self.policy.skipped_physical_dbs(), Directory::len) <= EXACT_ITEMS_MAX
     }
 
     /// Whether segments are too coarse a unit of eviction because most memory is out of line: one
@@ -159,7 +159,7 @@ impl<E: Effects> Engine<E> {
     fn lowest_scored(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
         let (mut lowest_scored, mut ties) = (None, 0);
-        self.index.for_each(self.policy.skipped_stores(), |_, at| {
+        self.index.for_each(self.policy.skipped_physical_dbs(), |_, at| {
             work.items += 1;
             let record = self.segments.record(at);
             if !self.policy.can_evict(record) {
@@ -184,7 +184,7 @@ impl<E: Effects> Engine<E> {
     /// Chooses an item to evict by sampling, like Redis's approximated LRU: refills the eviction
     /// pool and takes its lowest-scored item.
     fn lowest_sampled(&mut self) -> Option<Address> {
-        let kept = self.policy.skipped_stores();
+        let kept = self.policy.skipped_physical_dbs();
         self.sample_into_pool(|index, rng, visit| {
             for _ in 0..2 {
                 index.sample(rng, kept, EVICTION_SAMPLES / 2, &mut *visit);
@@ -209,7 +209,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether an ordinary sample would have too few items that are not spared.
     pub(super) fn is_mostly_spared(&self) -> bool {
-        let kept = self.policy.skipped_stores();
+        let kept = self.policy.skipped_physical_dbs();
         self.is_sparing()
             && 2 * self.index.job_items(kept).0 > self.index.count(kept, Directory::len)
     }

@@ -1,6 +1,6 @@
 //! Kept databases: their items are never evicted, and have a memory limit of their own.
 //!
-//! The setting names databases and a record names its store, so `SWAPDB` changes which items are
+//! The setting names databases and a record names its physical database, so `SWAPDB` changes which items are
 //! kept. Kept records have their own queue of segments, which eviction passes over. The policy
 //! therefore works on the other databases as it does without them.
 //!
@@ -33,19 +33,25 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Protects the stores that `map` assigns to the kept databases. A replay passes the map from
+    /// Protects the physical databases that `map` assigns to the kept databases. A replay passes the map from
     /// its files, which the engine gets only at the end.
     pub fn find_kept_stores(&mut self, map: DatabaseMap) {
-        self.find_reserved_stores(map);
-        let stores: DatabaseSet = self.kept_databases.iter().map(|db| map.store(db)).collect();
-        if stores == self.policy.kept_stores() {
+        self.find_reserved_physical_dbs(map);
+        let physical_dbs: DatabaseSet =
+            self.kept_databases.iter().map(|db| map.store(db)).collect();
+        if physical_dbs == self.policy.kept_physical_dbs() {
             return;
         }
-        if self.policy.kept_stores().iter().any(|store| !stores.contains(store)) {
+        if self
+            .policy
+            .kept_physical_dbs()
+            .iter()
+            .any(|physical_db| !physical_dbs.contains(physical_db))
+        {
             while self.segments.seal(Queue::Kept).is_some() {}
             self.policy.unkept_serial = self.segments.serial();
         }
-        self.policy.set_kept_stores(stores);
+        self.policy.set_kept_physical_dbs(physical_dbs);
         self.pool = Pool::default();
     }
 
@@ -57,7 +63,11 @@ impl<E: Effects> Engine<E> {
     }
 
     pub(crate) fn kept_item_bytes(&self) -> u64 {
-        self.policy.kept_stores().iter().map(|store| self.store_bytes(store)).sum()
+        self.policy
+            .kept_physical_dbs()
+            .iter()
+            .map(|physical_db| self.physical_db_bytes(physical_db))
+            .sum()
     }
 
     /// What this engine counts towards the limit: memory or items, whichever is the larger share.
@@ -78,17 +88,17 @@ impl<E: Effects> Engine<E> {
         self.limits.kept_bytes_max.saturating_sub(self.node_kept_charge_bytes())
     }
 
-    /// Rejects a client's write of `bytes` to a kept store if the kept databases are full.
+    /// Rejects a client's write of `bytes` to a kept physical database if the kept databases are full.
     #[inline(always)]
     pub(crate) fn check_kept(
         &self,
-        store: u8,
+        physical_db: u8,
         bytes: u64,
         source_version: Option<Version>,
     ) -> Result<(), EngineError> {
-        if self.policy.kept_stores().is_empty()
+        if self.policy.kept_physical_dbs().is_empty()
             || source_version.is_some()
-            || self.fits_kept_limit(store, bytes)
+            || self.fits_kept_limit(physical_db, bytes)
         {
             return Ok(());
         }
@@ -97,10 +107,10 @@ impl<E: Effects> Engine<E> {
 
     #[cold]
     #[inline(never)]
-    fn fits_kept_limit(&self, store: u8, bytes: u64) -> bool {
+    fn fits_kept_limit(&self, physical_db: u8, bytes: u64) -> bool {
         let excess_max = self.limits.kept_bytes_max / EXCESS_SHARE;
         let fits = |headroom: u64| headroom > 0 && bytes.saturating_sub(excess_max) <= headroom;
-        !self.policy.kept_stores().contains(store) || fits(self.kept_headroom())
+        !self.policy.kept_physical_dbs().contains(physical_db) || fits(self.kept_headroom())
     }
 
     /// Estimates the lowest memory limit that has room for the kept items, and for the busy
@@ -114,7 +124,8 @@ impl<E: Effects> Engine<E> {
 
     /// The same for the kept items alone.
     pub fn limit_for_kept_items(&self) -> u64 {
-        let all_bytes: u64 = DatabaseSet::ALL.iter().map(|store| self.store_bytes(store)).sum();
+        let all_bytes: u64 =
+            DatabaseSet::ALL.iter().map(|physical_db| self.physical_db_bytes(physical_db)).sum();
         let freeable = all_bytes - self.kept_item_bytes() + self.segments.totals().dead_bytes();
         (self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freeable)
     }

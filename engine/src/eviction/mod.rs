@@ -156,7 +156,7 @@ impl<E: Effects> Engine<E> {
     #[inline]
     fn only_growing_collection_left(&self) -> bool {
         self.policy.growing_collection.is_some()
-            && self.index.count(self.policy.skipped_stores(), Directory::len) <= 1
+            && self.index.count(self.policy.skipped_physical_dbs(), Directory::len) <= 1
     }
 
     /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one
@@ -508,7 +508,7 @@ impl<E: Effects> Engine<E> {
     /// Whether the item may be evicted: the policy allows it, and it is not in a replica slot.
     pub(super) fn can_evict(&self, at: Address, record: Record<'_>) -> bool {
         let is_replica =
-            || self.index.is_replica(self.slot_at(at, record.shape().store(), record.key()));
+            || self.index.is_replica(self.slot_at(at, record.shape().physical_db(), record.key()));
         self.policy.can_evict(record) && !(self.policy.has_replica_slots && is_replica())
     }
 

@@ -44,7 +44,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn queue_by_role(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
         let margin = self.index.footprint.growth_max;
-        let (queue, margin) = if self.policy.kept_stores().contains(hash.store) {
+        let (queue, margin) = if self.policy.kept_physical_dbs().contains(hash.physical_db) {
             (Queue::Kept, margin + self.survivors_bytes())
         } else if !self.policy.has_replica_slots {
             return self.queue_by_policy(hash, found, len);
@@ -195,7 +195,8 @@ impl<E: Effects> Engine<E> {
                 s3fifo::is_main_due(items, unkept.saturating_sub(items), capacity)
             }
             None => {
-                let kept = self.policy.kept_stores().iter().map(|it| totals.live_bytes_of(it));
+                let kept =
+                    self.policy.kept_physical_dbs().iter().map(|it| totals.live_bytes_of(it));
                 let capacity = totals.live_bytes - kept.sum::<u64>();
                 s3fifo::is_main_due(bytes, capacity.saturating_sub(bytes), capacity)
             }

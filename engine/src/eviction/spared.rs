@@ -109,8 +109,10 @@ impl<E: Effects> Engine<E> {
         let is_enabled = node_bytes > 0 && self.policy.kind.can_evict_all();
         let bytes = if is_enabled && self.index.has_had_job_items() { self.job_bytes() } else { 0 };
         self.policy.sparing = if is_enabled { Sparing::All } else { Sparing::Nothing };
-        let had_reserves =
-            std::mem::replace(&mut self.allowance.had_reserves, !self.reserves.stores.is_empty());
+        let had_reserves = std::mem::replace(
+            &mut self.allowance.had_reserves,
+            !self.reserves.physical_dbs.is_empty(),
+        );
         if bytes == 0 && self.allowance.job_bytes == 0 && !had_reserves && !self.has_reserves() {
             return;
         }
@@ -148,7 +150,7 @@ impl<E: Effects> Engine<E> {
             (0..SAMPLE_RUN).filter_map(|_| self.large.sample(&mut self.rng)).collect();
         found.retain(|at| !self.is_replica(self.hash_at(*at).slot));
         for _ in 0..EVICTION_SAMPLES / 4 {
-            let kept = self.policy.skipped_stores();
+            let kept = self.policy.skipped_physical_dbs();
             self.index.sample(&mut self.rng, kept, SAMPLE_RUN, |_, at| found.push(at));
         }
         let records = found.into_iter().map(|at| self.segments.record(at));
@@ -202,7 +204,7 @@ impl<E: Effects> Engine<E> {
     fn is_sparing_jobs(&self) -> bool {
         self.policy.sparing != Sparing::Nothing
             && self.index.has_had_job_items()
-            && self.index.job_items(self.policy.skipped_stores()).0 > 0
+            && self.index.job_items(self.policy.skipped_physical_dbs()).0 > 0
     }
 
     /// Memory of the spared items at the latest review, including replica slots.
@@ -214,7 +216,7 @@ impl<E: Effects> Engine<E> {
     /// The numbers of job data items that are certain to be spared: in primary slots, and in all.
     pub(crate) fn spared_items(&self) -> (u64, u64) {
         match self.policy.sparing {
-            Sparing::All => self.index.job_items(self.policy.skipped_stores()),
+            Sparing::All => self.index.job_items(self.policy.skipped_physical_dbs()),
             Sparing::Above(_) | Sparing::Nothing => (0, 0),
         }
     }
@@ -235,7 +237,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether a primary slot has an item that is neither kept, reserved, spared job data nor growing.
     fn has_other_items(&self) -> bool {
-        let kept = self.policy.skipped_stores();
+        let kept = self.policy.skipped_physical_dbs();
         let spares_jobs = self.is_sparing_jobs();
         let others =
             self.evictable_items() - if spares_jobs { self.index.job_items(kept).0 } else { 0 };
@@ -243,7 +245,7 @@ impl<E: Effects> Engine<E> {
         let is_other = |at| {
             let record = self.segments.record(at);
             let is_spared =
-                spares_jobs && record.is_job_data() || kept.contains(record.shape().store());
+                spares_jobs && record.is_job_data() || kept.contains(record.shape().physical_db());
             !is_spared && self.policy.is_evictable(record)
         };
         others > u64::from(growing.is_some_and(is_other))
@@ -318,7 +320,7 @@ impl<E: Effects> Engine<E> {
 
     /// How far writes may exceed the quota; 0 if the node cannot find `bytes` more for this engine.
     fn overdraft_bytes_max(&self, bytes: u64) -> u64 {
-        let kept = self.policy.skipped_stores();
+        let kept = self.policy.skipped_physical_dbs();
         let (jobs, jobs_with_replicas) = self.index.job_items(kept);
         let replicas =
             self.unkept_items() - self.reserved_items() - self.index.count(kept, Directory::len);
@@ -354,7 +356,7 @@ impl<E: Effects> Engine<E> {
     /// `evict_one` for the item limit, which only takes reserved items if there are no others.
     pub(crate) fn evict_any_one(&mut self, now_ms: u64) -> bool {
         self.evict_unreserved(now_ms) || {
-            self.policy.reserved_stores = DatabaseSet::NONE;
+            self.policy.reserved_physical_dbs = DatabaseSet::NONE;
             let has_evicted = self.evict_unreserved(now_ms);
             self.review_reserves();
             has_evicted

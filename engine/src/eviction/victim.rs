@@ -284,7 +284,7 @@ impl<E: Effects> Engine<E> {
         let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
             let (segments, policy) = (&self.segments, &self.policy);
-            self.index.sample(&mut self.rng, policy.skipped_stores(), SAMPLE_RUN, |_, at| {
+            self.index.sample(&mut self.rng, policy.skipped_physical_dbs(), SAMPLE_RUN, |_, at| {
                 work.items += 1;
                 let record = segments.record(at);
                 scores.extend(policy.can_evict(record).then(|| policy.score(record)));

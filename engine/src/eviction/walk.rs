@@ -174,7 +174,7 @@ impl<E: Effects> Engine<E> {
             SurvivalRule::ByUses => self.policy.reinserted(shape.access(), queue == Queue::New),
         };
         if let Some(access) = access {
-            let is_kept = !SIMPLE && self.policy.kept_stores().contains(hash.store);
+            let is_kept = !SIMPLE && self.policy.kept_physical_dbs().contains(hash.physical_db);
             let compresses = !SIMPLE && rule == SurvivalRule::KeepAll && !is_kept;
             let compressed = if is_primary { Queue::Compressed } else { Queue::CompressedReplicas };
             if compresses && self.compress_out((hash, at), compressed, score, work) {
@@ -210,7 +210,7 @@ impl<E: Effects> Engine<E> {
             self.add_to_ghost(hash, len as u64);
         }
         if !SIMPLE {
-            self.count_against_reserve(hash.store, at);
+            self.count_against_reserve(hash.physical_db, at);
         }
         self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
         // Records in the front are never reused, so skip the free list.
@@ -221,7 +221,8 @@ impl<E: Effects> Engine<E> {
     #[cold]
     fn may_be_spared(&self, at: Address) -> bool {
         let record = self.segments.record(at);
-        record.is_job_data() || self.policy.reserved_stores.contains(record.shape().store())
+        record.is_job_data()
+            || self.policy.reserved_physical_dbs.contains(record.shape().physical_db())
     }
 
     /// Keeps the record at `at` in `Queue::Spared` instead of evicting it, if it is spared.
@@ -285,7 +286,7 @@ impl<E: Effects> Engine<E> {
             _ => {}
         }
         self.counters.copied_bytes += len as u64;
-        Some(self.segments.append(queue, self.segments.record(at).shape().store(), len))
+        Some(self.segments.append(queue, self.segments.record(at).shape().physical_db(), len))
     }
 
     /// Spares the collection that the current write is adding to, which must not be evicted to free
@@ -306,7 +307,7 @@ impl<E: Effects> Engine<E> {
         if order == Order::Recency {
             self.segments.stamp(queue, self.policy.lru.now());
         }
-        let to = self.segments.append(queue, hash.store, len);
+        let to = self.segments.append(queue, hash.physical_db, len);
         self.segments.copy(at, to, len);
         self.update_references(hash, at, to);
         true

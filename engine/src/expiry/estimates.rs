@@ -33,7 +33,7 @@ impl<E: Effects> Engine<E> {
         // Not the engine's generator: a report must not change what is evicted.
         let mut rng = SmallRng::seed_from_u64(now_ms);
         let sum_ms = core::array::from_fn(|db| {
-            let directory = self.index.directory(self.hasher.store(db as u8));
+            let directory = self.index.directory(self.hasher.physical_db(db as u8));
             let with_ttls = directory.filter(|it| it.ttl_items() > 0);
             with_ttls.map_or(0, |it| {
                 self.mean_ttl_ms(it, &mut rng, now_ms).saturating_mul(it.ttl_items())
@@ -64,7 +64,7 @@ impl<E: Effects> Engine<E> {
         examined.extend(hints.rev().take(EXAMINED_HINTS_MAX / 2));
         for hash in examined.into_iter().filter(|hash| !self.is_replica(hash.slot)) {
             let has_ttl = self.next_hint_ms(hash).is_some();
-            counts[usize::from(self.hasher.database(hash.store))] += u64::from(has_ttl);
+            counts[usize::from(self.hasher.database(hash.physical_db))] += u64::from(has_ttl);
         }
         counts.map(|count| count * all.max(EXAMINED_HINTS_MAX) as u64 / EXAMINED_HINTS_MAX as u64)
     }

@@ -171,7 +171,7 @@ impl<E: Effects> Engine<E> {
                 self.field_hints.hints.insert((wall_ms + REPLICA_RECHECK_MS, hash));
                 continue;
             }
-            let db = self.hasher.database(hash.store);
+            let db = self.hasher.database(hash.physical_db);
             let found = self.addresses_of(hash).into_iter();
             let names: Vec<_> = found.map(|at| self.segments.record(at).key().to_vec()).collect();
             let expire = |name: &Vec<u8>| {

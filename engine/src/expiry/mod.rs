@@ -181,9 +181,9 @@ fn for_each_candidate(
     wheel_entry: WheelEntry,
     mut visit: impl FnMut(KeyHash, Address),
 ) {
-    for_each_tree(index, wheel_entry, |store, tree| {
+    for_each_tree(index, wheel_entry, |physical_db, tree| {
         for fragment in wheel_entry.fragments() {
-            let hash = KeyHash { slot: wheel_entry.slot, store, fragment };
+            let hash = KeyHash { slot: wheel_entry.slot, physical_db, fragment };
             tree.find(fragment, |at| {
                 visit(hash, at);
                 false
@@ -192,11 +192,11 @@ fn for_each_candidate(
     });
 }
 
-/// Visits the tree of an entry's slot in each store.
+/// Visits the tree of an entry's slot in each physical database.
 fn for_each_tree(index: &Index, wheel_entry: WheelEntry, mut visit: impl FnMut(u8, &Tree)) {
-    for store in 0..DATABASES_MAX as u8 {
-        if let Some(tree) = index.tree(store, wheel_entry.slot) {
-            visit(store, tree);
+    for physical_db in 0..DATABASES_MAX as u8 {
+        if let Some(tree) = index.tree(physical_db, wheel_entry.slot) {
+            visit(physical_db, tree);
         }
     }
 }

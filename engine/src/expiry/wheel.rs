@@ -362,7 +362,7 @@ mod tests {
 
     fn wheel_entry(number: u32) -> WheelEntry {
         let slot = Slot::from_low_bits(number.into());
-        let hash = KeyHash { slot, store: 0, fragment: number << SUFFIX_BITS };
+        let hash = KeyHash { slot, physical_db: 0, fragment: number << SUFFIX_BITS };
         WheelEntry::of(hash)
     }
 

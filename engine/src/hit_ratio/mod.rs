@@ -109,9 +109,9 @@ impl ReuseTracker {
         (self.last_hits_and_misses, self.round_ends_ms) = ((0, 0), 0);
     }
 
-    /// Drops the keys of a flushed store.
-    pub(crate) fn on_flush(&mut self, store: u8) {
-        self.stack.retain(|hash| hash.store != store);
+    /// Drops the keys of a flushed physical database.
+    pub(crate) fn on_flush(&mut self, physical_db: u8) {
+        self.stack.retain(|hash| hash.physical_db != physical_db);
         self.round_ends_ms = 0;
     }
 
@@ -156,12 +156,12 @@ impl<E: Effects> Engine<E> {
 
     /// The items of the kept databases, excluding replica slots.
     fn kept_size(&self) -> Size {
-        let size_of_store = |store| {
-            let items = self.index.directory(store).map_or(0, Directory::len);
-            let share = items as f64 / self.index.items_in(store).max(1) as f64;
-            Size { items, bytes: (self.store_bytes(store) as f64 * share) as u64 }
+        let size_in = |physical_db| {
+            let items = self.index.directory(physical_db).map_or(0, Directory::len);
+            let share = items as f64 / self.index.items_in(physical_db).max(1) as f64;
+            Size { items, bytes: (self.physical_db_bytes(physical_db) as f64 * share) as u64 }
         };
-        self.policy.kept_stores().iter().map(size_of_store).fold(Size::default(), Size::plus)
+        self.policy.kept_physical_dbs().iter().map(size_in).fold(Size::default(), Size::plus)
     }
 
     /// Records a write or other non-read access for the hit-ratio curves, if the key is sampled.
@@ -177,7 +177,8 @@ impl<E: Effects> Engine<E> {
     #[cold]
     #[inline(never)]
     fn track_sampled(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
-        if self.is_replica(hash.slot) || self.policy.kept_stores().contains(hash.store) {
+        if self.is_replica(hash.slot) || self.policy.kept_physical_dbs().contains(hash.physical_db)
+        {
             return;
         }
         let kept = self.kept_size();
@@ -261,7 +262,8 @@ impl<E: Effects> Engine<E> {
             reuse_tracker.decay(DECAY);
         }
         let is_present = |hash: KeyHash| {
-            let has_slot = index.directory(hash.store).is_some_and(|it| it.slot_len(hash.slot) > 0);
+            let has_slot =
+                index.directory(hash.physical_db).is_some_and(|it| it.slot_len(hash.slot) > 0);
             has_slot && !index.is_replica(hash.slot)
         };
         reuse_tracker.stack.prune(is_present, now_ms);

@@ -49,7 +49,7 @@ pub(super) struct Stack {
 struct Entry {
     fragment: u32,
     slot: Slot,
-    store: u8,
+    physical_db: u8,
     prefix: u8,
     /// 0 in an empty entry.
     bytes: u32,
@@ -106,9 +106,9 @@ impl Stack {
     /// Makes this the most recently used key. `prefix` is called only for a new key.
     pub(super) fn push(&mut self, hash: KeyHash, bytes: u64, prefix: impl FnOnce() -> u8) {
         let prefix = self.find(hash).map_or_else(prefix, |at| self.clear_entry(at).prefix);
-        let KeyHash { slot, store, fragment } = hash;
+        let KeyHash { slot, physical_db, fragment } = hash;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.entries.push(Entry { fragment, slot, store, prefix, bytes, evicted_until_s: 0 });
+        self.entries.push(Entry { fragment, slot, physical_db, prefix, bytes, evicted_until_s: 0 });
         self.index_entry(self.entries.len() - 1);
         if self.entries.len() == 2 * self.keys_max {
             self.compact();
@@ -215,7 +215,7 @@ impl Stack {
 
 impl Entry {
     fn hash(&self) -> KeyHash {
-        KeyHash { slot: self.slot, store: self.store, fragment: self.fragment }
+        KeyHash { slot: self.slot, physical_db: self.physical_db, fragment: self.fragment }
     }
 
     fn size(&self) -> Size {

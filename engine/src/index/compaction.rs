@@ -22,8 +22,8 @@ use crate::stats::Work;
 /// A trimming pass begins when removals from underfilled tables exceed 1/N of all items plus the
 /// number of tables.
 const TRIM_TRIGGER_SHARE: u64 = 32;
-/// Bits of a position below the store: those of the slot and the fragment.
-const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
+/// Bits of a position below the physical database: those of the slot and the fragment.
+const PHYSICAL_DB_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
 
 impl<E: Effects> Engine<E> {
     /// Trims a table, moves some into gaps, or releases memory that no table needs. Returns whether
@@ -61,7 +61,7 @@ impl<E: Effects> Engine<E> {
 /// Progress of the pass that shrinks underfilled tables.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
-    /// Where the pass continues, `store | slot 14 | fragment 28`; 0 if none is under way.
+    /// Where the pass continues, `physical_db | slot 14 | fragment 28`; 0 if none is under way.
     at: u64,
     /// Number of tables checked by this pass, and by the previous one.
     checks: u64,
@@ -78,15 +78,15 @@ impl Trimming {
     /// Checks a few tables and shrinks at most one.
     pub(super) fn step(
         &mut self,
-        stores: &mut [Option<Box<Directory>>],
+        physical_dbs: &mut [Option<Box<Directory>>],
         footprint: &mut Footprint,
     ) {
         if self.at == 0 {
             footprint.underfilled_removals = 0;
         }
         for _ in 0..TRIM_CHECKS_MAX {
-            let store = self.at >> STORE_SHIFT;
-            let Some(directory) = stores.get_mut(store as usize) else {
+            let physical_db = self.at >> PHYSICAL_DB_SHIFT;
+            let Some(directory) = physical_dbs.get_mut(physical_db as usize) else {
                 (self.at, self.previous_checks) = (0, core::mem::take(&mut self.checks));
                 return;
             };
@@ -94,10 +94,11 @@ impl Trimming {
             let next = directory.as_ref().and_then(|it| it.next_filled(slot));
             let found = next.and_then(|next| Some((next, directory.as_mut()?.tree_mut(next)?)));
             let Some((next, tree)) = found else {
-                self.at = (store + 1) << STORE_SHIFT;
+                self.at = (physical_db + 1) << PHYSICAL_DB_SHIFT;
                 continue;
             };
-            let begin = (store << STORE_SHIFT) | (u64::from(next.number()) << FRAGMENT_BITS);
+            let begin =
+                (physical_db << PHYSICAL_DB_SHIFT) | (u64::from(next.number()) << FRAGMENT_BITS);
             let fragment = self.at.saturating_sub(begin) as u32;
             self.at = begin + u64::from(tree.leaf(fragment).1);
             self.checks += 1;
@@ -123,7 +124,9 @@ mod tests {
 
     /// Databases 0 and 15, each with a slot of one table and a slot of many. Two thirds of the
     /// items are removed again, so that some tables are underfilled.
-    fn underfilled_stores(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
+    fn underfilled_physical_dbs(
+        footprint: &mut Footprint,
+    ) -> [Option<Box<Directory>>; DATABASES_MAX] {
         let mut dbs = [const { None }; DATABASES_MAX];
         for db in [0, DATABASES_MAX - 1] {
             let mut directory = Directory::new([0; SLOT_COUNT / 64], footprint);
@@ -157,7 +160,7 @@ mod tests {
     #[test]
     fn a_pass_leaves_no_underfilled_table() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
-        let mut dbs = underfilled_stores(&mut footprint);
+        let mut dbs = underfilled_physical_dbs(&mut footprint);
         let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
         let underfilled_removals = footprint.underfilled_removals;
         assert!(

@@ -1,4 +1,4 @@
-//! The slots of one store.
+//! The slots of one physical database.
 //!
 //! Slots are kept in pages of 64. A page is allocated when the first of its slots gets an item and
 //! freed with its last item, so an empty directory takes only a few KiB. A slot's bit is set
@@ -30,7 +30,7 @@ struct Page {
 /// A bit for each slot.
 pub(super) type SlotSet = [u64; PAGES];
 
-/// The index of one store.
+/// The index of one physical database.
 #[derive(Debug)]
 pub(crate) struct Directory {
     pages: [Option<Box<Page>>; PAGES],

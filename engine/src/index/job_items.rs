@@ -1,12 +1,12 @@
 //! How many items of each slot are job data (`memory/job_data.rs`). With these counts, eviction finds
-//! the other items of a store however few they are.
+//! the other items of a physical database however few they are.
 
 use velodrome_ids::Slot;
 
 use crate::index::directory::{PAGE_SLOTS, PAGES};
 use crate::limits::SLOT_COUNT;
 
-/// The counts of one store. They are allocated with its first such item.
+/// The counts of one physical database. They are allocated with its first such item.
 #[derive(Debug)]
 pub(super) struct JobItems {
     by_slot: Vec<u32>,
@@ -53,7 +53,7 @@ impl JobItems {
         self.by_page[page]
     }
 
-    /// The number in the store, excluding replica slots.
+    /// The number in the physical database, excluding replica slots.
     pub(super) fn len(&self) -> u64 {
         self.len
     }

@@ -1,8 +1,8 @@
 //! The index: maps a key to the address of its record.
 //!
 //! ```text
-//! Index ─► Directory of a store ─► page of 64 slots ─► Tree ─┬► Table of ≤ 128 Buckets
-//!                                                            └► Branch: 16 Trees, 4 bits each
+//! Index ─► Directory ─► page of 64 slots ─► Tree ─┬► Table of ≤ 128 Buckets
+//!                                                 └► Branch: 16 Trees, 4 bits each
 //! Bucket (64 bytes)  │ entry │ entry │ entry │ entry │ entry │ entry │ free │ free │
 //! ```
 //!
@@ -52,11 +52,11 @@ struct Retired {
 
 #[derive(Debug)]
 pub(crate) struct Index {
-    stores: [Option<Box<Directory>>; DATABASES_MAX],
+    physical_dbs: [Option<Box<Directory>>; DATABASES_MAX],
     /// Which slots are replica slots. Each directory duplicates this set.
     replica_slots: SlotSet,
     items: u64,
-    /// By store, up to the last one that has had job data.
+    /// By physical database, up to the last one that has had job data.
     job_items: Vec<Option<Box<JobItems>>>,
     pub(crate) footprint: Footprint,
     trimming: Trimming,
@@ -67,7 +67,7 @@ impl Index {
     /// An empty index with address space for tables that take up to `bytes_max` bytes together.
     pub(crate) fn reserve(bytes_max: u64) -> io::Result<Self> {
         Ok(Self {
-            stores: Default::default(),
+            physical_dbs: Default::default(),
             replica_slots: [0; _],
             items: 0,
             job_items: Vec::new(),
@@ -95,29 +95,31 @@ impl Index {
             let (page, bit) = (slot.index() / 64, 1 << (slot.index() % 64));
             self.replica_slots[page] =
                 self.replica_slots[page] & !bit | if is_replica { bit } else { 0 };
-            self.stores.iter_mut().flatten().for_each(|it| it.set_replica(slot, is_replica));
+            self.physical_dbs.iter_mut().flatten().for_each(|it| it.set_replica(slot, is_replica));
         }
         self.replica_slots.iter().any(|word| *word != 0)
     }
 
     /// Number of items in all databases, excluding replica slots.
     pub(crate) fn primary_items(&self) -> u64 {
-        self.stores.iter().flatten().map(|directory| directory.len()).sum()
+        self.physical_dbs.iter().flatten().map(|directory| directory.len()).sum()
     }
 
-    /// Number of items in a store, including replica slots.
-    pub(crate) fn items_in(&self, store: u8) -> u64 {
-        self.directory(store).map_or(0, Directory::len_with_replicas)
+    /// Number of items in a physical database, including replica slots.
+    pub(crate) fn items_in(&self, physical_db: u8) -> u64 {
+        self.directory(physical_db).map_or(0, Directory::len_with_replicas)
     }
 
-    /// The sum of `count` over all stores but the `skipped` ones.
+    /// The sum of `count` over all physical databases but the `skipped` ones.
     pub(crate) fn count(&self, skipped: DatabaseSet, count: impl Fn(&Directory) -> u64) -> u64 {
         self.directories(skipped).map(|(_, directory)| count(directory)).sum()
     }
 
     fn directories(&self, skipped: DatabaseSet) -> impl Iterator<Item = (u8, &Directory)> {
-        let all = (0..).zip(&self.stores).filter_map(|(store, it)| Some((store, it.as_deref()?)));
-        all.filter(move |(store, _)| !skipped.contains(*store))
+        let all = (0..)
+            .zip(&self.physical_dbs)
+            .filter_map(|(physical_db, it)| Some((physical_db, it.as_deref()?)));
+        all.filter(move |(physical_db, _)| !skipped.contains(*physical_db))
     }
 
     /// Number of items in all databases.
@@ -126,16 +128,16 @@ impl Index {
         self.items
     }
 
-    /// The tables of a store; `None` if it was never written to.
+    /// The tables of a physical database; `None` if it was never written to.
     #[inline]
-    pub(crate) fn directory(&self, store: u8) -> Option<&Directory> {
-        self.stores[store as usize].as_deref()
+    pub(crate) fn directory(&self, physical_db: u8) -> Option<&Directory> {
+        self.physical_dbs[physical_db as usize].as_deref()
     }
 
     /// The tables of a slot.
     #[inline]
-    pub(crate) fn tree(&self, store: u8, slot: Slot) -> Option<&Tree> {
-        self.directory(store)?.tree(slot)
+    pub(crate) fn tree(&self, physical_db: u8, slot: Slot) -> Option<&Tree> {
+        self.directory(physical_db)?.tree(slot)
     }
 
     /// Prefetches the slots of all these keys, and then the buckets in which searches for them
@@ -148,12 +150,12 @@ impl Index {
 
     #[inline]
     pub(crate) fn prefetch_slot(&self, hash: KeyHash) {
-        self.tree(hash.store, hash.slot).into_iter().for_each(prefetch);
+        self.tree(hash.physical_db, hash.slot).into_iter().for_each(prefetch);
     }
 
     #[inline]
     pub(crate) fn prefetch_bucket(&self, hash: KeyHash) {
-        if let Some(tree) = self.tree(hash.store, hash.slot) {
+        if let Some(tree) = self.tree(hash.physical_db, hash.slot) {
             tree.leaf(hash.fragment).0.prefetch_home(hash.fragment);
         }
     }
@@ -165,7 +167,7 @@ impl Index {
         hash: KeyHash,
         is_match: impl FnMut(Address) -> bool,
     ) -> Option<Address> {
-        self.tree(hash.store, hash.slot)?.find(hash.fragment, is_match)
+        self.tree(hash.physical_db, hash.slot)?.find(hash.fragment, is_match)
     }
 
     /// Whether the index contains `address` for the key of `hash`. Not inlined, as most callers
@@ -178,7 +180,7 @@ impl Index {
     /// Adds a key; it must not exist yet.
     pub(crate) fn insert(&mut self, hash: KeyHash, address: Address) {
         let footprint = &mut self.footprint;
-        let directory = self.stores[hash.store as usize]
+        let directory = self.physical_dbs[hash.physical_db as usize]
             .get_or_insert_with(|| Directory::new(self.replica_slots, footprint));
         directory.insert(hash.slot, Entry::new(address, hash.fragment), footprint);
         self.items += 1;
@@ -190,7 +192,7 @@ impl Index {
     /// If the index does not have `old` for this key.
     pub(crate) fn replace(&mut self, hash: KeyHash, old: Address, new: Address) {
         let [old, new] = [old, new].map(|address| Entry::new(address, hash.fragment));
-        let directory = self.stores[hash.store as usize].as_mut();
+        let directory = self.physical_dbs[hash.physical_db as usize].as_mut();
         let tree = directory.and_then(|it| it.tree_mut(hash.slot));
         let moved = tree.is_some_and(|it| it.leaf_mut(hash.fragment).replace(old, new));
         assert!(moved, "a live record is in the index");
@@ -199,7 +201,7 @@ impl Index {
     /// Moves the table that contains `hash` into a gap of its size class. Returns the number of
     /// bytes moved.
     fn fill_gap(&mut self, hash: KeyHash) -> usize {
-        let directory = self.stores[hash.store as usize].as_mut();
+        let directory = self.physical_dbs[hash.physical_db as usize].as_mut();
         let tree = directory.and_then(|it| it.tree_mut(hash.slot));
         tree.map_or(0, |it| it.leaf_mut(hash.fragment).fill_gap(&mut self.footprint.arena))
     }
@@ -211,7 +213,7 @@ impl Index {
     pub(crate) fn remove(&mut self, hash: KeyHash, address: Address) {
         let entry = Entry::new(address, hash.fragment);
         let footprint = &mut self.footprint;
-        let directory = self.stores[hash.store as usize].as_mut();
+        let directory = self.physical_dbs[hash.physical_db as usize].as_mut();
         let removed = directory.is_some_and(|it| it.remove(hash.slot, entry, footprint));
         assert!(removed, "a live record is in the index");
         self.items -= 1;
@@ -225,7 +227,7 @@ impl Index {
 
     /// Checks a few tables and shrinks at most one.
     fn trim_step(&mut self) {
-        self.trimming.step(&mut self.stores, &mut self.footprint);
+        self.trimming.step(&mut self.physical_dbs, &mut self.footprint);
     }
 
     /// Counts an item that gained or lost a TTL.
@@ -234,23 +236,27 @@ impl Index {
         if had == has {
             return;
         }
-        let directory = self.stores[hash.store as usize].as_mut();
+        let directory = self.physical_dbs[hash.physical_db as usize].as_mut();
         directory.expect("an item has a directory").count_ttl(hash.slot, has);
     }
 
     /// Number of items with a TTL in all databases.
     pub(crate) fn ttl_items(&self) -> u64 {
-        self.stores.iter().flatten().map(|directory| directory.ttl_items_with_replicas()).sum()
+        self.physical_dbs
+            .iter()
+            .flatten()
+            .map(|directory| directory.ttl_items_with_replicas())
+            .sum()
     }
 
     /// Counts an item that has become job data, or is no longer.
     #[inline]
     pub(crate) fn count_job_item(&mut self, hash: KeyHash, is_job_data: bool) {
-        let (store, is_replica) = (usize::from(hash.store), self.is_replica(hash.slot));
-        if self.job_items.len() <= store {
-            self.job_items.resize_with(store + 1, || None);
+        let (physical_db, is_replica) = (usize::from(hash.physical_db), self.is_replica(hash.slot));
+        if self.job_items.len() <= physical_db {
+            self.job_items.resize_with(physical_db + 1, || None);
         }
-        let jobs = self.job_items[store].get_or_insert_with(JobItems::new);
+        let jobs = self.job_items[physical_db].get_or_insert_with(JobItems::new);
         jobs.add(hash.slot, is_replica, if is_job_data { 1 } else { -1 });
     }
 
@@ -260,35 +266,36 @@ impl Index {
         !self.job_items.is_empty()
     }
 
-    /// The numbers of items that are job data, except in the `skipped` stores: in primary slots, and
+    /// The numbers of items that are job data, except in the `skipped` physical databases: in primary slots, and
     /// in all.
     pub(crate) fn job_items(&self, skipped: DatabaseSet) -> (u64, u64) {
-        let stores = (0..).zip(&self.job_items).filter(|(store, _)| !skipped.contains(*store));
-        let counted = stores.filter_map(|(_, jobs)| jobs.as_deref());
+        let physical_dbs =
+            (0..).zip(&self.job_items).filter(|(physical_db, _)| !skipped.contains(*physical_db));
+        let counted = physical_dbs.filter_map(|(_, jobs)| jobs.as_deref());
         counted.fold((0, 0), |sum, it| (sum.0 + it.len(), sum.1 + it.len_with_replicas()))
     }
 
-    fn jobs_of(&self, store: u8) -> Option<&JobItems> {
-        self.job_items.get(usize::from(store))?.as_deref()
+    fn jobs_of(&self, physical_db: u8) -> Option<&JobItems> {
+        self.job_items.get(usize::from(physical_db))?.as_deref()
     }
 
-    /// Detaches all tables of a store. Their records are drained later.
-    pub(crate) fn retire_store(&mut self, store: u8, segment_serial: u64) {
-        let Some(directory) = self.stores[store as usize].take() else { return };
+    /// Detaches all tables of a physical database. Their records are drained later.
+    pub(crate) fn retire_physical_db(&mut self, physical_db: u8, segment_serial: u64) {
+        let Some(directory) = self.physical_dbs[physical_db as usize].take() else { return };
         self.items -= directory.len_with_replicas();
-        self.job_items.get_mut(usize::from(store)).map(Option::take);
+        self.job_items.get_mut(usize::from(physical_db)).map(Option::take);
         let (directory, trees, table) = (Some(directory), Vec::new(), None);
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
 
     /// Detaches all tables of a slot. Their records are drained later.
-    pub(crate) fn retire_slot(&mut self, store: u8, slot: Slot, segment_serial: u64) {
-        let Some(directory) = &mut self.stores[store as usize] else { return };
+    pub(crate) fn retire_slot(&mut self, physical_db: u8, slot: Slot, segment_serial: u64) {
+        let Some(directory) = &mut self.physical_dbs[physical_db as usize] else { return };
         let len = directory.slot_len(slot);
         let Some(tree) = directory.take_slot(slot, &mut self.footprint) else { return };
         self.items -= len;
         let is_replica = self.is_replica(slot);
-        if let Some(Some(jobs)) = self.job_items.get_mut(usize::from(store)) {
+        if let Some(Some(jobs)) = self.job_items.get_mut(usize::from(physical_db)) {
             jobs.take(slot, is_replica);
         }
         let (directory, trees, table) = (None, vec![tree], None);
@@ -314,7 +321,7 @@ impl Index {
     }
 
     /// Visits up to `count` neighbouring items, starting at a random one. Like all sampling, it
-    /// excludes replica slots and the `skipped` stores.
+    /// excludes replica slots and the `skipped` physical databases.
     ///
     /// Including neighbouring slots keeps the miss ratio of LRU with 1,375 items 0.0007 above that
     /// of exact LRU instead of 0.0098.
@@ -325,9 +332,9 @@ impl Index {
         count: usize,
         mut visit: impl FnMut(KeyHash, Address),
     ) {
-        if let Some((store, directory, _)) = self.any_store(rng, skipped, |_, it| it.len()) {
+        if let Some((physical_db, directory, _)) = self.any_item(rng, skipped, |_, it| it.len()) {
             directory.sample(rng, count, |slot, entry| {
-                visit(hash_of(store, slot, entry), entry.address())
+                visit(hash_of(physical_db, slot, entry), entry.address())
             });
         }
     }
@@ -340,11 +347,11 @@ impl Index {
         count: usize,
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
-        let found = self.any_store(rng, skipped, |_, it| it.ttl_items());
-        let Some((store, directory, at)) = found else { return };
+        let found = self.any_item(rng, skipped, |_, it| it.ttl_items());
+        let Some((physical_db, directory, at)) = found else { return };
         let slot = directory.slot_of_ttl_item(at);
         directory.sample_slot(rng, slot, count, |entry| {
-            visit(hash_of(store, slot, entry), entry.address())
+            visit(hash_of(physical_db, slot, entry), entry.address())
         });
     }
 
@@ -356,54 +363,58 @@ impl Index {
         count: usize,
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
-        let others =
-            |store, it: &Directory| it.len() - self.jobs_of(store).map_or(0, JobItems::len);
-        let Some((store, directory, at)) = self.any_store(rng, skipped, others) else { return };
-        let slot = directory.slot_beside_jobs(self.jobs_of(store), at);
+        let others = |physical_db, it: &Directory| {
+            it.len() - self.jobs_of(physical_db).map_or(0, JobItems::len)
+        };
+        let Some((physical_db, directory, at)) = self.any_item(rng, skipped, others) else {
+            return;
+        };
+        let slot = directory.slot_beside_jobs(self.jobs_of(physical_db), at);
         directory.sample_slot(rng, slot, count, |entry| {
-            visit(hash_of(store, slot, entry), entry.address())
+            visit(hash_of(physical_db, slot, entry), entry.address())
         });
     }
 
     /// Picks an item uniformly at random, where `count` gives the items per database.
-    /// Returns the item's store (physical database), its directory and the item's rank within it.
-    fn any_store(
+    /// Returns the item's physical database, its directory and the item's rank within it.
+    fn any_item(
         &self,
         rng: &mut SmallRng,
         skipped: DatabaseSet,
         count: impl Fn(u8, &Directory) -> u64,
     ) -> Option<(u8, &Directory, u64)> {
-        let all: u64 = self.directories(skipped).map(|(store, it)| count(store, it)).sum();
+        let all: u64 =
+            self.directories(skipped).map(|(physical_db, it)| count(physical_db, it)).sum();
         let mut at = if all == 0 { return None } else { rng.random_range(0..all) };
-        for (store, directory) in self.directories(skipped) {
-            match at.checked_sub(count(store, directory)) {
+        for (physical_db, directory) in self.directories(skipped) {
+            match at.checked_sub(count(physical_db, directory)) {
                 Some(rest) => at = rest,
-                None => return Some((store, directory, at)),
+                None => return Some((physical_db, directory, at)),
             }
         }
         None
     }
 
-    /// Visits every item of the primary slots, except in the `skipped` stores. Only for few items.
+    /// Visits every item of the primary slots, except in the `skipped` physical databases. Only for few items.
     pub(crate) fn for_each(&self, skipped: DatabaseSet, mut visit: impl FnMut(KeyHash, Address)) {
-        for (store, directory) in self.directories(skipped) {
+        for (physical_db, directory) in self.directories(skipped) {
             for slot in directory.slots(0) {
                 let tables = directory.tree(slot).into_iter().flat_map(|tree| tree.leaves(0));
                 let entries = tables.flat_map(|(table, _)| table.iter());
-                entries.for_each(|entry| visit(hash_of(store, slot, entry), entry.address()));
+                entries.for_each(|entry| visit(hash_of(physical_db, slot, entry), entry.address()));
             }
         }
     }
 }
 
-fn hash_of(store: u8, slot: Slot, entry: Entry) -> KeyHash {
-    KeyHash { slot, store, fragment: entry.fragment() }
+fn hash_of(physical_db: u8, slot: Slot, entry: Entry) -> KeyHash {
+    KeyHash { slot, physical_db, fragment: entry.fragment() }
 }
 
 impl Drop for Index {
     /// Frees all tables, because the arena is unmapped only then.
     fn drop(&mut self) {
-        (0..DATABASES_MAX as u8).for_each(|store| self.retire_store(store, 0));
+        (0..DATABASES_MAX as u8).for_each(|physical_db| self.retire_physical_db(physical_db, 0));
         for mut retired in core::mem::take(&mut self.retired) {
             retired.free(&mut self.footprint);
         }
@@ -478,9 +489,9 @@ mod tests {
     /// The growth that a TTL may add to the timing wheel at the same time.
     const WHEEL_CHUNK_BYTES: usize = 512;
 
-    fn hash(i: u64, store: u8) -> KeyHash {
+    fn hash(i: u64, physical_db: u8) -> KeyHash {
         let hash = i.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        KeyHash { slot: Slot::from_low_bits(hash >> 50), store, fragment: (hash as u32) >> 4 }
+        KeyHash { slot: Slot::from_low_bits(hash >> 50), physical_db, fragment: (hash as u32) >> 4 }
     }
 
     /// Like `hash`, but spread as unevenly as random hashes.
@@ -531,7 +542,7 @@ mod tests {
         for i in 0..100_000 {
             index.insert(hash(i, (i % 2) as u8), Address(i));
         }
-        index.retire_store(0, 77);
+        index.retire_physical_db(0, 77);
         assert_eq!((index.items(), index.directory(0).is_none()), (50_000, true));
         let mut seen = Vec::new();
         while index.is_draining() {
@@ -544,7 +555,7 @@ mod tests {
         seen.sort_unstable();
         assert!(seen.iter().copied().eq((0..100_000).step_by(2)));
         (0..100_000).filter(|i| i % 2 == 1).for_each(|i| index.remove(hash(i, 1), Address(i)));
-        index.retire_store(1, 0);
+        index.retire_physical_db(1, 0);
         while index.is_draining() {
             index.drain(|_, _| ());
         }

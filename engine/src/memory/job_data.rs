@@ -43,9 +43,10 @@ fn counted_bytes(shape: Shape) -> u64 {
 impl<E: Effects> Engine<E> {
     /// Memory of the job data outside kept and reserved databases, including replica slots.
     pub fn job_bytes(&self) -> u64 {
-        let of =
-            |store: u8| self.job_record_bytes[usize::from(store)] + self.large.job_bytes(store);
-        let kept: u64 = self.policy.skipped_stores().iter().map(of).sum();
+        let of = |physical_db: u8| {
+            self.job_record_bytes[usize::from(physical_db)] + self.large.job_bytes(physical_db)
+        };
+        let kept: u64 = self.policy.skipped_physical_dbs().iter().map(of).sum();
         (0..DATABASES_MAX as u8).map(of).sum::<u64>() - kept
     }
 
@@ -61,7 +62,7 @@ impl<E: Effects> Engine<E> {
     ) {
         let old = old.map(|at| self.segments.record(at)).filter(|it| it.is_job_data());
         let old_shape = old.map(Record::shape);
-        let bytes = &mut self.job_record_bytes[usize::from(hash.store) % DATABASES_MAX];
+        let bytes = &mut self.job_record_bytes[usize::from(hash.physical_db) % DATABASES_MAX];
         *bytes -= old_shape.map_or(0, counted_bytes);
         if is_job_data {
             *bytes += counted_bytes(shape);
@@ -95,7 +96,7 @@ impl<E: Effects> Engine<E> {
     pub(super) fn uncount_job_bytes(&mut self, at: Address) -> u64 {
         let record = self.segments.record(at);
         let bytes = counted_bytes(record.shape());
-        self.job_record_bytes[usize::from(record.shape().store())] -= bytes;
+        self.job_record_bytes[usize::from(record.shape().physical_db())] -= bytes;
         bytes + record.large_number().map_or(0, |number| self.large.set_job_data(number, false))
     }
 }

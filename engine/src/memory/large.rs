@@ -339,7 +339,7 @@ struct Entry {
     busy: BusyMark,
 }
 
-/// A value's account is its store, plus this if it is job data.
+/// A value's account is its physical database, plus this if it is job data.
 const JOB_ACCOUNT: u8 = DATABASES_MAX as u8;
 const ACCOUNTS: usize = 2 * DATABASES_MAX;
 
@@ -391,15 +391,15 @@ impl LargeValues {
         self.bytes
     }
 
-    /// Memory of a store's values.
-    pub(crate) fn bytes_of(&self, store: u8) -> u64 {
-        self.bytes_by_account[usize::from(store)] + self.job_bytes(store)
+    /// Memory of a physical database's values.
+    pub(crate) fn bytes_of(&self, physical_db: u8) -> u64 {
+        self.bytes_by_account[usize::from(physical_db)] + self.job_bytes(physical_db)
     }
 
     /// The part of that which is job data.
     #[inline]
-    pub(crate) fn job_bytes(&self, store: u8) -> u64 {
-        self.bytes_by_account[usize::from(store + JOB_ACCOUNT)]
+    pub(crate) fn job_bytes(&self, physical_db: u8) -> u64 {
+        self.bytes_by_account[usize::from(physical_db + JOB_ACCOUNT)]
     }
 
     /// Sets whether a value counts as job data, which a new one does not. Returns its memory.
@@ -467,7 +467,7 @@ impl LargeValues {
 
     /// Stores a value and returns its number. The caller writes the record and then calls
     /// `set_record_address`.
-    pub(crate) fn insert(&mut self, store: u8, value: LongValue) -> u32 {
+    pub(crate) fn insert(&mut self, physical_db: u8, value: LongValue) -> u32 {
         let bytes = value.memory();
         self.bytes += bytes;
         match &value {
@@ -479,12 +479,18 @@ impl LargeValues {
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
             let (at, busy) = (Address(0), BusyMark::default());
-            self.stored.push(Entry { value: None, at, account: store, counted_bytes: 0, busy });
+            self.stored.push(Entry {
+                value: None,
+                at,
+                account: physical_db,
+                counted_bytes: 0,
+                busy,
+            });
             (self.stored.len() - 1) as u32
         });
         let entry = &mut self.stored[number as usize];
-        (entry.value, entry.account) = (Some(value), store);
-        recount(&mut self.bytes_by_account, (store, &mut entry.counted_bytes), bytes);
+        (entry.value, entry.account) = (Some(value), physical_db);
+        recount(&mut self.bytes_by_account, (physical_db, &mut entry.counted_bytes), bytes);
         number
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 8 bytes    version                 epoch:20 | seq:44
-//! 8 bytes    shape                   access:20 | value_len:17 | key_len:16 | store:4 | flags:7
+//! 8 bytes    shape                   access:20 | value_len:17 | key_len:16 | physical_db:4 | flags:7
 //! [6 bytes]  expiry, if EXPIRY       expires_at_ms:42 | digit:6
 //! [8 bytes]  extra, if EXTRA         client_flags:32 | tag:8 | expiry_high:16 | 0:8
 //! key, value, a byte of padding where their length is odd
@@ -10,7 +10,7 @@
 //!
 //! The diagram shows the highest bits on the left; words are little-endian. The access field
 //! belongs to the eviction policy. The ROUND flag and `digit` form the timing wheel's mark. LOADED
-//! means that the expiry time was loaded from disk (`change/loaded.rs`). `store` identifies the
+//! means that the expiry time was loaded from disk (`change/loaded.rs`). `physical_db` identifies the
 //! database. `tag` is the encoding that Redis would report for a string, and from 3 on the type of
 //! a collection.
 //!
@@ -50,7 +50,7 @@ const LOADED: u64 = 64;
 const SLACK: u64 = DEAD | ROUND;
 /// Shift of ROUND and LOADED, which are the highest bits of `ScheduledExpiry::mark`.
 const MARK_FLAGS_SHIFT: u32 = 5;
-const STORE_SHIFT: u32 = 7;
+const PHYSICAL_DB_SHIFT: u32 = 7;
 const KEY_LEN_SHIFT: u32 = 11;
 const VALUE_LEN_SHIFT: u32 = 27;
 const ACCESS_SHIFT: u32 = 44;
@@ -89,11 +89,12 @@ pub(crate) struct Shape(u64);
 impl Shape {
     /// The shape of a record with a plain value. Its access field is zero.
     #[inline]
-    pub(crate) fn new(store: u8, (key_len, value_len): (usize, usize), meta: &Meta) -> Self {
+    pub(crate) fn new(physical_db: u8, (key_len, value_len): (usize, usize), meta: &Meta) -> Self {
         assert!(key_len < 1 << 16 && value_len <= INLINE_LEN_MAX);
         let lens = ((key_len as u64) << KEY_LEN_SHIFT) | ((value_len as u64) << VALUE_LEN_SHIFT);
         let extra = if meta.client_flags | u32::from(meta.tag) != 0 { EXTRA } else { 0 };
-        Self(lens | (u64::from(store) << STORE_SHIFT) | extra).with_expiry(meta.expires_at_ms)
+        Self(lens | (u64::from(physical_db) << PHYSICAL_DB_SHIFT) | extra)
+            .with_expiry(meta.expires_at_ms)
     }
 
     /// The eviction policy's data for the item: an LRU clock, an LFU counter or an S3-FIFO access
@@ -106,8 +107,8 @@ impl Shape {
     /// The physical database that the record belongs to. `SWAPDB` changes which database number
     /// maps to it.
     #[inline]
-    pub(crate) fn store(self) -> u8 {
-        (self.0 >> STORE_SHIFT) as u8 & 0xf
+    pub(crate) fn physical_db(self) -> u8 {
+        (self.0 >> PHYSICAL_DB_SHIFT) as u8 & 0xf
     }
 
     #[inline]
@@ -551,12 +552,12 @@ impl RecordMut<'_> {
         self.bytes[end - LARGE_NUMBER_LEN..end].copy_from_slice(&number.to_le_bytes());
     }
 
-    /// Marks the record as dead, and returns its store.
+    /// Marks the record as dead, and returns its physical database.
     #[inline]
     pub(super) fn set_dead(&mut self) -> u8 {
         let shape = self.shape();
         self.set_shape(shape.0 | DEAD);
-        shape.store()
+        shape.physical_db()
     }
 
     /// Stores a free-list link in a dead record, in place of version and access.
@@ -624,9 +625,9 @@ mod tests {
             .map(|expires_at_ms| ScheduledExpiry { expires_at_ms, mark: 0xea });
         let (version, access, large) = (Version(u64::MAX), (1 << 20) - 1, value_len == 4);
         let compressed = value_len > 4;
-        let (store, expires_at_ms) = (15, scheduled_expiry.map(|it| it.expires_at_ms));
+        let (physical_db, expires_at_ms) = (15, scheduled_expiry.map(|it| it.expires_at_ms));
         let meta = Meta { expires_at_ms, client_flags, tag };
-        let shape = Shape::new(store, (key_len, value_len), &meta).with_access(access);
+        let shape = Shape::new(physical_db, (key_len, value_len), &meta).with_access(access);
         let shape = shape.with_value(large, compressed);
         let header = Header { version, shape, tag, scheduled_expiry, client_flags, key: &key };
         let len = shape.len();
@@ -635,8 +636,8 @@ mod tests {
         let same = |record: Record<'_>, scheduled_expiry: Option<ScheduledExpiry>| {
             assert_eq!((record.version(), record.shape().access()), (version, access));
             assert_eq!(
-                (record.shape().store(), record.scheduled_expiry()),
-                (store, scheduled_expiry)
+                (record.shape().physical_db(), record.scheduled_expiry()),
+                (physical_db, scheduled_expiry)
             );
             let expires_at_ms = scheduled_expiry.map(|it| it.expires_at_ms);
             assert_eq!(record.meta(), Meta { expires_at_ms, client_flags, tag });

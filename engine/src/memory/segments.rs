@@ -181,7 +181,7 @@ pub(crate) struct Totals {
     /// Bytes and number of live records, by queue.
     live_bytes_by_queue: [u64; QUEUES],
     items_by_queue: [u64; QUEUES],
-    live_bytes_by_store: [u64; DATABASES_MAX],
+    live_bytes_by_physical_db: [u64; DATABASES_MAX],
     pub(crate) live_bytes: u64,
     /// Bytes filled, excluding the scanned fronts.
     used_bytes: u64,
@@ -205,24 +205,24 @@ impl Totals {
         (self.live_bytes_by_queue[queue as usize], self.items_by_queue[queue as usize])
     }
 
-    /// Bytes of a store's live records.
-    pub(crate) fn live_bytes_of(&self, store: u8) -> u64 {
-        self.live_bytes_by_store[usize::from(store)]
+    /// Bytes of a physical database's live records.
+    pub(crate) fn live_bytes_of(&self, physical_db: u8) -> u64 {
+        self.live_bytes_by_physical_db[usize::from(physical_db)]
     }
 
     #[inline(always)]
-    fn add_record(&mut self, queue: Queue, store: u8, len: usize) {
+    fn add_record(&mut self, queue: Queue, physical_db: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] += len as u64;
         self.items_by_queue[queue as usize] += 1;
-        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] += len as u64;
+        self.live_bytes_by_physical_db[usize::from(physical_db) % DATABASES_MAX] += len as u64;
         self.live_bytes += len as u64;
     }
 
     #[inline(always)]
-    fn remove_record(&mut self, queue: Queue, store: u8, len: usize) {
+    fn remove_record(&mut self, queue: Queue, physical_db: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] -= len as u64;
         self.items_by_queue[queue as usize] -= 1;
-        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] -= len as u64;
+        self.live_bytes_by_physical_db[usize::from(physical_db) % DATABASES_MAX] -= len as u64;
         self.live_bytes -= len as u64;
     }
 }
@@ -507,10 +507,10 @@ impl Segments {
         }
     }
 
-    /// Allocates `len` bytes for a record of `store` at the end of the queue's open or spare
+    /// Allocates `len` bytes for a record of `physical_db` at the end of the queue's open or spare
     /// segment, in which they must fit.
     #[inline(always)]
-    pub(crate) fn append(&mut self, queue: Queue, store: u8, len: usize) -> Address {
+    pub(crate) fn append(&mut self, queue: Queue, physical_db: u8, len: usize) -> Address {
         let spare = self.spare[queue as usize];
         let fits = self.space_in(spare) >= len;
         let number = if fits { spare } else { self.open[queue as usize] };
@@ -519,7 +519,7 @@ impl Segments {
         let offset = segment.used as usize;
         segment.used += len as u32;
         segment.live += len as u32;
-        self.totals.add_record(queue, store, len);
+        self.totals.add_record(queue, physical_db, len);
         self.totals.used_bytes += len as u64;
         assert!(segment.used as usize <= self.segment_len, "space was reserved");
         if offset / PREFAULT_LEN != (offset + len) / PREFAULT_LEN {
@@ -574,8 +574,10 @@ impl Segments {
 
     /// Allocates a new record. `can_allocate` must have returned true.
     #[inline(always)]
-    pub(crate) fn allocate(&mut self, queue: Queue, store: u8, len: usize) -> Address {
-        let Some(at) = self.reusable(queue, len) else { return self.append(queue, store, len) };
+    pub(crate) fn allocate(&mut self, queue: Queue, physical_db: u8, len: usize) -> Address {
+        let Some(at) = self.reusable(queue, len) else {
+            return self.append(queue, physical_db, len);
+        };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
         // Dead records are scattered, so without a prefetch the next write would miss the CPU
@@ -587,7 +589,7 @@ impl Segments {
         self.free_records.set_top(queue, len, next);
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live += len as u32;
-        self.totals.add_record(segment.queue, store, len);
+        self.totals.add_record(segment.queue, physical_db, len);
         at
     }
 
@@ -667,11 +669,11 @@ impl Segments {
     }
 
     fn resize_live(&mut self, at: Address, old_len: usize, len: usize) {
-        let store = self.record(at).shape().store();
+        let physical_db = self.record(at).shape().physical_db();
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live = segment.live - old_len as u32 + len as u32;
-        self.totals.remove_record(segment.queue, store, old_len);
-        self.totals.add_record(segment.queue, store, len);
+        self.totals.remove_record(segment.queue, physical_db, old_len);
+        self.totals.add_record(segment.queue, physical_db, len);
     }
 
     /// Marks a record as dead and puts it on its free list.
@@ -705,10 +707,10 @@ impl Segments {
     pub(crate) fn mark_dead(&mut self, at: Address, number: u32, len: usize) {
         debug_assert!(!self.record(at).shape().is_dead());
         debug_assert_eq!((number, len), (self.locate(at).0, self.record(at).shape().len()));
-        let store = self.record_mut(at).set_dead();
+        let physical_db = self.record_mut(at).set_dead();
         let segment = &mut self.segments[number as usize];
         segment.live -= len as u32;
-        self.totals.remove_record(segment.queue, store, len);
+        self.totals.remove_record(segment.queue, physical_db, len);
         if segment.live == 0 {
             self.free_if_unused(number);
         }

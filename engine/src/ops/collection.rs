@@ -104,8 +104,10 @@ impl<E: Effects> Engine<E> {
         let meta = found.map_or(new, |at| self.segments.record(at).meta());
         let meta = Meta { tag: edit.kind.tag(), ..meta };
         let stored = match (value.map(|value| NewItem { key, found, value, meta }), found) {
-            (Some(item), _) if edit.adds => self.store(item, edit.source_version, now_ms).map(drop),
-            (Some(item), _) => self.store_shrunk(item, edit.source_version, now_ms),
+            (Some(item), _) if edit.adds => {
+                self.write_item(item, edit.source_version, now_ms).map(drop)
+            }
+            (Some(item), _) => self.write_shrunk(item, edit.source_version, now_ms),
             (None, Some(at)) => {
                 self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
                 self.enforce_limit(now_ms);
@@ -119,7 +121,7 @@ impl<E: Effects> Engine<E> {
 
     /// Writes an item that has shrunk. The old record is about to be freed, so the new one may use
     /// the reserve. This lets clients remove elements while memory is full.
-    fn store_shrunk(
+    fn write_shrunk(
         &mut self,
         mut item: NewItem<'_>,
         source_version: Option<Version>,
@@ -145,7 +147,7 @@ impl<E: Effects> Engine<E> {
     ) -> Result<u64, EngineError> {
         let growth = Collection::growth_max(edit.bytes.len());
         if edit.adds {
-            self.check_kept(key.store, edit.bytes.len() as u64, edit.source_version)?;
+            self.check_kept(key.physical_db, edit.bytes.len() as u64, edit.source_version)?;
             self.reserve_out_of_line(at, growth, now_ms)?;
         }
         // Reserving memory may have moved or evicted the record.

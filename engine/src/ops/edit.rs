@@ -43,7 +43,7 @@ impl<E: Effects> Engine<E> {
         // TTL, such as a rate limiter's, is not spared and does without the memory for a tag.
         let meta = Meta { tag: if meta.expires_at_ms.is_none() { COUNTER_TAG } else { 0 }, ..meta };
         let value = Source::Inline(digits);
-        self.store(NewItem { key, found, value, meta }, None, now_ms)?;
+        self.write_item(NewItem { key, found, value, meta }, None, now_ms)?;
         Ok(sum)
     }
 

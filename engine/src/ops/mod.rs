@@ -122,7 +122,7 @@ impl<E: Effects> Engine<E> {
         if let Some(at) = found {
             if !self.segments.record(at).is_expired(now_ms) {
                 self.counters.hits += 1;
-                self.reads[usize::from(key.store) % crate::limits::DATABASES_MAX][0] += 1;
+                self.reads[usize::from(key.physical_db) % crate::limits::DATABASES_MAX][0] += 1;
                 self.mark_read(at);
                 return Some(self.item(at));
             }
@@ -131,7 +131,7 @@ impl<E: Effects> Engine<E> {
             }
         }
         self.counters.misses += 1;
-        self.reads[usize::from(key.store) % crate::limits::DATABASES_MAX][1] += 1;
+        self.reads[usize::from(key.physical_db) % crate::limits::DATABASES_MAX][1] += 1;
         None
     }
 
@@ -200,8 +200,8 @@ impl<E: Effects> Engine<E> {
     #[inline(always)]
     pub(crate) fn hash_at(&self, at: Address) -> KeyHash {
         let record = self.segments.record(at);
-        let (store, key) = (record.shape().store(), record.key());
-        self.hasher.hash(store, self.slot_at(at, store, key), key)
+        let (physical_db, key) = (record.shape().physical_db(), record.key());
+        self.hasher.hash(physical_db, self.slot_at(at, physical_db, key), key)
     }
 
     /// Records an access to the item at `at` for the eviction policy, such as its LRU clock or LFU

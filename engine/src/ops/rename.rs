@@ -29,8 +29,8 @@ impl<E: Effects> Engine<E> {
         self.check(to.bytes.len(), 0)?;
         self.find_live(to, now_ms);
         let Some(at) = self.find_live(from, now_ms) else { return Ok(false) };
-        if !self.policy.kept_stores().contains(from.store) {
-            self.check_kept(to.store, self.bytes_at(at), None)?;
+        if !self.policy.kept_physical_dbs().contains(from.physical_db) {
+            self.check_kept(to.physical_db, self.bytes_at(at), None)?;
         }
         self.move_item(from, to, None, now_ms)
     }
@@ -73,8 +73,10 @@ impl<E: Effects> Engine<E> {
         if let Some(number) = self.segments.record(at).large_number() {
             drop(self.large.take(number));
             // A replay may evict the source, unless that is kept.
-            let kept = self.policy.kept_stores();
-            if from.slot == to.slot && (kept.contains(from.store) || !kept.contains(to.store)) {
+            let kept = self.policy.kept_physical_dbs();
+            if from.slot == to.slot
+                && (kept.contains(from.physical_db) || !kept.contains(to.physical_db))
+            {
                 self.effects.set_origin(Some((from, self.segments.record(at).version())));
             }
         }

@@ -96,7 +96,7 @@ impl<E: Effects> Engine<E> {
 
     /// A random live key of `db`. All keys are about equally likely.
     pub fn random_key(&mut self, db: u8, now_ms: u64) -> Option<&[u8]> {
-        let directory = self.index.directory(self.hasher.store(db))?;
+        let directory = self.index.directory(self.hasher.physical_db(db))?;
         let mut found = None;
         for _ in 0..RANDOM_TRIES_MAX {
             let segments = &self.segments;
@@ -153,7 +153,7 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
         visit: &mut dyn FnMut(&[u8]),
     ) {
-        let Some(tree) = self.index.tree(self.hasher.store(db), slot) else { return };
+        let Some(tree) = self.index.tree(self.hasher.physical_db(db), slot) else { return };
         let mut entries = Vec::new();
         collect(tree, 0, count_max, &mut entries);
         for entry in entries.into_iter().take(count_max) {

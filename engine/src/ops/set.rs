@@ -176,7 +176,7 @@ impl<E: Effects> Engine<E> {
         let meta = Meta { expires_at_ms, client_flags: write.client_flags, tag: write.tag };
         let version = if LONG {
             let value = self.source_of(write.tag, write.value)?;
-            self.store(NewItem { key, found, value, meta }, None, now_ms)?
+            self.write_item(NewItem { key, found, value, meta }, None, now_ms)?
         } else {
             let value = Source::Inline(write.value);
             self.put::<false>(NewItem { key, found, value, meta }, b"", None, now_ms)?
@@ -226,7 +226,11 @@ impl<E: Effects> Engine<E> {
                 self.reserve_item(now_ms)?;
             }
             let (record_len, mapped_len) = (item.shape(COMPRESSED).len(), item.value.mapped_len());
-            self.check_kept(item.key.store, (record_len + mapped_len) as u64, source_version)?;
+            self.check_kept(
+                item.key.physical_db,
+                (record_len + mapped_len) as u64,
+                source_version,
+            )?;
             match COMPRESSED {
                 true => self.reserve(record_len, mapped_len as u64, now_ms)?,
                 false => self.reserve_inlined(record_len, mapped_len as u64, now_ms)?,

@@ -57,10 +57,11 @@ impl BigKeys {
         self.floor = self.floors.iter().copied().min().unwrap_or(0) as usize;
     }
 
-    /// Drops the items of a flushed store.
-    pub(crate) fn on_flush(&mut self, store: u8) {
+    /// Drops the items of a flushed physical database.
+    pub(crate) fn on_flush(&mut self, physical_db: u8) {
         for number in 0..SETS {
-            let stale = self.sets[number].iter_mut().filter(|it| it.hash.store == store);
+            let stale =
+                self.sets[number].iter_mut().filter(|it| it.hash.physical_db == physical_db);
             stale.for_each(|it| it.bytes = 0);
             self.update_floors(number);
         }
@@ -104,7 +105,11 @@ mod tests {
 
     fn hash(number: u32) -> KeyHash {
         let fragment = number.wrapping_mul(0x9e37_79b9) >> 4;
-        KeyHash { slot: Slot::from_low_bits(number.into()), store: (number % 3) as u8, fragment }
+        KeyHash {
+            slot: Slot::from_low_bits(number.into()),
+            physical_db: (number % 3) as u8,
+            fragment,
+        }
     }
 
     #[test]

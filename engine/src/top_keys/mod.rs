@@ -41,7 +41,7 @@ impl<E: Effects> Engine<E> {
             let of_record =
                 || Some(self.segments.record(self.find_live_by_hash(hash, now_ms)?).key().into());
             let Some(key) = name.or_else(of_record) else { continue };
-            keys.push(HotKey { db: self.hasher.database(hash.store), key, accesses });
+            keys.push(HotKey { db: self.hasher.database(hash.physical_db), key, accesses });
         }
         keys.sort_by_key(|it| Reverse(it.accesses));
         keys.truncate(count);
@@ -51,7 +51,7 @@ impl<E: Effects> Engine<E> {
     /// Up to `count` keys whose items take the most memory, biggest first, excluding replica slots.
     pub fn big_keys(&self, count: usize, now_ms: u64) -> Vec<BigKey> {
         let listed = self.biggest_items(now_ms).map(|(hash, key, bytes)| BigKey {
-            db: self.hasher.database(hash.store),
+            db: self.hasher.database(hash.physical_db),
             key: key.into(),
             bytes,
         });

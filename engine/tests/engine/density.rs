@@ -41,13 +41,13 @@ fn key(number: u64) -> [u8; KEY_LEN] {
     key
 }
 
-struct Store {
+struct Cache {
     engine: Engine<()>,
     rng: SmallRng,
     with_ttl: bool,
 }
 
-impl Store {
+impl Cache {
     fn new(with_ttl: bool) -> Self {
         let config = Config { slot_of, segment_len: 64 << 10, ..config(1 << 30, None) };
         let engine = Engine::new(config, ()).expect("starts");
@@ -88,26 +88,26 @@ impl Store {
     }
 }
 
-/// Fills a store and replaces all items ten times. Returns the overhead before and after.
+/// Fills a cache and replaces all items ten times. Returns the overhead before and after.
 fn turn_over(count: u64, value_len: usize, with_ttl: bool) -> (f64, f64) {
-    let mut store = Store::new(with_ttl);
-    (0..count).for_each(|number| store.set(number, value_len));
+    let mut cache = Cache::new(with_ttl);
+    (0..count).for_each(|number| cache.set(number, value_len));
     let payload = count * value_len as u64;
-    let fresh = store.overhead(payload);
+    let fresh = cache.overhead(payload);
     let mut stored: Vec<u64> = (0..count).collect();
     for first in (count..count * 11).step_by(BATCH) {
-        let positions = [(); BATCH].map(|()| store.rng.random_range(0..stored.len()));
-        store.prefetch(positions.map(|position| stored[position]));
-        store.prefetch(std::array::from_fn(|offset| first + offset as u64));
+        let positions = [(); BATCH].map(|()| cache.rng.random_range(0..stored.len()));
+        cache.prefetch(positions.map(|position| stored[position]));
+        cache.prefetch(std::array::from_fn(|offset| first + offset as u64));
         for (number, position) in (first..count * 11).zip(positions) {
-            store.delete(stored[position]);
-            store.set(number, value_len);
+            cache.delete(stored[position]);
+            cache.set(number, value_len);
             stored[position] = number;
         }
     }
-    let copied = store.engine.stats().copied_bytes;
+    let copied = cache.engine.stats().copied_bytes;
     assert_eq!(copied, 0, "records of equal length are reused");
-    (fresh, store.overhead(payload))
+    (fresh, cache.overhead(payload))
 }
 
 #[test]
@@ -123,58 +123,58 @@ fn item_overhead_is_bounded_initially_and_after_ten_turnovers() {
     }
 }
 
-/// A store from which every fifth item was deleted, and the time at which its maintenance is next
+/// A cache from which every fifth item was deleted, and the time at which its maintenance is next
 /// due.
-fn thinned_out() -> (Store, Option<u64>) {
-    let mut store = Store::new(false);
-    (0..THINNED_OUT).for_each(|number| store.set(number, 100));
-    (0..THINNED_OUT).step_by(5).for_each(|number| store.delete(number));
-    let due_ms = store.engine.maintain(START_MS, usize::MAX).next_due_ms;
-    (store, due_ms)
+fn thinned_out() -> (Cache, Option<u64>) {
+    let mut cache = Cache::new(false);
+    (0..THINNED_OUT).for_each(|number| cache.set(number, 100));
+    (0..THINNED_OUT).step_by(5).for_each(|number| cache.delete(number));
+    let due_ms = cache.engine.maintain(START_MS, usize::MAX).next_due_ms;
+    (cache, due_ms)
 }
 
-fn is_compact(store: &mut Store, now_ms: u64) -> bool {
-    store.engine.maintain(now_ms, usize::MAX);
-    let stats = store.engine.stats();
+fn is_compact(cache: &mut Cache, now_ms: u64) -> bool {
+    cache.engine.maintain(now_ms, usize::MAX);
+    let stats = cache.engine.stats();
     stats.dead_bytes * 9 <= stats.live_bytes + stats.live_bytes / 100
 }
 
 #[test]
 fn prompt_rewrites_reuse_dead_records_without_compaction() {
-    let (mut store, _) = thinned_out();
-    (0..THINNED_OUT).step_by(5).for_each(|number| store.set(number, 100));
-    assert_eq!(store.engine.maintain(START_MS, usize::MAX).next_due_ms, None);
-    let stats = store.engine.stats();
+    let (mut cache, _) = thinned_out();
+    (0..THINNED_OUT).step_by(5).for_each(|number| cache.set(number, 100));
+    assert_eq!(cache.engine.maintain(START_MS, usize::MAX).next_due_ms, None);
+    let stats = cache.engine.stats();
     assert!(stats.copied_bytes == 0 && stats.dead_bytes < stats.live_bytes / 1000, "{stats:?}");
 }
 
 #[test]
 fn unreused_dead_records_are_compacted_after_the_delay() {
-    let (mut store, due_ms) = thinned_out();
+    let (mut cache, due_ms) = thinned_out();
     assert_eq!(due_ms, Some(START_MS + COMPACT_WAIT_MS_MAX));
-    assert!(!is_compact(&mut store, START_MS + COMPACT_WAIT_MS_MAX - 1));
-    assert!(is_compact(&mut store, START_MS + COMPACT_WAIT_MS_MAX));
+    assert!(!is_compact(&mut cache, START_MS + COMPACT_WAIT_MS_MAX - 1));
+    assert!(is_compact(&mut cache, START_MS + COMPACT_WAIT_MS_MAX));
 }
 
 #[test]
 fn compaction_is_not_delayed_under_memory_pressure_or_on_request() {
-    let (mut store, _) = thinned_out();
-    let before = store.engine.accounted_bytes();
-    (THINNED_OUT..THINNED_OUT + 2000).for_each(|number| store.set(number, 500));
-    assert!(store.engine.accounted_bytes() < before + (256 << 10), "a megabyte of other lengths");
+    let (mut cache, _) = thinned_out();
+    let before = cache.engine.accounted_bytes();
+    (THINNED_OUT..THINNED_OUT + 2000).for_each(|number| cache.set(number, 500));
+    assert!(cache.engine.accounted_bytes() < before + (256 << 10), "a megabyte of other lengths");
 
-    let (mut store, _) = thinned_out();
-    let memory_bytes_max = store.engine.accounted_bytes() + (2 << 20);
-    store.engine.set_limits(Limits { memory_bytes_max, ..*store.engine.limits() }).expect("fits");
-    store.engine.maintain(START_MS, usize::MAX);
-    let headroom = memory_bytes_max - store.engine.accounted_bytes();
+    let (mut cache, _) = thinned_out();
+    let memory_bytes_max = cache.engine.accounted_bytes() + (2 << 20);
+    cache.engine.set_limits(Limits { memory_bytes_max, ..*cache.engine.limits() }).expect("fits");
+    cache.engine.maintain(START_MS, usize::MAX);
+    let headroom = memory_bytes_max - cache.engine.accounted_bytes();
     // These dead bytes include the unused tails of segments.
-    let dead = store.engine.stats().dead_bytes;
+    let dead = cache.engine.stats().dead_bytes;
     assert!(dead < headroom + (64 << 10), "{dead} bytes are dead and {headroom} free");
 
-    let (mut store, _) = thinned_out();
-    store.engine.compact_now();
-    assert!(is_compact(&mut store, START_MS));
+    let (mut cache, _) = thinned_out();
+    cache.engine.compact_now();
+    assert!(is_compact(&mut cache, START_MS));
 }
 
 #[test]
@@ -209,28 +209,28 @@ fn a_full_engine_wastes_little_memory() {
 
 #[test]
 fn changing_sizes_leave_little_dead_memory() {
-    let mut store = Store::new(false);
+    let mut cache = Cache::new(false);
     let count = 100_000_u64;
     let mut stored: Vec<(u64, usize)> = (0..count).map(|number| (number, 100)).collect();
-    stored.iter().for_each(|(number, len)| store.set(*number, *len));
+    stored.iter().for_each(|(number, len)| cache.set(*number, *len));
     let (mut written, mut worst) = (0, 0.0_f64);
     for number in count..count * 10 {
         // The range of value lengths grows and shrinks again.
         let widest = 100 + 100 * (number / count).min(10 - number / count) as usize;
-        let len = store.rng.random_range(0..widest);
-        let position = store.rng.random_range(0..stored.len());
-        store.delete(stored[position].0);
-        store.set(number, len);
+        let len = cache.rng.random_range(0..widest);
+        let position = cache.rng.random_range(0..stored.len());
+        cache.delete(stored[position].0);
+        cache.set(number, len);
         stored[position] = (number, len);
         written += (len + KEY_LEN + 16) as u64;
         if number % 10_000 == 0 {
             let payload: u64 = stored.iter().map(|(_, len)| *len as u64).sum();
             // The documentation promises 32 bytes of overhead per item.
             let live = payload + count * (KEY_LEN as u64 + 32);
-            worst = worst.max(store.engine.accounted_bytes() as f64 / live as f64);
+            worst = worst.max(cache.engine.accounted_bytes() as f64 / live as f64);
         }
     }
-    let copied = store.engine.stats().copied_bytes as f64 / written as f64;
+    let copied = cache.engine.stats().copied_bytes as f64 / written as f64;
     println!("at worst {worst:.3} of the live bytes, {copied:.2} bytes copied per byte written");
     assert!(worst <= 1.15 && copied < 2.0);
 }

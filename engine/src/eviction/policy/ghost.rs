@@ -164,7 +164,7 @@ impl Ghost {
 fn mix(key: KeyHash) -> u64 {
     let word = (u64::from(key.fragment) << 18)
         ^ (u64::from(key.slot.number()) << 4)
-        ^ u64::from(key.store);
+        ^ u64::from(key.physical_db);
     let mixed = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 8
 }
@@ -182,7 +182,7 @@ mod tests {
 
     fn key(i: u64) -> KeyHash {
         let fragment = (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36) as u32;
-        KeyHash { slot: Slot::from_low_bits(i), store: 0, fragment }
+        KeyHash { slot: Slot::from_low_bits(i), physical_db: 0, fragment }
     }
 
     #[test]

@@ -168,10 +168,10 @@ pub(crate) struct PolicyState {
     pub(crate) kind: Policy,
     /// Whether there are replica slots, whose items only their primary evicts.
     pub(crate) has_replica_slots: bool,
-    /// The stores of the kept databases.
-    kept_stores: DatabaseSet,
-    /// The stores of the databases that are within their reserves.
-    pub(super) reserved_stores: DatabaseSet,
+    /// The physical databases of the kept databases.
+    kept_physical_dbs: DatabaseSet,
+    /// The physical databases of the databases that are within their reserves.
+    pub(super) reserved_physical_dbs: DatabaseSet,
     /// Up to this serial, segments of `Queue::Kept` may have records that are no longer kept.
     pub(super) unkept_serial: u64,
     /// Whether there are replica slots or kept databases, which have queues of their own.
@@ -230,23 +230,23 @@ impl PolicyState {
     }
 
     #[inline]
-    pub(crate) fn kept_stores(&self) -> DatabaseSet {
-        self.kept_stores
+    pub(crate) fn kept_physical_dbs(&self) -> DatabaseSet {
+        self.kept_physical_dbs
     }
 
-    /// The stores of which nothing may be evicted now.
+    /// The physical databases of which nothing may be evicted now.
     #[inline]
-    pub(crate) fn skipped_stores(&self) -> DatabaseSet {
-        self.kept_stores.union(self.reserved_stores)
+    pub(crate) fn skipped_physical_dbs(&self) -> DatabaseSet {
+        self.kept_physical_dbs.union(self.reserved_physical_dbs)
     }
 
-    pub(super) fn set_kept_stores(&mut self, stores: DatabaseSet) {
-        self.kept_stores = stores;
+    pub(super) fn set_kept_physical_dbs(&mut self, physical_dbs: DatabaseSet) {
+        self.kept_physical_dbs = physical_dbs;
         self.update_protection();
     }
 
     fn update_protection(&mut self) {
-        self.has_protected_queues = self.has_replica_slots || !self.kept_stores.is_empty();
+        self.has_protected_queues = self.has_replica_slots || !self.kept_physical_dbs.is_empty();
         self.can_evict_all = self.kind.can_evict_all() && !self.has_protected_queues;
     }
 
@@ -359,7 +359,7 @@ impl PolicyState {
 
     #[inline]
     pub(super) fn is_spared(&self, record: Record<'_>) -> bool {
-        self.reserved_stores.contains(record.shape().store())
+        self.reserved_physical_dbs.contains(record.shape().physical_db())
             || record.shape().has_extra() && self.sparing.covers(record, || self.score(record))
     }
 
@@ -374,7 +374,7 @@ impl PolicyState {
     #[inline]
     pub(super) fn is_evictable(&self, record: Record<'_>) -> bool {
         let allows_eviction = self.kind != Policy::NoEviction;
-        !self.kept_stores.contains(record.shape().store())
+        !self.kept_physical_dbs.contains(record.shape().physical_db())
             && (self.kind.can_evict_all() || allows_eviction && record.expires_at_ms().is_some())
     }
 
