@@ -170,7 +170,8 @@ pub fn effects<'a>(
             let (record, rest) = split.unwrap_or_default();
             let metadata = record.strip_prefix(&METADATA_MARKER);
             if let Some(bytes) = metadata.or_else(|| database_map(record).map(|_| record)) {
-                (records, _) = (rest, on_metadata(bytes));
+                records = rest;
+                on_metadata(bytes);
                 continue;
             }
             let mut effect = Effect::decode(record);
@@ -230,7 +231,8 @@ pub fn frame_header(
     header[8..16].copy_from_slice(&(len as u64).to_le_bytes());
     header[16..24].copy_from_slice(&number.to_le_bytes());
     header[24..].copy_from_slice(&synced.to_le_bytes());
-    let (mut checksum, mut pieces_len) = (checksum(run_id, &header[8..]), 0);
+    let mut checksum = checksum(run_id, &header[8..]);
+    let mut pieces_len = 0;
     for piece in pieces {
         checksum = crc32c::crc32c_append(checksum, piece.as_ref());
         pieces_len += piece.as_ref().len();
@@ -282,7 +284,8 @@ impl<'a> FrameRead<'a> {
             return Self::Invalid;
         }
         let records = &frame[FRAME_HEADER_LEN..FRAME_HEADER_LEN + records_len];
-        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        let number = read_u64(&header[16..]);
+        let synced = read_u64(&header[24..]);
         Self::Frame(Frame { number, synced, records, len })
     }
 }
@@ -305,7 +308,8 @@ pub fn find(run_id: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(u
 fn find_frame(run_id: u64, rest: &[u8], wants: impl Fn(u64, u64) -> bool) -> Option<(usize, u64)> {
     (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
         let header = rest[at..].first_chunk::<FRAME_HEADER_LEN>()?;
-        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        let number = read_u64(&header[16..]);
+        let synced = read_u64(&header[24..]);
         // A value may contain many frame-like headers, and checksumming each would be slow.
         let is_found = wants(number, synced)
             && matches!(FrameRead::read(run_id, &rest[at..]), FrameRead::Frame(_));
@@ -331,7 +335,9 @@ mod tests {
 
     #[test]
     fn database_map_round_trips_unless_it_is_malformed() {
-        let (mut databases, mut records, mut found) = (DatabaseMap::default(), Vec::new(), None);
+        let mut databases = DatabaseMap::default();
+        let mut records = Vec::new();
+        let mut found = None;
         databases.swap(0, 1);
         databases.swap(1, 15);
         push_database_map(&databases, &mut records);
@@ -379,7 +385,8 @@ mod tests {
                 };
                 assert!(needed > len && needed <= bytes.len());
             }
-            let (at, bit) = (rng.random_range(0..bytes.len()), 1 << rng.random_range(0..8));
+            let at = rng.random_range(0..bytes.len());
+            let bit = 1 << rng.random_range(0..8);
             let mut corrupted = bytes.clone();
             corrupted[at] ^= bit;
             assert!(

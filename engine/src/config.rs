@@ -119,12 +119,14 @@ impl Config {
         if page_len() > PAGE_LEN_BYTES_MAX {
             return Err(StartError::PageLen { page_len: page_len(), max: PAGE_LEN_BYTES_MAX });
         }
-        let (min, max) = (SEGMENT_LEN_BYTES_MIN, SEGMENT_LEN_BYTES_MAX);
+        let min = SEGMENT_LEN_BYTES_MIN;
+        let max = SEGMENT_LEN_BYTES_MAX;
         let segment_len = self.segment_len;
         if !segment_len.is_power_of_two() || !(min..=max).contains(&segment_len) {
             return Err(StartError::SegmentLen { segment_len, min, max });
         }
-        let (address_space_bytes, max) = (self.address_space_bytes, ADDRESS_SPACE_BYTES_MAX);
+        let address_space_bytes = self.address_space_bytes;
+        let max = ADDRESS_SPACE_BYTES_MAX;
         if address_space_bytes < self.limits.memory_bytes_max || address_space_bytes > max {
             return Err(StartError::AddressSpace { address_space_bytes, max });
         }
@@ -138,7 +140,8 @@ impl Limits {
             return Err(StartError::NoItems);
         }
         if self.memory_bytes_max < MEMORY_BYTES_MIN {
-            let (memory_bytes, min) = (self.memory_bytes_max, MEMORY_BYTES_MIN);
+            let memory_bytes = self.memory_bytes_max;
+            let min = MEMORY_BYTES_MIN;
             return Err(StartError::MemoryTooSmall { memory_bytes, min });
         }
         Ok(())

@@ -193,7 +193,8 @@ impl<E: Effects> Engine<E> {
     /// If the limits are invalid or exceed the reserved address space.
     pub fn set_limits(&mut self, limits: Limits) -> Result<(), StartError> {
         limits.check()?;
-        let (memory_bytes, max) = (limits.memory_bytes_max, self.address_space_bytes);
+        let memory_bytes = limits.memory_bytes_max;
+        let max = self.address_space_bytes;
         if memory_bytes > max {
             return Err(StartError::BeyondAddressSpace { memory_bytes, max });
         }
@@ -393,8 +394,8 @@ impl<E: Effects> Engine<E> {
         let mut longest_step = self.counters.longest_step;
         longest_step.record_max(self.index.footprint.longest_step);
         let totals = self.segments.totals();
-        let (compressed, decompression) =
-            (&self.compression.totals, &self.compression.decompression);
+        let compressed = &self.compression.totals;
+        let decompression = &self.compression.decompression;
         let Lookups { hits, misses } = self.lookups();
         Stats {
             hits,

@@ -272,7 +272,8 @@ mod tests {
             }
             5 => Change::Swapped { with: rng.random_range(0..DATABASES_MAX) as u8 },
             _ => {
-                let (value, tag) = (ValueRef::Inline(value), rng.random());
+                let value = ValueRef::Inline(value);
+                let tag = rng.random();
                 Change::Written { key, value, expires_at_ms, client_flags, tag }
             }
         }
@@ -280,7 +281,8 @@ mod tests {
 
     #[test]
     fn effects_round_trip_and_arbitrary_bytes_decode_safely() {
-        let (mut rng, mut encoded) = (SmallRng::seed_from_u64(7), Vec::new());
+        let mut rng = SmallRng::seed_from_u64(7);
+        let mut encoded = Vec::new();
         for _ in 0..50_000 {
             let bytes: Vec<u8> = (0..rng.random_range(0..40)).map(|_| rng.random()).collect();
             let effect = Effect {

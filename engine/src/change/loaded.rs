@@ -144,7 +144,8 @@ mod tests {
         for number in 0..1000_u64 {
             // The first hundred have expired while the node was down.
             let expires_at_ms = NonZeroU64::new(TODAY_MS - HOUR_MS + number * STEP_MS);
-            let (key, value) = (&number.to_be_bytes()[..], ValueRef::Inline(b"5"));
+            let key = &number.to_be_bytes()[..];
+            let value = ValueRef::Inline(b"5");
             let change = Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 };
             let effect = Effect { slot: Slot::new(7), db: 0, version: Version(number), change };
             engine.load(&effect, BOOT_MS).expect("fits");
@@ -154,7 +155,8 @@ mod tests {
         engine.set(&hasher.key(0, Slot::new(7), b"new"), write, BOOT_MS).expect("stores");
         let counter = 200_u64.to_be_bytes();
         engine.increment(&hasher.key(0, Slot::new(7), &counter), 1, BOOT_MS).expect("counts");
-        let (old, new) = (300_u64.to_be_bytes(), hasher.key(0, Slot::new(7), b"renamed"));
+        let old = 300_u64.to_be_bytes();
+        let new = hasher.key(0, Slot::new(7), b"renamed");
         engine.rename(&hasher.key(0, Slot::new(7), &old), &new, BOOT_MS).expect("fits");
         // The clock is stepped to an hour off, then stepped again before all items have been
         // corrected.

@@ -118,7 +118,8 @@ impl<E: Effects> Engine<E> {
         source_version: Option<Version>,
         now_ms: u64,
     ) -> Version {
-        let (hash, key) = (item.key.hash(), item.key);
+        let hash = item.key.hash();
+        let key = item.key;
         if is_database_slot(hash.slot) {
             self.note_colocated(key);
         } else {
@@ -267,11 +268,13 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) {
         let record = self.segments.record(at);
-        let (shape, previous, before) =
-            (record.shape(), record.scheduled_expiry(), record.version());
+        let shape = record.shape();
+        let previous = record.scheduled_expiry();
+        let before = record.version();
         let version = self.versions.advance(hash.slot, source_version);
         let scheduled_expiry = self.schedule_expiry(hash, previous, expires_at_ms, now_ms);
-        let (mut to, longer) = (at, shape.with_expiry(expires_at_ms));
+        let mut to = at;
+        let longer = shape.with_expiry(expires_at_ms);
         if shape.has_extra() && previous.is_none() {
             self.uncount_job_data(hash, at);
         }
@@ -313,7 +316,8 @@ impl<E: Effects> Engine<E> {
             self.set_expiry_at(hash, at, Some(expires_at_ms), None, now_ms);
         } else {
             let record = self.segments.record(at);
-            let (previous, version) = (record.scheduled_expiry(), record.version());
+            let previous = record.scheduled_expiry();
+            let version = record.version();
             let scheduled_expiry =
                 self.schedule_expiry(hash, previous, Some(expires_at_ms), now_ms);
             self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
@@ -327,8 +331,9 @@ impl<E: Effects> Engine<E> {
     /// already reserved memory.
     pub(crate) fn retag_at(&mut self, hash: KeyHash, at: Address, tag: u8) {
         let record = self.segments.record(at);
-        let (shape, version, scheduled_expiry) =
-            (record.shape(), record.version(), record.scheduled_expiry());
+        let shape = record.shape();
+        let version = record.version();
+        let scheduled_expiry = record.scheduled_expiry();
         let longer = shape.with_tag(tag);
         self.uncount_job_data(hash, at);
         if longer == shape {

@@ -43,7 +43,8 @@ impl<E: Effects> Engine<E> {
             Some(at) => (self.item(at).value.len(), self.segments.record(at).meta()),
             None => (0, Meta::default()),
         };
-        let (len, meta) = (patch.len_after(old_len), Meta { tag: patch.tag, ..old_meta });
+        let len = patch.len_after(old_len);
+        let meta = Meta { tag: patch.tag, ..old_meta };
         self.admit_patch(key, len, patch.bytes.len())?;
         self.check_kept(key.physical_db, (len - old_len) as u64, source_version)?;
         let write = PatchWrite { key, patch, old_len, len, meta, source_version };

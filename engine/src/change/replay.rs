@@ -43,21 +43,31 @@ pub fn export_slot(position: u64) -> Slot {
     Slot::new((position / export_position(Slot::new(1))).min(SLOT_COUNT as u64) as u16)
 }
 
+/// The hash fragments of one slot and database that a range of positions covers.
+pub(crate) struct TreeRange {
+    pub(crate) slot: Slot,
+    pub(crate) db: u8,
+    pub(crate) fragments: Range<u32>,
+}
+
 /// The positions `from..until` of `slots`, split by slot and database.
 pub(super) fn split_range(
     slots: SlotRange,
     from: u64,
     until: Option<u64>,
-) -> impl Iterator<Item = (Slot, u8, Range<u32>)> {
+) -> impl Iterator<Item = TreeRange> {
     let end = position(slots.end.min(Slot::END), 0, 0);
     let until = until.map_or(end, |until| until.min(end));
     let from = from.clamp(position(slots.start, 0, 0).min(until), until);
     let trees = from >> FRAGMENT_BITS..until.div_ceil(FRAGMENTS.into());
     trees.map(move |tree| {
         let start = tree << FRAGMENT_BITS;
-        let (first, last) = (from.saturating_sub(start), until.saturating_sub(start));
-        let (slot, db) = (tree / DATABASES_MAX as u64, tree % DATABASES_MAX as u64);
-        (Slot::new(slot as u16), db as u8, first as u32..last.min(FRAGMENTS.into()) as u32)
+        let first = from.saturating_sub(start);
+        let last = until.saturating_sub(start);
+        let slot = tree / DATABASES_MAX as u64;
+        let db = tree % DATABASES_MAX as u64;
+        let fragments = first as u32..last.min(FRAGMENTS.into()) as u32;
+        TreeRange { slot: Slot::new(slot as u16), db: db as u8, fragments }
     })
 }
 
@@ -71,8 +81,9 @@ impl<E: Effects> Engine<E> {
     ) -> (Vec<(KeyHash, Address)>, Option<u64>) {
         /// Trees that one step may look up. Most slots of a small dataset have none.
         const TREE_LOOKUPS_MAX: usize = 4096;
-        let (mut next, mut entries) = (None, Vec::new());
-        for (slot, physical_db, fragments) in
+        let mut next = None;
+        let mut entries = Vec::new();
+        for TreeRange { slot, db: physical_db, fragments } in
             split_range(SlotRange::ALL, from, None).take(TREE_LOOKUPS_MAX)
         {
             next = Some(position(slot, physical_db, 0) + u64::from(FRAGMENTS));
@@ -132,8 +143,10 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
         visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
     ) -> Option<u64> {
-        let (mut bytes, mut items, mut entries) = (0, 0, Vec::new());
-        for (slot, db, fragments) in split_range(slots, from, None) {
+        let mut bytes = 0;
+        let mut items = 0;
+        let mut entries = Vec::new();
+        for TreeRange { slot, db, fragments } in split_range(slots, from, None) {
             let physical_db = databases.store(db);
             let Some(tree) = self.index.tree(physical_db, slot) else { continue };
             if items >= SCAN_ITEMS_MAX {
@@ -178,7 +191,7 @@ impl<E: Effects> Engine<E> {
         items: impl Iterator<Item = Effect<'a>>,
         now_ms: u64,
     ) -> Result<(), EngineError> {
-        for (slot, db, fragments) in split_range(slots, from, until) {
+        for TreeRange { slot, db, fragments } in split_range(slots, from, until) {
             if fragments == (0..FRAGMENTS) {
                 self.clear_slot(db, slot);
             } else {
@@ -193,7 +206,8 @@ impl<E: Effects> Engine<E> {
 
     /// Deletes the items of a slot whose key hashes (fragments) are in this range.
     fn clear_fragments(&mut self, db: u8, slot: Slot, fragments: Range<u32>, now_ms: u64) {
-        let (physical_db, mut entries) = (self.hasher.physical_db(db), Vec::new());
+        let physical_db = self.hasher.physical_db(db);
+        let mut entries = Vec::new();
         let mut from = Some(fragments.start);
         while let Some(start) = from.filter(|from| *from < fragments.end) {
             let Some(tree) = self.index.tree(physical_db, slot) else { break };
@@ -246,7 +260,9 @@ impl<E: Effects> Engine<E> {
         if self.compression.dictionary.mode == DictionaryMode::NearLimit {
             self.compress_ahead(effect.added_len(), now_ms);
         }
-        let (db, slot, version) = (effect.db, effect.slot, effect.version);
+        let db = effect.db;
+        let slot = effect.slot;
+        let version = effect.version;
         let hash_key = |bytes| self.key_of_effect(db, slot, bytes);
         match effect.change {
             Change::Written { key, value, expires_at_ms, client_flags, tag } => {
@@ -280,7 +296,8 @@ impl<E: Effects> Engine<E> {
                 self.replay_splices(&key, (before, version), (tag, splices), now_ms)?;
             }
             Change::Renamed { key, from_db, from, before } => {
-                let (to, from) = (hash_key(key), self.key_of_effect(from_db, slot, from));
+                let to = hash_key(key);
+                let from = self.key_of_effect(from_db, slot, from);
                 let version_of = |key| self.find(key).map(|at| self.segments.record(at).version());
                 let is_due = version_of(&to) < Some(version) && (from.db, from.bytes) != (db, key);
                 let has_source = version_of(&from) == Some(before);

@@ -4,7 +4,7 @@
 use velodrome_ids::SlotRange;
 
 use crate::change::Effects;
-use crate::change::replay::split_range;
+use crate::change::replay::{TreeRange, split_range};
 use crate::config::Limits;
 use crate::engine::Engine;
 use crate::eviction::Policy;
@@ -78,8 +78,9 @@ impl<E: Effects> Engine<E> {
         until: Option<u64>,
         bytes_max: usize,
     ) -> usize {
-        let (mut bytes, mut entries) = (0, Vec::new());
-        for (slot, db, fragments) in split_range(slots, from, until) {
+        let mut bytes = 0;
+        let mut entries = Vec::new();
+        for TreeRange { slot, db, fragments } in split_range(slots, from, until) {
             let Some(tree) = self.index.tree(self.hasher.physical_db(db), slot) else { continue };
             let mut next = Some(fragments.start);
             while let Some(start) = next.filter(|next| *next < fragments.end && bytes < bytes_max) {
@@ -99,7 +100,8 @@ impl<E: Effects> Engine<E> {
         let value_len_max = core::mem::replace(&mut self.limits.value_len_max, usize::MAX);
         let mapping_bytes_max = core::mem::replace(&mut self.mapping_bytes_max, u64::MAX);
         let result = self.without_memory_limit(change);
-        (self.limits.value_len_max, self.mapping_bytes_max) = (value_len_max, mapping_bytes_max);
+        self.limits.value_len_max = value_len_max;
+        self.mapping_bytes_max = mapping_bytes_max;
         result
     }
 
@@ -107,8 +109,11 @@ impl<E: Effects> Engine<E> {
     /// a value. Afterwards the engine behaves as if its limits had been lowered. `change` must not
     /// set limits.
     pub fn without_memory_limit<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
-        let (limits, ceiling, overdraft) = (self.limits, self.ceiling, self.overdraft);
-        let (used_before, memory_bytes_max) = (self.accounted_bytes(), self.address_space_bytes);
+        let limits = self.limits;
+        let ceiling = self.ceiling;
+        let overdraft = self.overdraft;
+        let used_before = self.accounted_bytes();
+        let memory_bytes_max = self.address_space_bytes;
         // At the address space, the limit cannot grow, so no spare memory is borrowed meanwhile.
         self.limits = Limits {
             memory_bytes_max,
@@ -117,10 +122,13 @@ impl<E: Effects> Engine<E> {
             kept_bytes_max: u64::MAX,
             ..limits
         };
-        (self.ceiling, self.overdraft) = (memory_bytes_max, 0);
+        self.ceiling = memory_bytes_max;
+        self.overdraft = 0;
         let result = change(self);
         debug_assert_eq!(self.limits.memory_bytes_max, memory_bytes_max, "the limit has changed");
-        (self.limits, self.ceiling, self.overdraft) = (limits, ceiling, overdraft);
+        self.limits = limits;
+        self.ceiling = ceiling;
+        self.overdraft = overdraft;
         self.check_contexts();
         if self.is_over_limit() {
             // By no more than the change took, or every call would give later writes a new reserve.

@@ -177,8 +177,9 @@ impl<E: Effects> Engine<E> {
             }
             Some(at) => {
                 let record = self.segments.record(at);
-                let (shape, version, expiry) =
-                    (record.shape(), record.version(), record.scheduled_expiry());
+                let shape = record.shape();
+                let version = record.version();
+                let expiry = record.scheduled_expiry();
                 let before = Some((at, shape));
                 self.write_record::<false>(&item, before, version, expiry, shape.access());
             }

@@ -146,7 +146,8 @@ impl<'a> SpliceList<'a> {
 
     /// Each range, with the bytes that replace it.
     pub fn iter(&self) -> impl Iterator<Item = (Range<usize>, &'a [u8])> + use<'a> {
-        let (mut rest, mut end) = (self.ranges, 0);
+        let mut rest = self.ranges;
+        let mut end = 0;
         core::iter::from_fn(move || take_splice(&mut rest, end).inspect(|it| end = it.0.end))
     }
 
@@ -187,7 +188,8 @@ impl<'a> SpliceList<'a> {
         if self.totals.shifts {
             self.shift_kept_bytes(buffer, old_len + self.zeros());
         }
-        let (mut rest, mut end) = (self.ranges, 0);
+        let mut rest = self.ranges;
+        let mut end = 0;
         // Distances are the same in the result, if each counts from the end of the new bytes.
         while let Some((Range { start: at, .. }, bytes)) = take_splice(&mut rest, end) {
             end = at + bytes.len();
@@ -200,7 +202,9 @@ impl<'a> SpliceList<'a> {
 
     fn shift_kept_bytes(&self, buffer: &mut [u8], end: usize) {
         // Bytes that move to the right would overwrite their neighbours, so the last go first.
-        let (mut to_right, mut from, mut to) = (Vec::new(), 0, 0);
+        let mut to_right = Vec::new();
+        let mut from = 0;
+        let mut to = 0;
         for (range, bytes) in self.iter().chain([(end..end, &[][..])]) {
             if to < from {
                 buffer.copy_within(from..range.start, to);
@@ -216,8 +220,9 @@ impl<'a> SpliceList<'a> {
     /// The splices that turn the result back into `old`, followed by the appended zeros.
     #[must_use]
     pub fn inverse(&self, old: &[u8]) -> Splices {
-        let (mut inverse, mut removed) = (Splices::default(), Vec::new());
-        for (at, range, bytes) in self.placed() {
+        let mut inverse = Splices::default();
+        let mut removed = Vec::new();
+        for PlacedSplice { at, range, bytes } in self.placed() {
             removed.clear();
             removed.extend_from_slice(&old[range.start.min(old.len())..range.end.min(old.len())]);
             removed.resize(range.len(), 0);
@@ -226,15 +231,24 @@ impl<'a> SpliceList<'a> {
         inverse
     }
 
-    /// Each splice, preceded by the offset of its bytes in the result.
-    fn placed(&self) -> impl Iterator<Item = (usize, Range<usize>, &'a [u8])> + use<'a> {
-        let (mut inserted, mut removed) = (0, 0);
+    /// Each splice, with the offset of its bytes in the result.
+    fn placed(&self) -> impl Iterator<Item = PlacedSplice<'a>> + use<'a> {
+        let mut inserted = 0;
+        let mut removed = 0;
         self.iter().map(move |(range, bytes)| {
             let at = range.start - removed + inserted;
-            (inserted, removed) = (inserted + bytes.len(), removed + range.len());
-            (at, range, bytes)
+            inserted = inserted + bytes.len();
+            removed = removed + range.len();
+            PlacedSplice { at, range, bytes }
         })
     }
+}
+
+/// A splice that replaces `range` with `bytes`, which are at offset `at` in the result.
+struct PlacedSplice<'a> {
+    at: usize,
+    range: Range<usize>,
+    bytes: &'a [u8],
 }
 
 /// Takes the splice that follows a range which ends at `end`.
@@ -278,8 +292,9 @@ mod tests {
 
     #[test]
     fn a_single_byte_is_encoded_like_any_other_range() {
-        let (mut ranges, mut bytes, mut offsets) =
-            (Splices::default(), Splices::default(), Vec::new());
+        let mut ranges = Splices::default();
+        let mut bytes = Splices::default();
+        let mut offsets = Vec::new();
         for distance in (0..31).flat_map(|bit| [(1 << bit) - 1, 1 << bit, 0x5a5a_5a5a >> bit]) {
             let offset = ranges.totals.end + distance;
             ranges.push(offset..offset + 1, &[offset as u8]);

@@ -99,7 +99,8 @@ mod tests {
         versions.bump(Slot::new(3), 1_800_000_061_000);
         assert!(versions.current(Slot::new(3)) > lost && versions.current(Slot::new(4)) < lost);
         // The clock of the earlier primary may have been ahead.
-        let (known, lost) = (Version(lost.0 << 1), Version((lost.0 << 1) + 1_000_000));
+        let known = Version(lost.0 << 1);
+        let lost = Version((lost.0 << 1) + 1_000_000);
         versions.advance(Slot::new(3), Some(known));
         versions.bump(Slot::new(3), 1_800_000_061_000);
         assert!(versions.current(Slot::new(3)) > lost);

@@ -107,11 +107,13 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(1);
         let text: Vec<u8> = (0..64 << 10).map(|_| rng.random_range(b'a'..=b'p')).collect();
         let (encoding, decoding) = prepare(&text).expect("has memory");
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::default();
         for len in (1..300).chain((300..=DICTIONARY_VALUE_BYTES_MAX).rev().step_by(97)) {
             let noise: Vec<u8> = (0..len).map(|_| rng.random()).collect();
             for (raw, shrinks) in [(&text[len..2 * len], true), (&noise[..], false)] {
-                let (block, mut decoded) = (encoder.encode(&encoding, raw), vec![0; len]);
+                let block = encoder.encode(&encoding, raw);
+                let mut decoded = vec![0; len];
                 assert!(len < 64 || shrinks == (block.len() < len), "{len}: {}", block.len());
                 decoder.decode(&decoding, block, &mut decoded);
                 assert_eq!(decoded, raw);

@@ -237,7 +237,8 @@ impl Decompressor {
     /// # Panics
     /// If `compress` did not produce these bytes.
     pub(crate) fn decompress(&mut self, prefix: Prefix, compressed: &[u8], out: &mut Vec<u8>) {
-        let (start, raw_len) = (out.len(), prefix.raw_len());
+        let start = out.len();
+        let raw_len = prefix.raw_len();
         out.resize(start + raw_len, 0);
         let raw = &mut out[start..];
         let len = match prefix.codec() {
@@ -302,8 +303,10 @@ mod tests {
         let seed = 41;
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut compressor, mut decompressor) = (Compressor::default(), Decompressor::default());
-        let (mut compressed, mut worthwhile) = (Vec::new(), 0);
+        let mut compressor = Compressor::default();
+        let mut decompressor = Decompressor::default();
+        let mut compressed = Vec::new();
+        let mut worthwhile = 0;
         for len in [0, 1, 2, 31, 64, 1023, 1024, 1025, 4096, 65_535, 65_536, 262_144] {
             for noise in [0, 30, 200, 255] {
                 let raw = text(&mut rng, len, noise);
@@ -341,14 +344,15 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(5);
         let raw = text(&mut rng, ZSTD_RAW_BYTES_MAX, 30);
         for codec in Codec::ZSTD_LEVELS.map(Codec::Zstd) {
-            let (shard_len_max, whole) = (codec.shard_len_max(), raw.len());
+            let shard_len_max = codec.shard_len_max();
+            let whole = raw.len();
             let on_shard = codec.shard_bytes_max();
             let context_max = on_shard.saturating_sub(codec.scratch_bytes_max());
             for (len_max, bytes_max) in
                 [(shard_len_max, context_max), (whole, COMPRESSOR_BYTES_MAX)]
             {
-                let (mut compressor, mut decompressor) =
-                    (Compressor::default(), Decompressor::default());
+                let mut compressor = Compressor::default();
+                let mut decompressor = Decompressor::default();
                 let mut compressed = Vec::with_capacity(on_shard - context_max);
                 let capacity = compressed.capacity();
                 let powers = (0..20).map(|bits| 1_usize << bits);
@@ -374,8 +378,8 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(7);
         let mut compressed = Vec::new();
         for codec in Codec::GZIP_LEVELS.map(Codec::Gzip).chain(CODECS) {
-            let (mut compressor, mut decompressor) =
-                (Compressor::default(), Decompressor::default());
+            let mut compressor = Compressor::default();
+            let mut decompressor = Decompressor::default();
             for _ in 0..40 {
                 let len = rng.random_range(1..GZIP_RAW_BYTES_MAX);
                 let noise = [0, 100, 180, 200, 220, 255][rng.random_range(0..6)];
@@ -398,8 +402,8 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(8);
         let mut out = vec![0; 4 * GZIP_RAW_BYTES_MAX];
         for level in Codec::GZIP_LEVELS {
-            let (mut compressor, mut decompressor) =
-                (Compressor::default(), Decompressor::default());
+            let mut compressor = Compressor::default();
+            let mut decompressor = Decompressor::default();
             for round in 0..60 {
                 let len = rng.random_range(1..[40, 1000, 20_000][round % 3]);
                 let noise = rng.random();

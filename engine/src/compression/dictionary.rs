@@ -78,7 +78,9 @@ pub(super) struct Current {
 impl Current {
     /// Sets the ratio to which later ones are compared.
     pub(super) fn expect_share(&mut self, share: f64) {
-        (self.expected_share, self.window, self.is_stale) = (share, (0, 0), false);
+        self.expected_share = share;
+        self.window = (0, 0);
+        self.is_stale = false;
     }
 
     /// Compresses `raw` into the empty `output`, prefix first.
@@ -89,7 +91,8 @@ impl Current {
 
     fn record(&mut self, raw_len: usize, stored_len: usize) {
         self.failures = if stored_len < raw_len { 0 } else { self.failures.wrapping_add(1) };
-        let (raw, stored) = (self.window.0 + raw_len, self.window.1 + stored_len);
+        let raw = self.window.0 + raw_len;
+        let stored = self.window.1 + stored_len;
         self.window = if raw < WINDOW_BYTES { (raw, stored) } else { (0, 0) };
         if raw >= WINDOW_BYTES {
             self.is_stale = stored as f64 * STALE_RATIO > raw as f64 * self.expected_share;
@@ -141,7 +144,8 @@ impl<E: Effects> Engine<E> {
 
     pub(super) fn retire_dictionary(&mut self) {
         let state = &mut self.compression.dictionary;
-        (state.current, state.output) = (None, Vec::new());
+        state.current = None;
+        state.output = Vec::new();
         self.account_dictionaries();
     }
 
@@ -156,11 +160,18 @@ impl<E: Effects> Engine<E> {
         let decoders = &mut self.compression.decompression.dictionaries;
         let Some(number) = decoders.free_number() else { return };
         decoders.tables[number] = Some(decoding);
-        let (tables, encoder, before) =
-            (Arc::new(encoding), Encoder::default(), self.compression.dictionary.bytes);
-        let (window, is_stale, failures) = Default::default();
-        self.compression.dictionary.current =
-            Some(Current { number, tables, encoder, expected_share, window, is_stale, failures });
+        let tables = Arc::new(encoding);
+        let encoder = Encoder::default();
+        let before = self.compression.dictionary.bytes;
+        self.compression.dictionary.current = Some(Current {
+            number,
+            tables,
+            encoder,
+            expected_share,
+            window: (0, 0),
+            is_stale: false,
+            failures: 0,
+        });
         self.account_dictionaries();
         self.make_up_for(self.compression.dictionary.bytes.saturating_sub(before), now_ms);
     }
@@ -221,7 +232,8 @@ impl<E: Effects> Engine<E> {
     /// even tried. Returns whether the result is worth storing.
     pub(crate) fn compress_cold(&mut self, at: Address, output: &mut Vec<u8>) -> bool {
         output.clear();
-        let (record, state) = (self.segments.record(at), &mut self.compression.dictionary);
+        let record = self.segments.record(at);
+        let state = &mut self.compression.dictionary;
         let raw = compressible_value(record).filter(|_| state.pinned != Some(record.version()));
         let (Some(raw), Some(current)) = (raw, &mut state.current) else { return false };
         if current.failures >= FAILURES_MAX && !current.failures.is_multiple_of(RETRY_SHARE) {

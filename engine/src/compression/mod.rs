@@ -94,7 +94,8 @@ struct Contexts {
 impl Contexts {
     /// These contexts, plus the one that decompresses values of `codec`.
     fn with_decompressor(self, codec: u8) -> Self {
-        let (zstd, deflate) = (self.zstd || codec == ZSTD, self.deflate || codec == DEFLATE);
+        let zstd = self.zstd || codec == ZSTD;
+        let deflate = self.deflate || codec == DEFLATE;
         Self { zstd, deflate, ..self }
     }
 
@@ -136,7 +137,8 @@ impl CompressionState {
 
     /// Frees the memory used for compressing.
     fn drop_compressor(&mut self) {
-        (self.compressor, self.scratch) = (Compressor::default(), Vec::new());
+        self.compressor = Compressor::default();
+        self.scratch = Vec::new();
         self.contexts.compressor = false;
     }
 }
@@ -204,7 +206,8 @@ impl Compressed<'_> {
     #[cold]
     #[inline(never)]
     pub fn append_to(&self, out: &mut Vec<u8>) {
-        let (decompression, prefix) = (self.decompression, Prefix::read(self.bytes));
+        let decompression = self.decompression;
+        let prefix = Prefix::read(self.bytes);
         let start_ns = (decompression.clock_ns)();
         let bytes = &self.bytes[PREFIX_LEN..];
         match prefix.dictionary() {
@@ -317,8 +320,10 @@ impl<E: Effects> Engine<E> {
         source_version: Option<Version>,
         now_ms: u64,
     ) -> Result<Version, EngineError> {
-        let (codec, contexts) = (self.compression.settings.codec, self.compression.contexts);
-        let (hash, len) = (item.key.hash(), item.value.bytes().len());
+        let codec = self.compression.settings.codec;
+        let contexts = self.compression.contexts;
+        let hash = item.key.hash();
+        let len = item.value.bytes().len();
         if len <= self.compression.effective_threshold
             || matches!(item.value, Source::Collection(_))
             || !crate::tag::may_compress(item.meta.tag)
@@ -370,7 +375,8 @@ impl<E: Effects> Engine<E> {
         source_version: Option<Version>,
         now_ms: u64,
     ) -> Result<Version, EngineError> {
-        let (value, raw) = (self.source_of_bytes(compressed)?, item.value);
+        let value = self.source_of_bytes(compressed)?;
+        let raw = item.value;
         self.put::<true>(NewItem { value, ..item }, raw.bytes(), source_version, now_ms)
     }
 
@@ -415,8 +421,8 @@ impl<E: Effects> Engine<E> {
                 ValueRef::Large(large) => JobValue::Long(Arc::clone(large)),
                 ValueRef::Collection(_) | ValueRef::Compressed(_) => continue,
             };
-            let (id, codec) =
-                (self.compression.queue.begin(candidate), self.compression.settings.codec);
+            let id = self.compression.queue.begin(candidate);
+            let codec = self.compression.settings.codec;
             let inline_len_max = self.inline_len_max();
             return Some(CompressionJob(Job::Value(ValueJob { id, codec, raw, inline_len_max })));
         }
@@ -464,7 +470,8 @@ impl<E: Effects> Engine<E> {
     /// Reserves memory and replaces the raw value with the compressed one.
     fn replace_raw(&mut self, candidate: Candidate, value: Source<'_>, now_ms: u64) -> Option<()> {
         let record = self.segments.record(self.find_raw(candidate, now_ms)?);
-        let (bytes, meta) = (record.key().to_vec(), record.meta());
+        let bytes = record.key().to_vec();
+        let meta = record.meta();
         let KeyHash { slot, physical_db, fragment } = candidate.hash;
         let key = Key {
             bytes: &bytes,
@@ -478,7 +485,8 @@ impl<E: Effects> Engine<E> {
         // Reserving memory may have moved or evicted the record.
         let at = self.find_raw(candidate, now_ms)?;
         let record = self.segments.record(at);
-        let (expiry, shape) = (record.scheduled_expiry(), record.shape());
+        let expiry = record.scheduled_expiry();
+        let shape = record.shape();
         let before = Some((at, shape));
         self.write_record::<true>(&item, before, candidate.version, expiry, shape.access());
         Some(())

@@ -81,7 +81,9 @@ impl Samples {
 
     fn stored_share(&self, tables: &EncodingTables) -> f64 {
         // Starting at one makes the share of no values 1.
-        let (mut encoder, mut raw_bytes, mut stored_bytes) = (Encoder::default(), 1, 1);
+        let mut encoder = Encoder::default();
+        let mut raw_bytes = 1;
+        let mut stored_bytes = 1;
         for value in &self.trial {
             raw_bytes += value.len();
             stored_bytes +=

@@ -150,13 +150,15 @@ impl<E: Effects> Engine<E> {
             .clamp(SAMPLED_BYTES_MIN, bytes_max as u64);
         let span = (sampled_bytes / segments).max(SPAN_BYTES_MIN);
         let stride = (segments * span / sampled_bytes).max(1) as u32;
-        let (samples, cursor) = Default::default();
+        let samples = Samples::default();
+        let cursor = RecordCursor::default();
         Box::new(Sampler { samples, cursor, span: span as usize, stride })
     }
 
     /// Samples a few records. Returns whether they were the last.
     fn sample_step(&mut self, sampler: &mut Sampler) -> bool {
-        let (Sampler { samples, cursor, span, stride }, mut work) = (sampler, Work::default());
+        let Sampler { samples, cursor, span, stride } = sampler;
+        let mut work = Work::default();
         while work.items < STEP_ITEMS_MAX && work.bytes < STEP_BYTES_MAX {
             let position = cursor.position(&self.segments).filter(|_| !samples.is_full());
             let Some((number, offset)) = position else { return true };
@@ -252,13 +254,15 @@ impl<E: Effects> Engine<E> {
             saved_share >= SAVED_SHARE_MIN && saved_share * live_bytes >= SAVED_BYTES_MIN
         };
         let new = new.filter(|_| new_share <= IMPROVED_SHARE * current_share && pays(new_share));
-        let (is_adopted, serial) = (new.is_some(), self.segments.serial());
+        let is_adopted = new.is_some();
+        let serial = self.segments.serial();
         let training = &mut self.compression.dictionary.training;
         let segments = (self.segments.in_use() as u64).div_ceil(REWRITTEN_SHARE);
         training.failures = if is_adopted { 0 } else { training.failures + 1 };
         training.urgent_serial =
             serial + (segments << training.failures.min(BACKOFF_DOUBLINGS_MAX));
-        (training.due_ms, training.last_serial) = (now_ms + INTERVAL_MS, serial);
+        training.due_ms = now_ms + INTERVAL_MS;
+        training.last_serial = serial;
         // The next values may suit it again, and the next training may come too late for them.
         let has_second_chance = training.failures == 1 && !self.can_evict_any();
         match (new, &mut self.compression.dictionary.current) {

@@ -76,7 +76,8 @@ impl<E: Effects> Engine<E> {
             && (!self.policy.has_ages()
                 || self.policy.lru.last_used(before) <= accesses.epoch_tick);
         if accesses.wants_news && !is_news && accesses.until_sample > 0 {
-            (accesses.countdown, accesses.until_sample) = (1, accesses.until_sample - 1);
+            accesses.countdown = 1;
+            accesses.until_sample = accesses.until_sample - 1;
         } else {
             accesses.news += u64::from(accesses.wants_news && is_news);
             self.queue_access(at, after);
@@ -86,7 +87,8 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn queue_access(&mut self, at: Address, access: u32) {
         let KeyHash { slot, physical_db, fragment } = self.hash_at(at);
-        let (db, counter) = (self.hasher.database(physical_db), self.counter_of(access));
+        let db = self.hasher.database(physical_db);
+        let counter = self.counter_of(access);
         let is_wanted = !(self.is_replica(slot)
             || self.policy.kept_physical_dbs().contains(physical_db)
             || self.policy.is_paused());
@@ -118,8 +120,8 @@ impl<E: Effects> Engine<E> {
         accesses.epoch_end = accesses.epoch_end.saturating_sub(taken.len() as u64);
         if changes > accesses.epoch_end || now_ms >= accesses.epoch_end_ms {
             accesses.epoch_end = changes + (self.index.items() / 2).max(EPOCH_CHANGES_MIN);
-            (accesses.epoch_tick, accesses.epoch_end_ms) =
-                (self.policy.lru.now(), now_ms + EPOCH_MS_MAX);
+            accesses.epoch_tick = self.policy.lru.now();
+            accesses.epoch_end_ms = now_ms + EPOCH_MS_MAX;
         }
         let elapsed_ms = now_ms.saturating_sub(core::mem::replace(&mut accesses.taken_ms, now_ms));
         accesses.news = accesses.news.saturating_sub(elapsed_ms.saturating_mul(NEWS_PER_MS));
@@ -137,7 +139,8 @@ impl<E: Effects> Engine<E> {
 
     /// Repeats another node's read. If two keys have its hash, it may count for the other.
     pub fn repeat_access(&mut self, access: Access) {
-        let (db, counter) = ((access.0 >> 40) as u8 % DATABASES_MAX as u8, (access.0 >> 32) as u8);
+        let db = (access.0 >> 40) as u8 % DATABASES_MAX as u8;
+        let counter = (access.0 >> 32) as u8;
         let fragment = access.0 as u32 % (1 << FRAGMENT_BITS);
         let hash =
             KeyHash { slot: access.slot(), physical_db: self.hasher.physical_db(db), fragment };

@@ -32,7 +32,8 @@ impl CompactionDelay {
             self.until_ms = 0;
         }
         if new > segment_len || new == 0 {
-            (self.written_bytes, self.dead_bytes) = (written, dead);
+            self.written_bytes = written;
+            self.dead_bytes = dead;
         }
         now_ms < self.until_ms
     }
@@ -52,15 +53,18 @@ impl<E: Effects> Engine<E> {
             self.prefetch_walk();
             return self.walk(STEP_BYTES_MAX, now_ms);
         }
-        let (totals, segment_len) = (self.segments.totals(), self.segments.segment_len());
-        let (dead, charged) = (totals.dead_bytes(), totals.charged_bytes());
+        let totals = self.segments.totals();
+        let segment_len = self.segments.segment_len();
+        let dead = totals.dead_bytes();
+        let charged = totals.charged_bytes();
         if dead < COMPACT_SEGMENTS_MIN * segment_len as u64 || dead * DEAD_SHARE_MAX <= charged {
             self.compaction_delay = None;
             return false;
         }
         // Near the limit, items would be evicted while dead records keep their memory.
         let has_headroom = self.headroom() + self.effects.spare_bytes() > dead;
-        let (until_ms, written_bytes) = (now_ms + COMPACT_WAIT_MS_MAX, self.counters.written_bytes);
+        let until_ms = now_ms + COMPACT_WAIT_MS_MAX;
+        let written_bytes = self.counters.written_bytes;
         let compaction_delay = self.compaction_delay.get_or_insert(CompactionDelay {
             until_ms,
             written_bytes,
@@ -100,7 +104,8 @@ impl<E: Effects> Engine<E> {
         {
             return false;
         }
-        (self.overdraft, self.victim.is_stuck) = (overdraft, false);
+        self.overdraft = overdraft;
+        self.victim.is_stuck = false;
         self.compact_most_dead(segment_len / COMPACT_SHARE)
     }
 

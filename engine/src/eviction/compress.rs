@@ -75,8 +75,8 @@ impl<E: Effects> Engine<E> {
         let totals = self.segments.totals();
         let has_much_raw =
             self.raw_bytes() * RAW_SHARE > totals.live_bytes - totals.live_in(Queue::Kept).0;
-        let (saved_min, evicted) =
-            (self.segments.segment_len() / SAVED_SHARE_MIN, self.evictions.iter().sum());
+        let saved_min = self.segments.segment_len() / SAVED_SHARE_MIN;
+        let evicted = self.evictions.iter().sum();
         let yields =
             |last: CompressionPass| last.saved_bytes < saved_min && last.evicted == evicted;
         let is_due = match self.can_evict_any() {
@@ -140,7 +140,8 @@ impl<E: Effects> Engine<E> {
             pass.saved_bytes += shape.len() - new.len();
         }
         work.bytes += shape.len() * if compressed.is_empty() { 1 } else { COMPRESSION_COST };
-        (self.victim.compression, self.compression.dictionary.output) = (Some(pass), compressed);
+        self.victim.compression = Some(pass);
+        self.compression.dictionary.output = compressed;
         to.is_some()
     }
 

@@ -41,7 +41,8 @@ impl EvictionEstimate {
 impl<E: Effects> Engine<E> {
     /// What would be evicted next, estimated from samples; `None` if there is nothing.
     pub fn eviction_estimate(&mut self, now_ms: u64) -> Option<EvictionEstimate> {
-        let (mut found, mut rng) = (Vec::with_capacity(CUTOFF_SAMPLES), self.rng.clone());
+        let mut found = Vec::with_capacity(CUTOFF_SAMPLES);
+        let mut rng = self.rng.clone();
         let mut visit = |_, at| {
             let can_evict = self.policy.can_evict(self.segments.record(at));
             found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
@@ -63,7 +64,8 @@ impl<E: Effects> Engine<E> {
         let record = self.segments.record(at);
         let access = record.shape().access();
         let opened_ms = self.segments.segment(self.segments.locate(at).0).opened_ms;
-        let (resident_ms, order) = (now_ms.saturating_sub(opened_ms), self.policy.kind.order());
+        let resident_ms = now_ms.saturating_sub(opened_ms);
+        let order = self.policy.kind.order();
         let score = match order {
             Order::Frequency => self.policy.lfu.counter(access) as u16,
             Order::Expiry => {

@@ -109,7 +109,8 @@ impl<E: Effects> Engine<E> {
     /// Evicts about `bytes` bytes of items in one bounded step, because one of their replicas is
     /// low on memory. Returns the number of bytes evicted.
     pub fn evict_bytes(&mut self, bytes: u64, now_ms: u64) -> u64 {
-        let (before, mut evicted_bytes) = (self.stored_bytes(), 0);
+        let before = self.stored_bytes();
+        let mut evicted_bytes = 0;
         for _ in 0..EVICTIONS_FOR_REPLICA_MAX {
             let left = bytes.saturating_sub(evicted_bytes);
             let has_excess = left > 0 && self.evict_excess(left, now_ms);
@@ -157,8 +158,10 @@ impl<E: Effects> Engine<E> {
 
     /// The lowest-scored item, found by reading all. Ties are broken at random.
     fn lowest_scored(&mut self) -> Option<Address> {
-        let (mut work, mut rng) = (Work::default(), self.rng.clone());
-        let (mut lowest_scored, mut ties) = (None, 0);
+        let mut work = Work::default();
+        let mut rng = self.rng.clone();
+        let mut lowest_scored = None;
+        let mut ties = 0;
         self.index.for_each(self.policy.skipped_physical_dbs(), |_, at| {
             work.items += 1;
             let record = self.segments.record(at);
@@ -219,7 +222,8 @@ impl<E: Effects> Engine<E> {
         &mut self,
         sample: impl FnOnce(&Index, &mut SmallRng, &mut dyn FnMut(KeyHash, Address)),
     ) {
-        let (mut work, mut samples) = (Work::default(), Vec::with_capacity(EVICTION_SAMPLES));
+        let mut work = Work::default();
+        let mut samples = Vec::with_capacity(EVICTION_SAMPLES);
         sample(&self.index, &mut self.rng, &mut |hash, at| {
             self.segments.prefetch(at);
             samples.push((hash, at));

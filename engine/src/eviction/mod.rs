@@ -61,8 +61,8 @@ use crate::eviction::victim::SurvivalRule;
 use crate::index::Directory;
 use crate::limits::{RECLAIM_PACE, RESERVE_SHARE, SEGMENT_SHARE, STEP_BYTES_MAX};
 use crate::memory::{
-    Address, LongValue, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, State, mapping_slack_max,
-    pages,
+    Address, LongValue, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, Renumbered, State,
+    mapping_slack_max, pages,
 };
 use crate::stats::Work;
 
@@ -222,7 +222,8 @@ impl<E: Effects> Engine<E> {
     /// Lets usage exceed the memory limit (the *overdraft*) by enough for a record of `record_len`
     /// bytes, unless compaction can free that much.
     fn overdraw(&mut self, record_len: u64, now_ms: u64) {
-        let (before, growth_max) = (self.allowed_bytes(), self.index.footprint.growth_max);
+        let before = self.allowed_bytes();
+        let growth_max = self.index.footprint.growth_max;
         if self.accounted_bytes() + record_len + growth_max + self.survivors_bytes() <= before {
             return;
         }
@@ -348,7 +349,8 @@ impl<E: Effects> Engine<E> {
     /// Frees about `bytes` after usage or the reserve has risen by that much, unless they are free.
     /// Survivors may exceed the limit meanwhile, since the reserve for them is gone.
     pub(crate) fn make_up_for(&mut self, bytes: u64, now_ms: u64) {
-        let (overdraft, target) = (self.overdraft, self.accounted_bytes().saturating_sub(bytes));
+        let overdraft = self.overdraft;
+        let target = self.accounted_bytes().saturating_sub(bytes);
         self.try_grow_limit(0);
         self.overdraft += bytes + self.reserve_bytes();
         self.victim.is_stuck = false;
@@ -648,7 +650,8 @@ impl<E: Effects> Engine<E> {
     /// databases, replica slots). Tries compaction first, then evicting from a whole segment, then
     /// evicting one item.
     fn reclaim_with_protected(&mut self, now_ms: u64) -> bool {
-        let (segment_len, totals) = (self.segments.segment_len(), self.segments.totals());
+        let segment_len = self.segments.segment_len();
+        let totals = self.segments.totals();
         let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / PROTECTED_DEAD_SHARE);
         if totals.dead_bytes() > dead_max
             && self.compact_most_dead(segment_len / PROTECTED_DEAD_SHARE as usize)
@@ -718,7 +721,7 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn free_large_step(&mut self) -> usize {
         let bytes = self.large.free_step();
         for _ in 0..TABLE_SHRINK_ENTRIES_PER_STEP {
-            if let Some((old, new, at)) = self.large.shrink_table() {
+            if let Some(Renumbered { old, new, at }) = self.large.shrink_table() {
                 self.segments.record_mut(at).set_large_number(new);
                 self.policy.growing_collection =
                     self.policy.growing_collection.map(|it| if it == old { new } else { it });

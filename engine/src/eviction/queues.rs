@@ -134,7 +134,8 @@ impl<E: Effects> Engine<E> {
     /// Adds an evicted key to S3-FIFO's ghost queue, which tracks about as many keys as are stored.
     #[inline(never)]
     pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
-        let (may_grow, items) = (self.has_margin(), self.index.items());
+        let may_grow = self.has_margin();
+        let items = self.index.items();
         let totals = self.segments.totals();
         let (weight, total_weight) = match self.limits.items_max {
             Some(_) => (1, items),
@@ -161,7 +162,8 @@ impl<E: Effects> Engine<E> {
     /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first
     /// non-empty queue in `eviction_rank` order.
     pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
-        let (mut heads, mut count) = ([((false, 0), 0); Queue::ALL.len()], 0);
+        let mut heads = [((false, 0), 0); Queue::ALL.len()];
+        let mut count = 0;
         for queue in Queue::ALL {
             if let Some(head) = self.evictable_head(queue) {
                 heads[count] = (self.eviction_rank(queue, head), head);
@@ -190,7 +192,8 @@ impl<E: Effects> Engine<E> {
         let (bytes, items) = totals.live_in(Queue::New);
         match self.limits.items_max {
             Some(items_max) => {
-                let (unkept, all) = (self.unkept_items(), self.index.items());
+                let unkept = self.unkept_items();
+                let all = self.index.items();
                 let capacity = items_max.saturating_sub(all - unkept);
                 s3fifo::is_main_due(items, unkept.saturating_sub(items), capacity)
             }

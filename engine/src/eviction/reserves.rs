@@ -62,7 +62,8 @@ impl<E: Effects> Engine<E> {
 
     /// Gives the reserves to the physical databases that `map` assigns to their databases.
     pub(super) fn find_reserved_physical_dbs(&mut self, map: DatabaseMap) {
-        let (before, reserves) = (self.reserves.by_physical_db, &mut self.reserves);
+        let before = self.reserves.by_physical_db;
+        let reserves = &mut self.reserves;
         for (db, bytes) in (0..).zip(reserves.by_database) {
             reserves.by_physical_db[usize::from(map.store(db))] = bytes;
         }
@@ -84,7 +85,8 @@ impl<E: Effects> Engine<E> {
     /// Publishes this engine's part of each reserved physical database, and decides which of them to spare.
     pub(super) fn review_reserves(&mut self) {
         for physical_db in self.reserves.physical_dbs.iter() {
-            let (at, own_bytes) = (usize::from(physical_db), self.physical_db_bytes(physical_db));
+            let at = usize::from(physical_db);
+            let own_bytes = self.physical_db_bytes(physical_db);
             let node_bytes = own_bytes + self.effects.exchange_store_bytes(physical_db, own_bytes);
             let excess = u128::from(node_bytes.saturating_sub(self.reserves.by_physical_db[at]));
             self.reserves.excess_bytes[at] =

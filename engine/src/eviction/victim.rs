@@ -175,8 +175,8 @@ impl<E: Effects> Engine<E> {
         let score_max = self.policy.evictable_score_max(cold_score(&estimates));
         let cutoff = cutoff.min(score_max);
         // Beside protected queues, a segment that is mostly evictable qualifies regardless of scores.
-        let (can_evict_all, has_protected_queues) =
-            (self.policy.can_evict_all(), self.policy.has_protected_queues);
+        let can_evict_all = self.policy.can_evict_all();
+        let has_protected_queues = self.policy.has_protected_queues;
         let worthwhile = |sample: &ReclaimEstimate| {
             can_evict_all && (!is_sparing || sample.scores.iter().any(|it| *it <= score_max))
                 || sample.reclaimable_bytes(cutoff) * SAMPLED_SHARE >= sample.used
@@ -231,7 +231,8 @@ impl<E: Effects> Engine<E> {
         self.policy.is_full = true;
         self.victim.compression = None;
         self.segments.start_evacuation(number);
-        (self.victim.evacuating, self.victim.is_stuck) = (Some((number, rule)), false);
+        self.victim.evacuating = Some((number, rule));
+        self.victim.is_stuck = false;
         true
     }
 
@@ -252,7 +253,8 @@ impl<E: Effects> Engine<E> {
     /// The next few hundred sealed segments to consider for eviction or compaction; none if there
     /// is no memory to copy their non-evictable items to.
     fn candidates(&mut self) -> Vec<u32> {
-        let (count, hand) = (self.segments.count(), self.victim.hand);
+        let count = self.segments.count();
+        let hand = self.victim.hand;
         if !self.survivors_fit() {
             return Vec::new();
         }
@@ -283,7 +285,8 @@ impl<E: Effects> Engine<E> {
     pub(super) fn cutoff(&mut self, work: &mut Work) -> u64 {
         let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
-            let (segments, policy) = (&self.segments, &self.policy);
+            let segments = &self.segments;
+            let policy = &self.policy;
             self.index.sample(&mut self.rng, policy.skipped_physical_dbs(), SAMPLE_RUN, |_, at| {
                 work.items += 1;
                 let record = segments.record(at);
@@ -298,7 +301,8 @@ impl<E: Effects> Engine<E> {
     /// from it would free.
     fn estimate(&self, number: u32, samples_max: usize, work: &mut Work) -> ReclaimEstimate {
         let segment = self.segments.segment(number);
-        let (mut scores, mut sample_count) = (Vec::with_capacity(samples_max), 0);
+        let mut scores = Vec::with_capacity(samples_max);
+        let mut sample_count = 0;
         for (at, record) in self.segments.records(number, segment.front as usize).take(samples_max)
         {
             work.items += 1;
@@ -348,7 +352,8 @@ mod tests {
     #[test]
     fn the_cutoff_rises_until_enough_is_freed() {
         let estimate = |live, scores: &[u64]| {
-            let (scores, sample_count) = (scores.to_vec(), scores.len());
+            let sample_count = scores.len();
+            let scores = scores.to_vec();
             ReclaimEstimate { number: 1, used: 1000, live, scores, sample_count }
         };
         assert_eq!(estimate(900, &[99, 98, 97, 9]).reclaimable_bytes(25), 325);

@@ -67,7 +67,8 @@ impl<E: Effects> Engine<E> {
         if self.large.is_retiring() {
             return false;
         }
-        let (mut work, mut scanned) = (Work::default(), 0);
+        let mut work = Work::default();
+        let mut scanned = 0;
         while scanned < scan_bytes && is_within_step_budget(&work) {
             let Some((at, rule)) = self.next_to_walk(&mut work) else { break };
             let shape = self.segments.record(at).shape();
@@ -91,7 +92,8 @@ impl<E: Effects> Engine<E> {
             return false;
         }
         for _ in 0..STEPS_PER_EVICTION_MAX {
-            let (mut work, mut outcome) = (Work::default(), None);
+            let mut work = Work::default();
+            let mut outcome = None;
             while is_within_step_budget(&work) && outcome != Some(WalkOutcome::Removed) {
                 let Some(at) = self.next_in_queue_order(&mut work) else { break };
                 let shape = self.segments.record(at).shape();
@@ -150,7 +152,9 @@ impl<E: Effects> Engine<E> {
         work: &mut Work,
         now_ms: u64,
     ) -> WalkOutcome {
-        let (len, record, hash) = (shape.len(), self.segments.record(at), self.hash_at(at));
+        let len = shape.len();
+        let record = self.segments.record(at);
+        let hash = self.hash_at(at);
         let is_primary = SIMPLE || !(self.policy.has_replica_slots && self.is_replica(hash.slot));
         let expired = is_primary && record.is_expired(now_ms);
         let can_evict = SIMPLE || is_primary && self.policy.is_evictable(record);
@@ -237,7 +241,8 @@ impl<E: Effects> Engine<E> {
         if !self.policy.is_spared(record) {
             return None;
         }
-        let (shape, score) = (record.shape(), self.policy.score(record));
+        let shape = record.shape();
+        let score = self.policy.score(record);
         let has_ended =
             !matches!(self.policy.sparing, Sparing::Above(_)) && rule != SurvivalRule::KeepAll;
         let (number, offset) = self.segments.locate(at);
@@ -296,7 +301,8 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn requeue_growing(&mut self, at: Address, hash: KeyHash, from: Queue) -> bool {
         let record = self.segments.record(at);
-        let (len, order) = (record.shape().len(), self.policy.kind.order());
+        let len = record.shape().len();
+        let order = self.policy.kind.order();
         // Under `s3fifo`, promote it to the main queue. If it were alone in the small queue, that
         // queue could be picked for eviction forever.
         let is_promoted = order == Order::Queues && from == Queue::New;

@@ -43,7 +43,8 @@ impl<E: Effects> Engine<E> {
     }
 
     fn mean_ttl_ms(&self, directory: &Directory, rng: &mut SmallRng, now_ms: u64) -> u64 {
-        let (mut sum_ms, mut count) = (0_u128, 0);
+        let mut sum_ms = 0_u128;
+        let mut count = 0;
         for _ in 0..directory.ttl_items().min(SAMPLED_SLOTS as u64) {
             let slot = directory.slot_of_ttl_item(rng.random_range(0..directory.ttl_items()));
             directory.sample_slot(rng, slot, SAMPLED_ITEMS_PER_SLOT, |entry| {
@@ -59,7 +60,8 @@ impl<E: Effects> Engine<E> {
     /// Every such hash has a hint, but some hints are stale.
     fn count_field_ttls(&self) -> [u64; DATABASES_MAX] {
         let mut hints = self.field_hints.hashes();
-        let (all, mut counts) = (hints.len(), [0; DATABASES_MAX]);
+        let all = hints.len();
+        let mut counts = [0; DATABASES_MAX];
         let mut examined: BTreeSet<_> = hints.by_ref().take(EXAMINED_HINTS_MAX / 2).collect();
         examined.extend(hints.rev().take(EXAMINED_HINTS_MAX / 2));
         for hash in examined.into_iter().filter(|hash| !self.is_replica(hash.slot)) {

@@ -130,7 +130,9 @@ impl<E: Effects> Engine<E> {
         let Some(at) = found.filter(|at| !self.segments.record(*at).is_expired(now_ms)) else {
             return Some(0);
         };
-        let (wall_ms, mut edits, mut count) = (self.wall_ms(now_ms), Edits::new(Kind::Hash), 0);
+        let wall_ms = self.wall_ms(now_ms);
+        let mut edits = Edits::new(Kind::Hash);
+        let mut count = 0;
         self.with_hash_view(at, |fields| {
             let expired = fields.expired(wall_ms, EXPIRED_FIELDS_MAX);
             count = expired.len();
@@ -161,7 +163,9 @@ impl<E: Effects> Engine<E> {
 
     /// Removes expired fields of a few hashes. Returns whether any hint was due.
     pub(crate) fn expire_fields_step(&mut self, now_ms: u64) -> bool {
-        let (wall_ms, mut hints, mut fields) = (self.wall_ms(now_ms), 0, 0);
+        let wall_ms = self.wall_ms(now_ms);
+        let mut hints = 0;
+        let mut fields = 0;
         while hints < EXPIRY_STEP_ENTRIES && fields < EXPIRED_FIELDS_MAX {
             let due = self.field_hints.hints.first().filter(|(due_ms, _)| *due_ms <= wall_ms);
             let Some((_, hash)) = due.copied() else { break };

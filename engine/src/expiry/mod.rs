@@ -108,8 +108,8 @@ impl<E: Effects> Engine<E> {
             return;
         }
         let Some(scheduled_expiry) = record.scheduled_expiry() else { return };
-        let (mut due_ms, is_replica) =
-            (scheduled_expiry.expires_at_ms.get(), self.index.is_replica(hash.slot));
+        let mut due_ms = scheduled_expiry.expires_at_ms.get();
+        let is_replica = self.index.is_replica(hash.slot);
         if due_ms <= now_ms {
             if !is_replica && self.expire_or_defer(hash, at, now_ms) {
                 return;
@@ -158,7 +158,8 @@ impl<E: Effects> Engine<E> {
         if self.wheel.entries() <= ttl_items + ttl_items / 2 + WHEEL_STALE_MAX {
             return false;
         }
-        let (index, segments) = (&self.index, &mut self.segments);
+        let index = &self.index;
+        let segments = &mut self.segments;
         let entries = self.wheel.sweep(STEP_ITEMS_MAX, |wheel_entry, old, new| {
             let mut kept = false;
             for_each_candidate(index, wheel_entry, |_, at| {

@@ -40,7 +40,8 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn expire_after_promotion(&mut self, now_ms: u64) {
         self.field_hints.start_sweep();
         if now_ms < self.overdue.postponed_until_ms {
-            (self.overdue.from, self.overdue.due_ms) = (Some(0), now_ms);
+            self.overdue.from = Some(0);
+            self.overdue.due_ms = now_ms;
         }
     }
 

@@ -285,11 +285,14 @@ impl Wheel {
     ) -> usize {
         for seen in 0..budget {
             if self.swept == BUCKETS * WHEEL_LEVELS {
-                (self.swept, self.round) = (0, 1 - self.round);
+                self.swept = 0;
+                self.round = 1 - self.round;
                 return seen;
             }
-            let (level, digit) = (self.swept / BUCKETS, self.swept % BUCKETS);
-            let (old, new) = (1 - self.round, self.round);
+            let level = self.swept / BUCKETS;
+            let digit = self.swept % BUCKETS;
+            let old = 1 - self.round;
+            let new = self.round;
             let Some(entry) = self.levels[level][digit][old].pop(&mut self.chunks) else {
                 self.swept += 1;
                 continue;
@@ -428,7 +431,8 @@ mod tests {
 
     #[test]
     fn every_item_expires_within_a_tick() {
-        let (mut rng, mut fixture) = (SmallRng::seed_from_u64(3), Fixture::new());
+        let mut rng = SmallRng::seed_from_u64(3);
+        let mut fixture = Fixture::new();
         let mut now_ms = START_MS;
         for _ in 0..3000 {
             for _ in 0..rng.random_range(0..8) {
@@ -448,7 +452,8 @@ mod tests {
     #[test]
     fn items_expire_on_time_after_ttl_changes_and_sweeps() {
         for seed in 0..8 {
-            let (mut rng, mut fixture) = (SmallRng::seed_from_u64(seed), Fixture::new());
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut fixture = Fixture::new();
             let mut now_ms = START_MS;
             for _ in 0..20_000 {
                 let number = rng.random_range(0..200);

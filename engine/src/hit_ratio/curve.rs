@@ -52,7 +52,8 @@ impl Reads {
     }
 
     pub(super) fn decay(&mut self, factor: f32) {
-        (self.hits, self.misses) = (self.hits * factor, self.misses * factor);
+        self.hits = self.hits * factor;
+        self.misses = self.misses * factor;
     }
 }
 

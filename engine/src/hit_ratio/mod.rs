@@ -106,7 +106,8 @@ impl ReuseTracker {
     /// Clears all read counts, along with the engine's counters.
     pub(crate) fn reset(&mut self) {
         self.decay(0.0);
-        (self.last_hits_and_misses, self.round_ends_ms) = ((0, 0), 0);
+        self.last_hits_and_misses = (0, 0);
+        self.round_ends_ms = 0;
     }
 
     /// Drops the keys of a flushed physical database.
@@ -255,7 +256,8 @@ impl<E: Effects> Engine<E> {
     #[cold]
     #[inline(never)]
     fn begin_round(&mut self, now_ms: u64) {
-        let (reuse_tracker, index) = (&mut self.reuse_tracker, &self.index);
+        let reuse_tracker = &mut self.reuse_tracker;
+        let index = &self.index;
         reuse_tracker.count_reads(&self.counters);
         // An idle cache keeps its estimate.
         if reuse_tracker.uses_left < reuse_tracker.uses_per_round {
@@ -269,8 +271,8 @@ impl<E: Effects> Engine<E> {
         reuse_tracker.stack.prune(is_present, now_ms);
         reuse_tracker.prefixes.prune(&mut reuse_tracker.stack);
         reuse_tracker.threshold = reuse_tracker.stack.threshold();
-        (reuse_tracker.uses_left, reuse_tracker.round_ends_ms) =
-            (reuse_tracker.uses_per_round, now_ms + ROUND_MS);
+        reuse_tracker.uses_left = reuse_tracker.uses_per_round;
+        reuse_tracker.round_ends_ms = now_ms + ROUND_MS;
     }
 }
 

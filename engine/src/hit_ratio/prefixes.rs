@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::curve::Reads;
-use super::stack::{Size, Stack};
+use super::stack::{SampledItem, Size, Stack};
 use crate::key::KeyHash;
+use crate::top_keys::big::BigItem;
 
 const PREFIXES_MAX: usize = 40;
 const NAME_LEN_MAX: usize = 48;
@@ -122,18 +123,19 @@ impl Prefixes {
 
     /// All prefixes. The `biggest` keys are counted exactly, because one of them in the sample would stand for
     /// several. So would the only sampled key of a prefix, which therefore counts among the others.
-    pub(super) fn report(&self, stack: &Stack, biggest: &[(KeyHash, &[u8], u64)]) -> Vec<Prefix> {
-        let mut report = self.estimate(stack, |hash| biggest.iter().all(|(big, ..)| *big != hash));
+    pub(super) fn report(&self, stack: &Stack, biggest: &[BigItem<'_>]) -> Vec<Prefix> {
+        let mut report = self.estimate(stack, |hash| biggest.iter().all(|big| big.hash != hash));
         let is_guess = |it: &Prefix| it.items > 1 && it.items as f32 <= stack.weight();
         for at in 1..report.len() {
             if is_guess(&report[at]) {
-                let (items, bytes) = (take(&mut report[at].items), take(&mut report[at].bytes));
-                (report[0].items, report[0].bytes) =
-                    (report[0].items + items, report[0].bytes + bytes);
+                let items = take(&mut report[at].items);
+                let bytes = take(&mut report[at].bytes);
+                report[0].items = report[0].items + items;
+                report[0].bytes = report[0].bytes + bytes;
             }
         }
         let mean_bytes = stack.total().bytes / stack.total().items.max(1);
-        for (_, key, bytes) in biggest {
+        for BigItem { key, bytes, .. } in biggest {
             let name = String::from_utf8_lossy(self.name_of(key));
             let known = report.iter().position(|it| it.name == name);
             if known.is_none() && *bytes > mean_bytes {
@@ -145,7 +147,8 @@ impl Prefixes {
                 });
             } else {
                 let prefix = &mut report[known.unwrap_or(OTHERS.into())];
-                (prefix.items, prefix.bytes) = (prefix.items + 1, prefix.bytes + bytes);
+                prefix.items = prefix.items + 1;
+                prefix.bytes = prefix.bytes + bytes;
             }
         }
         report
@@ -154,7 +157,7 @@ impl Prefixes {
     /// The prefixes in index order, with sizes extrapolated from the sampled keys that `counts`.
     fn estimate(&self, stack: &Stack, counts: impl Fn(KeyHash) -> bool) -> Vec<Prefix> {
         let mut sizes = [Size::default(); PREFIXES_MAX];
-        for (_, number, size) in stack.items().filter(|(hash, ..)| counts(*hash)) {
+        for SampledItem { prefix: number, size, .. } in stack.items().filter(|it| counts(it.hash)) {
             sizes[usize::from(number)] = sizes[usize::from(number)].plus(size);
         }
         let prefixes = self.0.iter().zip(sizes).map(|(Row { name, reads, .. }, size)| {
@@ -174,7 +177,8 @@ impl Prefixes {
         let items_min = report.iter().map(|it| it.items).sum::<u64>() as f32 * SHARE_MIN;
         let reads_min = report.iter().map(|it| it.reads).sum::<f32>() * SHARE_MIN;
         let is_kept = |it: &Prefix| it.items as f32 > items_min || it.reads > reads_min;
-        let (rows, mut numbers) = (take(self).0, Vec::new());
+        let rows = take(self).0;
+        let mut numbers = Vec::new();
         let stems = rows.iter().zip(&report).filter(|(row, prefix)| row.is_stem && is_kept(prefix));
         self.0.extend(stems.map(|(row, _)| Row {
             name: row.name.clone(),

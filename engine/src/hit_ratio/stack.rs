@@ -155,11 +155,12 @@ impl Stack {
     }
 
     /// The prefix and size of each sampled item that is cached.
-    pub(super) fn items(&self) -> impl Iterator<Item = (KeyHash, u8, Size)> {
-        self.entries
-            .iter()
-            .filter(|it| !it.is_evicted())
-            .map(|it| (it.hash(), it.prefix, it.size()))
+    pub(super) fn items(&self) -> impl Iterator<Item = SampledItem> {
+        self.entries.iter().filter(|it| !it.is_evicted()).map(|it| SampledItem {
+            hash: it.hash(),
+            prefix: it.prefix,
+            size: it.size(),
+        })
     }
 
     pub(super) fn renumber_prefixes(&mut self, numbers: &[u8]) {
@@ -191,7 +192,8 @@ impl Stack {
     }
 
     fn clear_entry(&mut self, at: usize) -> &Entry {
-        let (entry, block) = (&mut self.entries[at], &mut self.block_sums[at / BLOCK_LEN]);
+        let entry = &mut self.entries[at];
+        let block = &mut self.block_sums[at / BLOCK_LEN];
         block.items -= 1;
         block.bytes -= u64::from(core::mem::take(&mut entry.bytes));
         entry
@@ -243,6 +245,14 @@ impl Size {
     }
 }
 
+/// A sampled item that is cached.
+pub(super) struct SampledItem {
+    pub(super) hash: KeyHash,
+    /// The number of its key's prefix.
+    pub(super) prefix: u8,
+    pub(super) size: Size,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -253,7 +263,8 @@ mod tests {
 
     #[test]
     fn distances_are_exact_while_all_keys_fit() {
-        let (mut stack, mut order) = (Stack::default(), Vec::new());
+        let mut stack = Stack::default();
+        let mut order = Vec::new();
         for key in (0..20_000_u32).map(|step| step * step % 701 + 1) {
             let behind = order.iter().position(|it| *it == key).map(|at| &order[at..]);
             let size = |keys: &[u32]| (keys.len() as u64, keys.iter().sum::<u32>().into());

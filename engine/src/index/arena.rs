@@ -217,7 +217,8 @@ impl Arena {
         if buckets.count == 0 {
             return;
         }
-        let (line, size) = (self.line_of(&buckets), size_for(buckets.count));
+        let line = self.line_of(&buckets);
+        let size = size_for(buckets.count);
         self.allocated -= buckets.count;
         if self.last_block(size) == Some(line) {
             self.pop_block(size);
@@ -331,7 +332,8 @@ impl Arena {
 
     /// Unlinks a gap from the list of its size class.
     fn close_gap(&mut self, size: usize, line: u32) {
-        let (previous, next) = (self.word(line, PREVIOUS), self.word(line, NEXT));
+        let previous = self.word(line, PREVIOUS);
+        let next = self.word(line, NEXT);
         if previous == NONE {
             self.sizes[size].gap = next;
         } else {
@@ -475,7 +477,8 @@ mod tests {
         }
         let mut waste = 0;
         for (size, of_size) in arena.sizes.iter().enumerate() {
-            let (lines, step) = (&mut lines[size], lines_of(size));
+            let lines = &mut lines[size];
+            let step = lines_of(size);
             let mut gap = of_size.gap;
             while gap != NONE {
                 assert!(arena.is_gap(gap));
@@ -565,7 +568,8 @@ mod tests {
     #[should_panic(expected = "a block of another engine")]
     fn freeing_a_block_of_another_engine_panics() {
         let [mut one, mut other] = [0; 2].map(|_| Arena::reserve(1 << 20).expect("reserves"));
-        let (block, _kept) = (one.take(4), other.take(4));
+        let block = one.take(4);
+        let _kept = other.take(4);
         other.free(block);
     }
 

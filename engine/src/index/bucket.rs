@@ -120,7 +120,8 @@ impl Bucket {
         // NEON has no instruction that gathers a bit from each lane, so each lane's own bit is summed.
         const CELL_BITS: [u16; BUCKET_CELLS] =
             [1, 1 << 2, 1 << 4, 1 << 6, 1 << 8, 1 << 10, 1 << 12, 1 << 14];
-        let (needle, mask) = (vdupq_n_u32(fragment), vdupq_n_u32(FRAGMENT_MASK));
+        let needle = vdupq_n_u32(fragment);
+        let mask = vdupq_n_u32(FRAGMENT_MASK);
         let four = |at: usize| {
             let entries: *const [Entry] = &raw const self.0[at..at + 4];
             // SAFETY: four entries are four `u64`.

@@ -42,7 +42,8 @@ impl<E: Effects> Engine<E> {
     /// none need moving, returns unused pages to the operating system.
     #[cold]
     fn close_gaps(&mut self) -> bool {
-        let (mut work, mut gaps) = (Work::default(), CLOSED_GAPS_MAX);
+        let mut work = Work::default();
+        let mut gaps = CLOSED_GAPS_MAX;
         while work.tables < MOVED_TABLES_MAX && work.bytes + TABLE_BYTES_MAX <= STEP_BYTES_MAX {
             let Some(entry) = self.index.footprint.arena.next_to_move(&mut gaps) else { break };
             let moved = self.index.fill_gap(self.hash_at(entry.address()));
@@ -87,7 +88,8 @@ impl Trimming {
         for _ in 0..TRIM_CHECKS_MAX {
             let physical_db = self.at >> PHYSICAL_DB_SHIFT;
             let Some(directory) = physical_dbs.get_mut(physical_db as usize) else {
-                (self.at, self.previous_checks) = (0, core::mem::take(&mut self.checks));
+                self.at = 0;
+                self.previous_checks = core::mem::take(&mut self.checks);
                 return;
             };
             let slot = (self.at >> FRAGMENT_BITS) as usize % SLOT_COUNT;
@@ -161,7 +163,8 @@ mod tests {
     fn a_pass_leaves_no_underfilled_table() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
         let mut dbs = underfilled_physical_dbs(&mut footprint);
-        let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
+        let mut trimming = Trimming::default();
+        let before = footprint.arena.allocated_bytes();
         let underfilled_removals = footprint.underfilled_removals;
         assert!(
             underfilled_removals > 0

@@ -237,7 +237,8 @@ impl Directory {
         let Some(jobs) = jobs else { return self.slot_of(at) };
         let mut number = 0;
         while let Some(rest) = at.checked_sub(self.page_lens[number] - jobs.in_page(number)) {
-            (at, number) = (rest, number + 1);
+            at = rest;
+            number = number + 1;
         }
         let page = self.pages[number].as_ref().expect("a page with items exists");
         let lens =
@@ -269,7 +270,8 @@ impl Directory {
         if self.len() == 0 {
             return;
         }
-        let (mut left, mut slot) = (count, self.slot_of(rng.random_range(0..self.len())));
+        let mut left = count;
+        let mut slot = self.slot_of(rng.random_range(0..self.len()));
         for _ in 0..count {
             self.sample_slot(rng, slot, left, |entry| {
                 visit(slot, entry);
@@ -387,7 +389,8 @@ mod tests {
         (0..9000).for_each(|i| directory.insert(Slot::new(7), entry(i), &mut footprint));
         (0..1000)
             .for_each(|i| directory.insert(Slot::new(i as u16 * 16), entry(i), &mut footprint));
-        let (mut rng, mut heavy) = (SmallRng::seed_from_u64(1), 0);
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut heavy = 0;
         for _ in 0..2000 {
             directory.sample(&mut rng, 1, |slot, _| heavy += u32::from(slot == Slot::new(7)));
         }

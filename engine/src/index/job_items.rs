@@ -18,7 +18,8 @@ pub(super) struct JobItems {
 
 impl JobItems {
     pub(super) fn new() -> Box<Self> {
-        let (by_slot, by_page) = (vec![0; SLOT_COUNT], [0; PAGES]);
+        let by_slot = vec![0; SLOT_COUNT];
+        let by_page = [0; PAGES];
         Box::new(Self { by_slot, by_page, len: 0, len_with_replicas: 0 })
     }
 

@@ -92,7 +92,8 @@ impl Index {
                     jobs.add(slot, is_replica, count);
                 }
             }
-            let (page, bit) = (slot.index() / 64, 1 << (slot.index() % 64));
+            let page = slot.index() / 64;
+            let bit = 1 << (slot.index() % 64);
             self.replica_slots[page] =
                 self.replica_slots[page] & !bit | if is_replica { bit } else { 0 };
             self.physical_dbs.iter_mut().flatten().for_each(|it| it.set_replica(slot, is_replica));
@@ -252,7 +253,8 @@ impl Index {
     /// Counts an item that has become job data, or is no longer.
     #[inline]
     pub(crate) fn count_job_item(&mut self, hash: KeyHash, is_job_data: bool) {
-        let (physical_db, is_replica) = (usize::from(hash.physical_db), self.is_replica(hash.slot));
+        let physical_db = usize::from(hash.physical_db);
+        let is_replica = self.is_replica(hash.slot);
         if self.job_items.len() <= physical_db {
             self.job_items.resize_with(physical_db + 1, || None);
         }
@@ -284,7 +286,9 @@ impl Index {
         let Some(directory) = self.physical_dbs[physical_db as usize].take() else { return };
         self.items -= directory.len_with_replicas();
         self.job_items.get_mut(usize::from(physical_db)).map(Option::take);
-        let (directory, trees, table) = (Some(directory), Vec::new(), None);
+        let directory = Some(directory);
+        let trees = Vec::new();
+        let table = None;
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
 
@@ -298,7 +302,9 @@ impl Index {
         if let Some(Some(jobs)) = self.job_items.get_mut(usize::from(physical_db)) {
             jobs.take(slot, is_replica);
         }
-        let (directory, trees, table) = (None, vec![tree], None);
+        let directory = None;
+        let trees = vec![tree];
+        let table = None;
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
 
@@ -332,7 +338,9 @@ impl Index {
         count: usize,
         mut visit: impl FnMut(KeyHash, Address),
     ) {
-        if let Some((physical_db, directory, _)) = self.any_item(rng, skipped, |_, it| it.len()) {
+        if let Some(DrawnItem { physical_db, directory, .. }) =
+            self.any_item(rng, skipped, |_, it| it.len())
+        {
             directory.sample(rng, count, |slot, entry| {
                 visit(hash_of(physical_db, slot, entry), entry.address())
             });
@@ -348,8 +356,8 @@ impl Index {
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
         let found = self.any_item(rng, skipped, |_, it| it.ttl_items());
-        let Some((physical_db, directory, at)) = found else { return };
-        let slot = directory.slot_of_ttl_item(at);
+        let Some(DrawnItem { physical_db, directory, rank }) = found else { return };
+        let slot = directory.slot_of_ttl_item(rank);
         directory.sample_slot(rng, slot, count, |entry| {
             visit(hash_of(physical_db, slot, entry), entry.address())
         });
@@ -366,30 +374,30 @@ impl Index {
         let others = |physical_db, it: &Directory| {
             it.len() - self.jobs_of(physical_db).map_or(0, JobItems::len)
         };
-        let Some((physical_db, directory, at)) = self.any_item(rng, skipped, others) else {
+        let Some(DrawnItem { physical_db, directory, rank }) = self.any_item(rng, skipped, others)
+        else {
             return;
         };
-        let slot = directory.slot_beside_jobs(self.jobs_of(physical_db), at);
+        let slot = directory.slot_beside_jobs(self.jobs_of(physical_db), rank);
         directory.sample_slot(rng, slot, count, |entry| {
             visit(hash_of(physical_db, slot, entry), entry.address())
         });
     }
 
     /// Picks an item uniformly at random, where `count` gives the items per database.
-    /// Returns the item's physical database, its directory and the item's rank within it.
     fn any_item(
         &self,
         rng: &mut SmallRng,
         skipped: DatabaseSet,
         count: impl Fn(u8, &Directory) -> u64,
-    ) -> Option<(u8, &Directory, u64)> {
+    ) -> Option<DrawnItem<'_>> {
         let all: u64 =
             self.directories(skipped).map(|(physical_db, it)| count(physical_db, it)).sum();
         let mut at = if all == 0 { return None } else { rng.random_range(0..all) };
         for (physical_db, directory) in self.directories(skipped) {
             match at.checked_sub(count(physical_db, directory)) {
                 Some(rest) => at = rest,
-                None => return Some((physical_db, directory, at)),
+                None => return Some(DrawnItem { physical_db, directory, rank: at }),
             }
         }
         None
@@ -405,6 +413,14 @@ impl Index {
             }
         }
     }
+}
+
+/// An item that was drawn at random.
+struct DrawnItem<'a> {
+    physical_db: u8,
+    directory: &'a Directory,
+    /// How many of the counted items precede it in the directory.
+    rank: u64,
 }
 
 fn hash_of(physical_db: u8, slot: Slot, entry: Entry) -> KeyHash {
@@ -522,7 +538,8 @@ mod tests {
                 ..random_hash(i)
             };
             for i in 0..100_000 {
-                let (before, declared) = (index.footprint.bytes(), index.footprint.growth_max);
+                let before = index.footprint.bytes();
+                let declared = index.footprint.growth_max;
                 index.insert(hash(i), Address(i));
                 let added = index.footprint.bytes().saturating_sub(before) + WHEEL_CHUNK_BYTES;
                 assert!(added as u64 <= declared, "{added} of {declared} in {slots} slots");
@@ -586,8 +603,8 @@ mod tests {
             ..random_hash(i)
         };
         for per_slot in [226, 305, 427] {
-            let (mut index, count) =
-                (Index::reserve(256 << 20).expect("reserves"), per_slot * slots);
+            let mut index = Index::reserve(256 << 20).expect("reserves");
+            let count = per_slot * slots;
             (0..count).for_each(|i| index.insert(hash(i), Address(i)));
             compact(&mut index, hash);
             let fresh = index.footprint.bytes() as f64 / count as f64;
@@ -604,7 +621,8 @@ mod tests {
 
     #[test]
     fn tables_are_trimmed_after_many_removals() {
-        let (mut index, count) = (Index::reserve(256 << 20).expect("reserves"), 5_000_000);
+        let mut index = Index::reserve(256 << 20).expect("reserves");
+        let count = 5_000_000;
         (0..count).for_each(|i| index.insert(random_hash(i), Address(i)));
         (0..count / 2).for_each(|i| index.remove(random_hash(i), Address(i)));
         compact(&mut index, random_hash);

@@ -147,22 +147,18 @@ impl Table {
         if bucket + 1 == self.buckets.len() { 0 } else { bucket + 1 }
     }
 
-    /// Finds the entry of `fragment` that satisfies `is_match`. Returns it with its bucket and
-    /// cell.
+    /// Finds the entry of `fragment` that satisfies `is_match`.
     #[inline(always)]
-    fn search(
-        &self,
-        fragment: u32,
-        mut is_match: impl FnMut(Entry) -> bool,
-    ) -> Option<(Entry, usize, usize)> {
-        let (mut at, mut needle) = (self.home(fragment), fragment);
+    fn search(&self, fragment: u32, mut is_match: impl FnMut(Entry) -> bool) -> Option<FoundEntry> {
+        let mut at = self.home(fragment);
+        let mut needle = fragment;
         loop {
             let bucket = self.buckets.get(at)?;
             for cell in bucket.matches(needle) {
                 if let Some(entry) = bucket.get(cell)
                     && is_match(entry)
                 {
-                    return Some((entry, at, cell));
+                    return Some(FoundEntry { entry, bucket: at, cell });
                 }
             }
             // This terminates, because at least one bucket has a free cell.
@@ -193,7 +189,7 @@ impl Table {
             #[inline(always)]
             |entry| is_match(entry.address()),
         );
-        found.map(|(entry, _, _)| entry.address())
+        found.map(|found| found.entry.address())
     }
 
     /// Prefetches the cache line in which a search for `fragment` begins.
@@ -238,12 +234,12 @@ impl Table {
     pub(crate) fn replace(&mut self, old: Entry, new: Entry) -> bool {
         debug_assert_eq!(old.fragment(), new.fragment());
         let found = self.search(old.fragment(), |entry| entry == old);
-        found.map(|(_, bucket, cell)| self.buckets[bucket].set(cell, new)).is_some()
+        found.map(|FoundEntry { bucket, cell, .. }| self.buckets[bucket].set(cell, new)).is_some()
     }
 
     /// Removes an entry. Returns the state of the table, or `None` if the entry did not exist.
     pub(crate) fn remove(&mut self, entry: Entry, arena: &mut Arena) -> Option<Removed> {
-        let (_, bucket, cell) = self.search(entry.fragment(), |it| it == entry)?;
+        let FoundEntry { bucket, cell, .. } = self.search(entry.fragment(), |it| it == entry)?;
         self.vacate(bucket, cell);
         self.buckets.entries -= 1;
         if self.len() == 0 {
@@ -356,6 +352,13 @@ impl Table {
     }
 }
 
+/// An entry, and where its table has it.
+struct FoundEntry {
+    entry: Entry,
+    bucket: usize,
+    cell: usize,
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -437,7 +440,8 @@ mod tests {
     /// Cache lines read to find every entry once.
     fn lines(table: &Table) -> usize {
         let distance = |(cell, entry): (usize, Entry)| {
-            let (at, home) = (cell / BUCKET_CELLS, table.home(entry.fragment()));
+            let at = cell / BUCKET_CELLS;
+            let home = table.home(entry.fragment());
             1 + (at + table.buckets.len() - home) % table.buckets.len()
         };
         let cells = (0..table.cells()).filter_map(|cell| Some((cell, table.get(cell)?)));
@@ -449,14 +453,16 @@ mod tests {
         let arena = &mut arena();
         let mut rng = SmallRng::seed_from_u64(1);
         for (load_percent, lines_percent) in [(70, 108), (80, 120), (90, 155)] {
-            let (mut read, mut entries) = (0, 0);
+            let mut read = 0;
+            let mut entries = 0;
             for _ in 0..200 {
                 let mut table = Table { buckets: arena.take(40) };
                 for i in 0..320 * load_percent / 100 {
                     let fragment = rng.random_range(0..1 << FRAGMENT_BITS);
                     table.insert(Entry::new(Address(i as u64), fragment));
                 }
-                (read, entries) = (read + lines(&table), entries + table.len());
+                read = read + lines(&table);
+                entries = entries + table.len();
             }
             println!("load {load_percent} %: {:.3} lines per hit", read as f64 / entries as f64);
             assert!(read * 100 < entries * lines_percent, "{read} lines, {entries} entries");
@@ -508,8 +514,10 @@ mod tests {
     fn agrees(seed: u64, target_len: usize, draw: impl Fn(&mut SmallRng) -> u32) {
         println!("seed {seed}, {target_len} entries");
         let arena = &mut arena();
-        let (mut rng, mut table) = (SmallRng::seed_from_u64(seed), Table::new());
-        let (mut model, mut order) = (BTreeSet::new(), Vec::new());
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut table = Table::new();
+        let mut model = BTreeSet::new();
+        let mut order = Vec::new();
         for number in 0..6000 {
             let grows = rng.random_range(0..2 * target_len) >= model.len();
             if grows && table.reserve_one(false, arena) != Capacity::Full {
@@ -520,7 +528,8 @@ mod tests {
             } else if !order.is_empty() {
                 let cell = rng.random_range(0..order.len());
                 let (fragment, old) = order[cell];
-                let (gone, moved) = (Entry::new(Address(old), fragment), Address(old + (1 << 30)));
+                let gone = Entry::new(Address(old), fragment);
+                let moved = Address(old + (1 << 30));
                 assert_eq!(table.find(fragment, |at| at.0 == old), Some(Address(old)));
                 assert_eq!(table.find(fragment, |at| at == moved), None);
                 model.remove(&(fragment, old));

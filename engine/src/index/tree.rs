@@ -85,7 +85,8 @@ impl Tree {
     /// The leaf for `fragment`, and the first fragment after the leaf's range.
     #[inline]
     pub(crate) fn leaf(&self, fragment: u32) -> (&Table, u32) {
-        let (mut tree, mut shift) = (self, FRAGMENT_BITS);
+        let mut tree = self;
+        let mut shift = FRAGMENT_BITS;
         loop {
             match tree {
                 Self::Table(table) => return (table, ((fragment >> shift) + 1) << shift),
@@ -111,7 +112,8 @@ impl Tree {
     /// The leaf for `fragment`, for changes that do not change its size.
     #[inline]
     pub(crate) fn leaf_mut(&mut self, fragment: u32) -> &mut Table {
-        let (mut tree, mut shift) = (self, FRAGMENT_BITS);
+        let mut tree = self;
+        let mut shift = FRAGMENT_BITS;
         loop {
             match tree {
                 Self::Table(table) => return table,
@@ -125,7 +127,8 @@ impl Tree {
 
     /// Adds an entry; it must not exist yet.
     pub(crate) fn insert(&mut self, entry: Entry, footprint: &mut Footprint) {
-        let (mut tree, mut shift) = (self, FRAGMENT_BITS);
+        let mut tree = self;
+        let mut shift = FRAGMENT_BITS;
         loop {
             if let Self::Table(table) = tree {
                 let unbounded = shift < BRANCH_BITS + HOME_IGNORED_BITS;
@@ -284,7 +287,8 @@ mod tests {
 
     #[test]
     fn a_slot_grows_by_splits_and_shrinks_back_to_nothing() {
-        let (mut tree, mut footprint) = (Tree::empty(), footprint());
+        let mut tree = Tree::empty();
+        let mut footprint = footprint();
         let count = 200_000;
         for i in 0..count {
             tree.insert(entry(i), &mut footprint);
@@ -306,9 +310,11 @@ mod tests {
 
     #[test]
     fn leaves_are_ordered_by_fragment() {
-        let (mut tree, mut footprint) = (Tree::empty(), footprint());
+        let mut tree = Tree::empty();
+        let mut footprint = footprint();
         (0..5000).for_each(|i| tree.insert(entry(i), &mut footprint));
-        let (mut from, mut seen) = (0, 0);
+        let mut from = 0;
+        let mut seen = 0;
         for (table, end) in tree.leaves(0) {
             assert!(table.iter().all(|entry| (from..end).contains(&entry.fragment())));
             seen += table.len();

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_large_collection_is_busy_until_the_end_of_the_next_period() {
-        let (mut busy, size) = (BusyBytes::default(), BUSY_COLLECTION_BYTES_MIN);
+        let mut busy = BusyBytes::default();
+        let size = BUSY_COLLECTION_BYTES_MIN;
         busy.add(size - 1, 0);
         let mut first = busy.add(size, 0);
         let mut second = busy.add(2 * size, BUSY_PERIOD_MS);

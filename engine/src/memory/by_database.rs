@@ -31,7 +31,8 @@ impl<E: Effects> Engine<E> {
 
     /// Releases the value of the flushed record at `at`, which the caller then marks as dead.
     pub(crate) fn release_flushed(&mut self, at: Address) {
-        let (shape, bytes) = (self.segments.record(at).shape(), self.record_bytes_at(at) as u64);
+        let shape = self.segments.record(at).shape();
+        let bytes = self.record_bytes_at(at) as u64;
         let flushed_bytes = &mut self.flushed_bytes[usize::from(shape.physical_db())];
         *flushed_bytes = flushed_bytes.saturating_sub(bytes);
         if self.segments.record(at).is_job_data() {

@@ -28,7 +28,8 @@ impl RecordCursor {
             return None;
         };
         // The record may grow into its slack before the next step.
-        (self.serial, self.offset) = (serial, self.offset + segments.len_with_slack(at));
+        self.serial = serial;
+        self.offset = self.offset + segments.len_with_slack(at);
         (!record.shape().is_dead()).then_some(at)
     }
 

@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn lengths_beyond_the_maximum_have_no_stack() {
-        let (mut free, queue) = (FreeRecords::new(false), Queue::New);
+        let mut free = FreeRecords::new(false);
+        let queue = Queue::New;
         let link = Link { at: Address(7), serial: 9 };
         for len in [16, REUSED_RECORD_BYTES_MAX, REUSED_RECORD_BYTES_MAX + 2] {
             assert_ne!(free.top(queue, len), Some(link));

@@ -80,7 +80,8 @@ impl LargeValue {
             }
             None => (Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?, 0),
         };
-        let (written, owners) = Default::default();
+        let written = Default::default();
+        let owners = Default::default();
         let mut value = Self { mapping, start, len, written, reused, owners };
         value.remap(mapped)?;
         value.mapping.prefetch_pages(value.reused.min(PREFETCHED_LEN_MAX));
@@ -125,7 +126,8 @@ impl LargeValue {
 
     /// Lets `write` append up to `len_max` bytes, as far as they fit. Both return how many it did.
     fn fill_with(&mut self, len_max: usize, write: impl FnOnce(&mut [u8]) -> usize) -> usize {
-        let (from, end) = (self.written, self.mapping.len().min(self.written + len_max));
+        let from = self.written;
+        let end = self.mapping.len().min(self.written + len_max);
         // One system call instead of a page fault for each page.
         self.mapping.populate(from.max(self.reused)..end);
         let count = write(&mut self.mapping.bytes_mut()[from..end]);
@@ -164,7 +166,8 @@ impl LargeValue {
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        let (start, end) = (self.start, self.start + self.len);
+        let start = self.start;
+        let end = self.start + self.len;
         self.written = self.written.max(end);
         &mut self.mapping.bytes_mut()[start..end]
     }
@@ -174,8 +177,8 @@ impl LargeValue {
         if let growth @ 1.. = self.growth_for(len) {
             self.remap(self.mapping.len() + growth)?;
         }
-        let (end, used) =
-            (self.start + self.len, self.written.max(std::mem::take(&mut self.reused)));
+        let end = self.start + self.len;
+        let used = self.written.max(std::mem::take(&mut self.reused));
         if used > end {
             self.mapping.bytes_mut()[end..used].fill(0);
         }
@@ -478,7 +481,8 @@ impl LargeValues {
             }
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
-            let (at, busy) = (Address(0), BusyMark::default());
+            let at = Address(0);
+            let busy = BusyMark::default();
             self.stored.push(Entry {
                 value: None,
                 at,
@@ -489,7 +493,8 @@ impl LargeValues {
             (self.stored.len() - 1) as u32
         });
         let entry = &mut self.stored[number as usize];
-        (entry.value, entry.account) = (Some(value), physical_db);
+        entry.value = Some(value);
+        entry.account = physical_db;
         recount(&mut self.bytes_by_account, (physical_db, &mut entry.counted_bytes), bytes);
         number
     }
@@ -566,9 +571,8 @@ impl LargeValues {
     }
 
     /// Removes the last entry of a table that is more than half empty, so that sampling stays
-    /// efficient and the table shrinks with its contents. If that renumbers a value, returns its
-    /// old and new number and the address of its record.
-    pub(crate) fn shrink_table(&mut self) -> Option<(u32, u32, Address)> {
+    /// efficient and the table shrinks with its contents. That may renumber a value.
+    pub(crate) fn shrink_table(&mut self) -> Option<Renumbered> {
         if self.stored.len() <= SAMPLE_ENTRIES_MAX.max(2 * self.count()) {
             return None;
         }
@@ -580,9 +584,10 @@ impl LargeValues {
         if self.free.remove(&old) {
             return None;
         }
-        let (new, at) = (self.free.pop_first().expect("half of the numbers are free"), last.at);
+        let new = self.free.pop_first().expect("half of the numbers are free");
+        let at = last.at;
         self.stored[new as usize] = last;
-        Some((old, new, at))
+        Some(Renumbered { old, new, at })
     }
 
     /// The address of a value's record; `None` if the value was removed.
@@ -761,6 +766,14 @@ impl LargeValues {
         }
         None
     }
+}
+
+/// A large value that has a new number, which its record must learn.
+pub(crate) struct Renumbered {
+    pub(crate) old: u32,
+    pub(crate) new: u32,
+    /// The address of the record.
+    pub(crate) at: Address,
 }
 
 #[cfg(test)]

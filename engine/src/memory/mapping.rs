@@ -191,7 +191,8 @@ impl Mapping {
             mm::mremap(old, self.len, len, MremapFlags::MAYMOVE)?
         };
         self.base = NonNull::new(base.cast()).expect("the kernel moved a mapping to zero");
-        (self.len, self.usable) = (len, len);
+        self.len = len;
+        self.usable = len;
         Ok(())
     }
 
@@ -249,7 +250,8 @@ fn copy_long(to: &mut [u8], from: &[u8]) {
 
 fn copy_with_prefetch(to: &mut [u8], from: &[u8]) {
     assert_eq!(to.len(), from.len());
-    let ((lines, rest), (sources, last)) = (to.as_chunks_mut::<LINE_LEN>(), from.as_chunks());
+    let (lines, rest) = to.as_chunks_mut::<LINE_LEN>();
+    let (sources, last) = from.as_chunks();
     for (at, source) in sources.iter().enumerate() {
         lines.get(at + PREFETCH_AHEAD_LEN / LINE_LEN).into_iter().for_each(prefetch_l2);
         lines[at] = *source;
@@ -266,7 +268,8 @@ pub fn prefetch<T>(target: &T) {
 /// Prefetches all cache lines of a small `target`.
 #[inline(always)]
 pub fn prefetch_whole<T: ?Sized>(target: &T) {
-    let (start, len) = (core::ptr::from_ref(target).cast::<u8>(), size_of_val(target));
+    let start = core::ptr::from_ref(target).cast::<u8>();
+    let len = size_of_val(target);
     (0..len.div_ceil(LINE_LEN)).for_each(|line| prefetch_line(start.wrapping_add(line * LINE_LEN)));
     prefetch_line(start.wrapping_add(len.saturating_sub(1)));
 }

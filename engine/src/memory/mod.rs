@@ -23,7 +23,7 @@ pub(crate) use cursor::RecordCursor;
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use job_data::is_job_tag;
 pub use large::{LargeRequest, LargeValue, LongValue};
-pub(crate) use large::{LargeValues, is_value_of, mapping_slack_max, pages};
+pub(crate) use large::{LargeValues, Renumbered, is_value_of, mapping_slack_max, pages};
 pub use map::SegmentUse;
 #[cfg(test)]
 pub(crate) use mapping::tests::with_each_page_len;

@@ -49,7 +49,8 @@ fn the_index_and_segments_release_whole_pages_and_lose_no_item() {
 #[test]
 fn large_values_are_accounted_in_whole_pages() {
     with_each_page_len(|page_len| {
-        let (mut engine, value) = (engine(), vec![7; 70_000]);
+        let mut engine = engine();
+        let value = vec![7; 70_000];
         let first = key(&engine, b"first");
         engine.set(&first, Write::plain(&value), NOW_MS).expect("fits");
         assert_eq!(engine.stats().large_bytes, value.len().next_multiple_of(page_len) as u64);
@@ -66,7 +67,8 @@ fn large_values_are_accounted_in_whole_pages() {
         engine.release_large(request);
 
         for number in 0..300_usize {
-            let (name, len) = (number.to_le_bytes(), 8_200 + number * 200);
+            let name = number.to_le_bytes();
+            let len = 8_200 + number * 200;
             engine.set(&key(&engine, &name), Write::plain(&value[..len]), NOW_MS).expect("evicts");
             assert!(engine.accounted_bytes() <= 4 << 20);
         }

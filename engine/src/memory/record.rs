@@ -315,13 +315,15 @@ fn write_header(
     let expires_at_ms = scheduled_expiry.map_or(0, |it| it.expires_at_ms.get());
     if shape.has_expiry() {
         let (field, after) = rest.split_first_chunk_mut().expect("space was reserved");
-        (*field, rest) = (expiry_field(scheduled_expiry), after);
+        *field = expiry_field(scheduled_expiry);
+        rest = after;
     }
     if shape.has_extra() {
         let (field, after) = rest.split_first_chunk_mut::<EXTRA_LEN>().expect("space was reserved");
         let high = expires_at_ms >> EXPIRY_LOW_BITS;
         let extra = (u64::from(client_flags) << 32) | (u64::from(tag) << 24) | (high << 8);
-        (*field, rest) = (extra.to_le_bytes(), after);
+        *field = extra.to_le_bytes();
+        rest = after;
     }
     rest
 }
@@ -394,7 +396,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub(crate) fn meta(self) -> Meta {
         let extra = self.extra();
-        let (client_flags, tag) = ((extra >> 32) as u32, (extra >> 24) as u8);
+        let client_flags = (extra >> 32) as u32;
+        let tag = (extra >> 24) as u8;
         Meta { expires_at_ms: self.expires_at_ms(), client_flags, tag }
     }
 
@@ -442,7 +445,8 @@ impl<'a> Record<'a> {
     /// Uncompressed and stored length of a compressed record's value.
     pub(crate) fn compressed_lens(self) -> (usize, usize) {
         debug_assert!(self.shape().is_compressed());
-        let (value, raw_len) = (self.value(), Prefix::read(self.value()).raw_len());
+        let value = self.value();
+        let raw_len = Prefix::read(self.value()).raw_len();
         if !self.shape().is_large() {
             return (raw_len, value.len());
         }
@@ -471,7 +475,8 @@ pub(crate) fn copy_changed(
     tag: u8,
 ) {
     let record = Record::new(&bytes[from..]);
-    let (old, client_flags) = (record.shape(), record.meta().client_flags);
+    let old = record.shape();
+    let client_flags = record.meta().client_flags;
     let new = old.with_expiry(scheduled_expiry.map(|it| it.expires_at_ms)).with_tag(tag);
     let content = from + old.key_offset()..from + old.value_offset() + old.value_len();
     bytes.copy_within(content, to + new.key_offset());
@@ -535,7 +540,8 @@ impl RecordMut<'_> {
     /// Extends the value of a plain record to `value_len` bytes with zeroes, and marks `slack_len`
     /// bytes behind the record as its slack.
     pub(super) fn extend(&mut self, value_len: usize, slack_len: usize) {
-        let (old_len, shape) = (self.shape().value_len(), self.shape().with_value_len(value_len));
+        let old_len = self.shape().value_len();
+        let shape = self.shape().with_value_len(value_len);
         self.set_shape(shape.0);
         self.value_mut()[old_len..].fill(0);
         if slack_len > 0 {
@@ -598,7 +604,8 @@ impl RecordMut<'_> {
     /// Sets the wheel's mark. The record must have an expiry time.
     pub(crate) fn set_mark(&mut self, mark: u8) {
         let record = Record::new(self.bytes);
-        let (version, scheduled_expiry) = (record.version(), record.scheduled_expiry());
+        let version = record.version();
+        let scheduled_expiry = record.scheduled_expiry();
         let marked =
             |it: ScheduledExpiry| ScheduledExpiry { mark: mark | (it.mark & LOADED_MARK), ..it };
         self.set_expiry(version, scheduled_expiry.map(marked));
@@ -620,12 +627,16 @@ mod tests {
     /// Asserts that a record with these fields reads back unchanged, also after its expiry time and
     /// tag are rewritten.
     fn check(key_len: usize, value_len: usize, expiry: u64, client_flags: u32, tag: u8) {
-        let (key, value) = (vec![b'k'; key_len], vec![b'v'; value_len]);
+        let key = vec![b'k'; key_len];
+        let value = vec![b'v'; value_len];
         let scheduled_expiry = NonZeroU64::new(expiry)
             .map(|expires_at_ms| ScheduledExpiry { expires_at_ms, mark: 0xea });
-        let (version, access, large) = (Version(u64::MAX), (1 << 20) - 1, value_len == 4);
+        let version = Version(u64::MAX);
+        let access = (1 << 20) - 1;
+        let large = value_len == 4;
         let compressed = value_len > 4;
-        let (physical_db, expires_at_ms) = (15, scheduled_expiry.map(|it| it.expires_at_ms));
+        let physical_db = 15;
+        let expires_at_ms = scheduled_expiry.map(|it| it.expires_at_ms);
         let meta = Meta { expires_at_ms, client_flags, tag };
         let shape = Shape::new(physical_db, (key_len, value_len), &meta).with_access(access);
         let shape = shape.with_value(large, compressed);

@@ -416,7 +416,8 @@ impl Segments {
         }
         self.serial += 1;
         let serial = self.serial;
-        let (state, opened_ms) = (State::Open, self.now_ms);
+        let state = State::Open;
+        let opened_ms = self.now_ms;
         self.segments[next as usize] = Segment {
             state,
             queue,
@@ -426,7 +427,8 @@ impl Segments {
             was_resident,
             ..FREE
         };
-        let (segments, others) = (&self.segments, &mut self.queues[queue as usize]);
+        let segments = &self.segments;
+        let others = &mut self.queues[queue as usize];
         if others.len() > 2 * segments.len() {
             others.retain(|(number, serial)| segments[*number as usize].serial == *serial);
         }
@@ -600,7 +602,8 @@ impl Segments {
 
     /// Copies a record unchanged.
     pub(crate) fn copy(&mut self, from: Address, to: Address, len: usize) {
-        let (from, to) = (byte_offset(from), byte_offset(to));
+        let from = byte_offset(from);
+        let to = byte_offset(to);
         self.mapping.bytes_mut().copy_within(from..from + len, to);
     }
 
@@ -632,7 +635,8 @@ impl Segments {
 
     /// The length of a record together with its slack.
     pub(crate) fn len_with_slack(&self, at: Address) -> usize {
-        let ((number, offset), len) = (self.locate(at), self.record(at).shape().len());
+        let (number, offset) = self.locate(at);
+        let len = self.record(at).shape().len();
         match self.records(number, offset + len).next() {
             Some((_, next)) if next.shape().is_slack() => len + next.shape().len(),
             _ => len,
@@ -678,7 +682,8 @@ impl Segments {
 
     /// Marks a record as dead and puts it on its free list.
     pub(crate) fn free_record(&mut self, at: Address) {
-        let (number, len) = (self.locate(at).0, self.record(at).shape().len());
+        let number = self.locate(at).0;
+        let len = self.record(at).shape().len();
         self.mark_dead(at, number, len);
         let Segment { serial, state, queue, front, .. } = *self.segment(number);
         // A link to a record in the front would be invalid and would cut off the stack below it.
@@ -721,7 +726,8 @@ impl Segments {
     #[inline(never)]
     fn free_if_unused(&mut self, number: u32) {
         let Segment { state, queue, .. } = *self.segment(number);
-        let (open, spare) = (&mut self.open[queue as usize], &mut self.spare[queue as usize]);
+        let open = &mut self.open[queue as usize];
+        let spare = &mut self.spare[queue as usize];
         if *spare == Some(number) {
             *spare = None;
         } else if *open == Some(number) && queue != Queue::New {
@@ -783,7 +789,8 @@ impl Segments {
         self.totals.tail_bytes -= u64::from(tail);
         self.segments[number as usize] = FREE;
         self.free.push_back(number);
-        let (segments, queue) = (&self.segments, &mut self.queues[queue as usize]);
+        let segments = &self.segments;
+        let queue = &mut self.queues[queue as usize];
         while queue.front().is_some_and(|(first, of)| segments[*first as usize].serial != *of) {
             queue.pop_front();
         }
@@ -827,7 +834,8 @@ impl Segments {
     /// Releases pages of a free segment in one bounded step. Returns the number of bytes.
     pub(crate) fn release_step(&mut self) -> usize {
         let Some(number) = self.free.front().filter(|_| self.is_releasing()) else { return 0 };
-        let (start, from) = ((*number as usize) << self.len_bits, self.released_bytes);
+        let start = (*number as usize) << self.len_bits;
+        let from = self.released_bytes;
         let to = self.segment_len().min(from + STEP_BYTES_MAX);
         self.mapping.release(start + from..start + to);
         self.released_bytes = to % self.segment_len();
@@ -852,7 +860,8 @@ mod tests {
 
     fn append(segments: &mut Segments, key: &[u8], value: &[u8]) -> Address {
         let shape = Shape::new(0, (key.len(), value.len()), &Meta::default());
-        let (version, scheduled_expiry) = (Version(1), None);
+        let version = Version(1);
+        let scheduled_expiry = None;
         let header = Header { version, shape, tag: 0, scheduled_expiry, client_flags: 0, key };
         let len = shape.len();
         if !segments.has_space(Queue::New, len) {
@@ -912,7 +921,8 @@ mod tests {
     fn dead_records_of_evacuating_or_freed_segments_are_not_reused() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..64_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
-        let (first, len) = (segments.locate(at[0]).0, segments.record(at[0]).shape().len());
+        let first = segments.locate(at[0]).0;
+        let len = segments.record(at[0]).shape().len();
         segments.set_reuse(true);
         segments.free_record(at[40]);
         segments.free_record(at[1]);

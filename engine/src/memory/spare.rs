@@ -75,8 +75,10 @@ impl Spare {
 
     /// Returns the mappings to unmap.
     fn trim(&mut self, now_ms: u64, bytes_max: usize) -> Vec<Mapping> {
-        (self.now_ms, self.bytes_max) = (self.now_ms.max(now_ms), bytes_max);
-        let (mut surplus, before) = (Vec::new(), self.bytes);
+        self.now_ms = self.now_ms.max(now_ms);
+        self.bytes_max = bytes_max;
+        let mut surplus = Vec::new();
+        let before = self.bytes;
         while before - self.bytes < LEN_MAX / 2
             && let Some((mapping, _)) =
                 self.mappings.pop_front_if(|it| self.bytes > bytes_max || now_ms >= it.1 + KEPT_MS)
@@ -100,7 +102,8 @@ mod tests {
 
     #[test]
     fn mappings_are_kept_within_the_limit_and_only_while_they_are_needed() {
-        let (mut spare, mapping) = (Spare::EMPTY, |len| Mapping::zeroed(len).unwrap());
+        let mut spare = Spare::EMPTY;
+        let mapping = |len| Mapping::zeroed(len).unwrap();
         spare.trim(1000, 4 * MIB);
         assert!(spare.keep(mapping(MIB)).is_some());
         assert!(spare.take(MIB).is_none());

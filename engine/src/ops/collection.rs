@@ -49,7 +49,9 @@ impl<E: Effects> Engine<E> {
     ) -> Result<Option<u64>, EngineError> {
         self.check(key.bytes.len(), 0)?;
         let found = self.find_live(key, now_ms);
-        let (kind, bytes, adds) = (edits.kind(), edits.as_bytes(), edits.adds());
+        let kind = edits.kind();
+        let bytes = edits.as_bytes();
+        let adds = edits.adds();
         let new = match expiry {
             ExpiryUpdate::At(expires_at_ms) => {
                 Meta { expires_at_ms: Some(expires_at_ms), ..Meta::default() }
@@ -87,7 +89,8 @@ impl<E: Effects> Engine<E> {
         if let Some(at) = found
             && let ValueRef::Collection(collection) = self.item(at).value
         {
-            let (len, max) = (collection.flat_len() + edit.bytes.len(), COLLECTION_LEN_BYTES_MAX);
+            let len = collection.flat_len() + edit.bytes.len();
+            let max = COLLECTION_LEN_BYTES_MAX;
             if edit.adds && len > max {
                 return Err(EngineError::CollectionTooLong { len, max });
             }
@@ -156,7 +159,8 @@ impl<E: Effects> Engine<E> {
         let Some((at, number)) = found.zip(number) else {
             return Err(self.out_of_memory(growth));
         };
-        let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
+        let before_ms = self.next_field_ms(at);
+        let memory_before = self.large.get(number).memory();
         let len = self.large.edit(number, edit.bytes, now_ms).expect("it is a collection").len();
         self.reschedule_field_expiry(key.hash(), before_ms, self.next_field_ms(at));
         if len == 0 {
@@ -164,15 +168,16 @@ impl<E: Effects> Engine<E> {
             self.enforce_limit(now_ms);
             return Ok(0);
         }
-        let (before, shape) =
-            (self.segments.record(at).version(), self.segments.record(at).shape());
+        let before = self.segments.record(at).version();
+        let shape = self.segments.record(at).shape();
         let version = self.versions.advance(key.slot, edit.source_version);
         self.segments.record_mut(at).set_version(version);
         let memory = self.large.get(number).memory();
         if memory != memory_before {
             self.big_keys.on_write(key.hash(), shape.len() + memory as usize);
         }
-        let (tag, edits) = (edit.kind.tag(), edit.bytes);
+        let tag = edit.kind.tag();
+        let edits = edit.bytes;
         let change = Change::Edited { key: key.bytes, before, tag, edits };
         self.effects.emit(&Effect { slot: key.slot, db: key.db, version, change });
         self.enforce_limit(now_ms);

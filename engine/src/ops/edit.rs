@@ -98,7 +98,8 @@ fn parse_integer(bytes: &[u8]) -> Result<i64, EngineError> {
 }
 
 fn format_integer(number: i64, digits: &mut [u8; INTEGER_LEN_MAX]) -> &[u8] {
-    let (mut rest, mut start) = (number.unsigned_abs(), INTEGER_LEN_MAX);
+    let mut rest = number.unsigned_abs();
+    let mut start = INTEGER_LEN_MAX;
     loop {
         start -= 1;
         digits[start] = b'0' + (rest % 10) as u8;

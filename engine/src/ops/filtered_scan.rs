@@ -29,6 +29,13 @@ pub struct Search<'a> {
     pub units_max: usize,
 }
 
+/// The hash fragments `from..end` of a slot, which a scan reads from one table.
+struct TableRange {
+    slot: usize,
+    from: u32,
+    end: u32,
+}
+
 impl<E: Effects> Engine<E> {
     /// Visits the matching keys of `db` from `cursor` to `end_slot`. Returns where to continue, or `None` at the
     /// end.
@@ -45,15 +52,18 @@ impl<E: Effects> Engine<E> {
         let mut tables = slots.filter_map(|slot| Some((slot, directory.tree(slot)?))).flat_map(
             |(slot, tree)| {
                 let from = if slot.index() == cursor.slot() { cursor.fragment() } else { 0 };
-                tree.leaves(from).map(move |(table, end)| (slot.index(), from, table, end))
+                tree.leaves(from)
+                    .map(move |(table, end)| (table, TableRange { slot: slot.index(), from, end }))
             },
         );
-        let (mut entries, mut ends, mut found) = (Vec::new(), Vec::new(), Vec::<Entry>::new());
+        let mut entries = Vec::new();
+        let mut ends = Vec::new();
+        let mut found = Vec::<Entry>::new();
         loop {
             entries.clear();
-            for (slot, from, table, end) in tables.by_ref() {
-                entries.extend(table.iter().filter(|entry| entry.fragment() >= from));
-                ends.push((entries.len(), slot, end));
+            for (table, range) in tables.by_ref() {
+                entries.extend(table.iter().filter(|entry| entry.fragment() >= range.from));
+                ends.push((entries.len(), range));
                 if entries.len() >= BATCH_ENTRIES {
                     break;
                 }
@@ -61,7 +71,7 @@ impl<E: Effects> Engine<E> {
             ends.first()?;
             self.prefetch_records(&entries[..entries.len().min(PREFETCH_DISTANCE)]);
             let mut start = 0;
-            for (len, slot, mut end) in ends.drain(..) {
+            for (len, TableRange { slot, mut end, .. }) in ends.drain(..) {
                 for at in std::mem::replace(&mut start, len)..len {
                     let ahead = at + PREFETCH_DISTANCE;
                     self.prefetch_records(entries.get(ahead..=ahead).unwrap_or_default());

@@ -113,7 +113,8 @@ impl<E: Effects> Engine<E> {
             self.sample_read(key.hash(), key.bytes, now_ms);
         }
         // Capture only the key's fields: borrowing the whole key would spill it to the stack.
-        let (segments, bytes) = (&self.segments, key.bytes);
+        let segments = &self.segments;
+        let bytes = key.bytes;
         let found = self.index.find(
             key.hash(),
             #[inline(always)]
@@ -200,7 +201,8 @@ impl<E: Effects> Engine<E> {
     #[inline(always)]
     pub(crate) fn hash_at(&self, at: Address) -> KeyHash {
         let record = self.segments.record(at);
-        let (physical_db, key) = (record.shape().physical_db(), record.key());
+        let physical_db = record.shape().physical_db();
+        let key = record.key();
         self.hasher.hash(physical_db, self.slot_at(at, physical_db, key), key)
     }
 
@@ -224,8 +226,8 @@ impl<E: Effects> Engine<E> {
         let value = if shape.is_plain() {
             ValueRef::Inline(record.value())
         } else if shape.is_compressed() {
-            let (bytes, decompression) =
-                (self.compressed_value(at), &self.compression.decompression);
+            let bytes = self.compressed_value(at);
+            let decompression = &self.compression.decompression;
             ValueRef::Compressed(Compressed { bytes, decompression })
         } else {
             self.out_of_line_value(at)

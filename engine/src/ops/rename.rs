@@ -47,7 +47,8 @@ impl<E: Effects> Engine<E> {
         // Mark the item as used, so that its own reservation does not evict it.
         self.mark_used(at);
         let record = self.segments.record(at);
-        let (is_compressed, meta) = (record.shape().is_compressed(), record.meta());
+        let is_compressed = record.shape().is_compressed();
+        let meta = record.meta();
         let is_loaded =
             record.scheduled_expiry().is_some_and(|scheduled_expiry| scheduled_expiry.is_loaded());
         let raw =

@@ -70,7 +70,8 @@ impl<E: Effects> Engine<E> {
     ) -> Option<Cursor> {
         let count = count.clamp(1, SCAN_ITEMS_MAX);
         let directory = self.directory(db)?;
-        let (mut entries, mut next) = (Vec::with_capacity(2 * count), None);
+        let mut entries = Vec::with_capacity(2 * count);
+        let mut next = None;
         for slot in directory.slots(cursor.slot()).take_while(|slot| slot.index() < end_slot) {
             let from = if slot.index() == cursor.slot() { cursor.fragment() } else { 0 };
             let first = entries.len();

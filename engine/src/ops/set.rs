@@ -45,7 +45,8 @@ pub struct Write<'a> {
 impl<'a> Write<'a> {
     /// An unconditional write of `value` without a TTL.
     pub fn plain(value: &'a [u8]) -> Self {
-        let (expiry, condition) = (ExpiryUpdate::Never, Condition::Always);
+        let expiry = ExpiryUpdate::Never;
+        let condition = Condition::Always;
         Self { value, expiry, condition, client_flags: 0, tag: 0 }
     }
 }
@@ -108,7 +109,8 @@ impl<E: Effects> Engine<E> {
         if self.hot_keys.is_sample() {
             return self.set_sampled(key, write, now_ms);
         }
-        let (key_len, len) = (key.bytes.len(), write.value.len());
+        let key_len = key.bytes.len();
+        let len = write.value.len();
         let is_long = key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX;
         if is_long
             || len > self.compression.effective_threshold
@@ -225,7 +227,8 @@ impl<E: Effects> Engine<E> {
             if !existed {
                 self.reserve_item(now_ms)?;
             }
-            let (record_len, mapped_len) = (item.shape(COMPRESSED).len(), item.value.mapped_len());
+            let record_len = item.shape(COMPRESSED).len();
+            let mapped_len = item.value.mapped_len();
             self.check_kept(
                 item.key.physical_db,
                 (record_len + mapped_len) as u64,

@@ -97,6 +97,13 @@ fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
+/// A listed item that still exists, with the memory that it takes.
+pub(crate) struct BigItem<'a> {
+    pub(crate) hash: KeyHash,
+    pub(crate) key: &'a [u8],
+    pub(crate) bytes: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use velodrome_ids::Slot;

@@ -199,7 +199,8 @@ impl Interval {
     /// Resets the interval, but keeps the memory allocated for names.
     fn clear(&mut self) {
         self.counters.iter_mut().for_each(|it| (it.count, it.error) = (0, 0));
-        (self.samples, self.accesses) = (0, 0);
+        self.samples = 0;
+        self.accesses = 0;
     }
 
     /// The Space-Saving update: adds `weight` to the key's counter. A key without one takes over
@@ -213,7 +214,8 @@ impl Interval {
         let way = existing.unwrap_or_else(|| least(set));
         let counter = &mut set[way];
         if existing.is_none() {
-            (counter.hash, counter.error) = (hash, counter.count);
+            counter.hash = hash;
+            counter.error = counter.count;
             counter.name.clear();
         }
         counter.count += u64::from(weight);
@@ -278,7 +280,8 @@ mod tests {
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut traffic = Traffic::new();
-        let (accesses, mut expected) = (4_000_000_u64, [0_u64; 12]);
+        let accesses = 4_000_000_u64;
+        let mut expected = [0_u64; 12];
         for at in 0..accesses {
             // Twelve keys with 1.3 to 3.5 percent each.
             let draw = rng.random_range(0..1000_u32);

@@ -3,11 +3,12 @@
 //! Both lists have a fixed maximum size. Every big key in a report exists and takes the reported
 //! memory. Every hot key had the reported accesses, but it may no longer exist.
 
-mod big;
+pub(crate) mod big;
 mod hot;
 
 use core::cmp::Reverse;
 
+use big::BigItem;
 pub(crate) use big::BigKeys;
 use hot::Candidate;
 pub(crate) use hot::Sketches;
@@ -50,7 +51,7 @@ impl<E: Effects> Engine<E> {
 
     /// Up to `count` keys whose items take the most memory, biggest first, excluding replica slots.
     pub fn big_keys(&self, count: usize, now_ms: u64) -> Vec<BigKey> {
-        let listed = self.biggest_items(now_ms).map(|(hash, key, bytes)| BigKey {
+        let listed = self.biggest_items(now_ms).map(|BigItem { hash, key, bytes }| BigKey {
             db: self.hasher.database(hash.physical_db),
             key: key.into(),
             bytes,
@@ -61,13 +62,13 @@ impl<E: Effects> Engine<E> {
         keys
     }
 
-    /// The hash, the key and the memory of the listed big items, excluding replica slots.
-    pub(crate) fn biggest_items(&self, now_ms: u64) -> impl Iterator<Item = (KeyHash, &[u8], u64)> {
+    /// The listed big items, excluding replica slots.
+    pub(crate) fn biggest_items(&self, now_ms: u64) -> impl Iterator<Item = BigItem<'_>> {
         let primary_hashes =
             self.big_keys.hashes().filter(|hash| !self.index.is_replica(hash.slot));
         primary_hashes.filter_map(move |hash| {
             let at = self.find_live_by_hash(hash, now_ms)?;
-            Some((hash, self.segments.record(at).key(), self.bytes_at(at)))
+            Some(BigItem { hash, key: self.segments.record(at).key(), bytes: self.bytes_at(at) })
         })
     }
 

@@ -88,7 +88,8 @@ impl Ghost {
         if self.buckets == 0 {
             return None;
         }
-        let (index, needle) = (self.index(hash), fingerprint(hash));
+        let index = self.index(hash);
+        let needle = fingerprint(hash);
         let last = (self.window >> self.shift()) as u32;
         let is_match = |entry: &u32| {
             *entry & ((1 << FINGERPRINT_BITS) - 1) == needle && self.age_of(*entry) <= last

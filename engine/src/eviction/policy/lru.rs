@@ -124,7 +124,8 @@ impl Lru {
 
     /// Records the wall time of the current tick.
     pub(super) fn advance(&mut self, now_ms: u64) {
-        let (tick, len) = (self.ticks, self.checkpoints.len());
+        let tick = self.ticks;
+        let len = self.checkpoints.len();
         if len > 0 && self.checkpoints[len - 1].0 == tick {
             return;
         }
