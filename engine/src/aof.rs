@@ -17,9 +17,10 @@
 //! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
 //! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
 //!
-//! The `db` of an effect is a physical database, which `SWAPDB` does not change. The last [`DatabaseMap`] in the
-//! files assigns the physical databases to databases; without one, each has its own number. Replay therefore
-//! does not depend on where a swap stands among other changes, nor on how often it is recorded.
+//! The `db` of an effect is a physical database, which `SWAPDB` does not change. The last
+//! [`DatabaseMap`] in the files assigns the physical databases to databases; without one, each has
+//! its own number. Replay therefore does not depend on where a swap stands among other changes, nor
+//! on how often it is recorded.
 //!
 //! Each file begins with a record that has the number of its [`FORMAT`], so that a release refuses what it
 //! would misread. The header cannot have it: release 0.3.0 takes another header for damage, and truncates.
@@ -32,20 +33,20 @@ use core::ops::RangeInclusive;
 
 use velodrome_ids::Slot;
 
-use crate::change::{Change, Effect, Version};
 use crate::databases::DatabaseMap;
+use crate::effect::{Change, Effect};
+use crate::item::ValueRef;
 use crate::limits::FRAME_BYTES_MAX;
-use crate::ops::ValueRef;
+use crate::version::Version;
 
 /// The format of the records and of the values in them. Raise it with every change that an earlier
 /// release would misread, such as another layout of a data type. Files without a number have at most 6.
 pub const FORMAT: u64 = 6;
-/// The format's record renames this key to itself. Release 0.3.0 refuses any rename, and 0.4.0 ignores this one.
+/// The format's record renames this key to itself. Release 0.3.0 refuses any rename, and 0.4.0
+/// ignores this one.
 const FORMAT_KEY: &[u8] = b"format";
-const _: () = assert!(FORMAT == 6, "0.4.0 reads no number: add a record that it cannot decode");
 /// The longest records of a frame. The first frame of a file has the format's record too.
 pub const RECORDS_LEN_MAX: usize = FRAME_BYTES_MAX - 64;
-
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
 const FRAME_MAGIC: [u8; 4] = *b"vfrm";
 /// Length of a frame's header.
@@ -57,6 +58,8 @@ const METADATA_MARKER: [u8; 4] = [0xff; 4];
 /// Marks a database map. Releases without it would load keys into the wrong databases, so it must
 /// be neither an effect nor metadata to them: they then reject the file.
 const DATABASE_MAP_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
+
+const _: () = assert!(FORMAT == 6, "0.4.0 reads no number: add a record that it cannot decode");
 
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,17 +2,18 @@
 
 use velodrome_ids::Slot;
 
-use crate::change::Version;
-use crate::compression::{Compression, DictionaryMode};
+use crate::compression::settings::Compression;
+use crate::compression::settings::DictionaryMode;
 use crate::databases::DatabaseSet;
 use crate::error::StartError;
-use crate::eviction::Policy;
+use crate::eviction::policy::kind::Policy;
 use crate::key::KeyHasher;
 use crate::limits::{
     ADDRESS_SPACE_BYTES_MAX, MEMORY_BYTES_MIN, PAGE_LEN_BYTES_MAX, SEGMENT_COUNT_TARGET,
     SEGMENT_LEN_BYTES_MAX, SEGMENT_LEN_BYTES_MIN, VALUE_LEN_BYTES_MAX,
 };
 use crate::memory::page_len;
+use crate::version::Version;
 
 /// Capacity limits of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,22 @@
 //! Counters of an engine.
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) items: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Size {
+    pub(crate) fn plus(self, other: Size) -> Size {
+        Size { items: self.items + other.items, bytes: self.bytes + other.bytes }
+    }
+
+    pub(crate) fn scaled(self, factor: f32) -> Size {
+        let [items, bytes] = [self.items, self.bytes].map(|it| (it as f32 * factor) as u64);
+        Size { items, bytes }
+    }
+}
+
 /// The work done by one bounded step of maintenance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {

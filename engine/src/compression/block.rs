@@ -20,13 +20,13 @@ const LAST_RAW: u8 = 0b001;
 const LAST_COMPRESSED: u8 = 0b101;
 
 /// A dictionary, prepared for compressing.
-pub(super) struct EncodingTables(CDict<'static>);
+pub(crate) struct EncodingTables(CDict<'static>);
 
 /// A dictionary, prepared for decompressing.
-pub(super) struct DecodingTables(DDict<'static>);
+pub(crate) struct DecodingTables(DDict<'static>);
 
 /// Prepares a dictionary; `None` without memory.
-pub(super) fn prepare(dictionary: &[u8]) -> Option<(EncodingTables, DecodingTables)> {
+pub(crate) fn prepare(dictionary: &[u8]) -> Option<(EncodingTables, DecodingTables)> {
     let encoding = EncodingTables(CDict::try_create(dictionary, LEVEL)?);
     Some((encoding, DecodingTables(DDict::try_create(dictionary)?)))
 }

@@ -9,10 +9,10 @@
 //!  └──────────────────────────┴──────────┘
 //! ```
 //!
-//! The prefix names the codec or the dictionary, so values stay readable after the setting changes. Codec contexts
-//! are reused, because creating one takes longer than compressing a short value. `limits.rs` bounds
-//! their memory. A value is compressed in one call, so Zstandard's window is never longer than the
-//! value.
+//! The prefix names the codec or the dictionary, so values stay readable after the setting changes.
+//! Codec contexts are reused, because creating one takes longer than compressing a short value.
+//! `limits.rs` bounds their memory. A value is compressed in one call, so Zstandard's window is
+//! never longer than the value.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into};
@@ -150,7 +150,7 @@ impl Prefix {
         (self.0 >> 8) as usize
     }
 
-    pub(super) fn codec(self) -> u8 {
+    pub(crate) fn codec(self) -> u8 {
         self.0 as u8
     }
 

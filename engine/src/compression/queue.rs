@@ -11,12 +11,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::change::Version;
 use crate::compression::codec::{Codec, Compressor};
 use crate::compression::samples::{Trained, TrainingJob};
 use crate::key::KeyHash;
 use crate::limits::{COMPRESSION_JOBS_MAX, COMPRESSION_QUEUE_MAX};
 use crate::memory::LargeValue;
+use crate::version::Version;
 
 /// Identifies a value by its key's hash and its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,25 +95,25 @@ impl CompressionQueue {
 /// Work for the worker.
 pub struct CompressionJob(pub(super) Job);
 
-pub(super) enum Job {
+pub(crate) enum Job {
     Value(ValueJob),
     Training(Box<TrainingJob>),
 }
 
 /// The result of a job.
 pub struct CompressionResult {
-    pub(super) output: Output,
-    pub(super) took_ns: u64,
+    pub(crate) output: Output,
+    pub(crate) took_ns: u64,
 }
 
-pub(super) enum Output {
+pub(crate) enum Output {
     /// The job's id, and its value unless compression is not worthwhile.
     Value(u64, Option<JobValue>),
     Training(Box<Trained>),
 }
 
 /// A value for the worker to compress.
-pub(super) struct ValueJob {
+pub(crate) struct ValueJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
     pub(super) raw: JobValue,
@@ -122,7 +122,7 @@ pub(super) struct ValueJob {
 }
 
 /// A raw or a compressed value on its way to or from the worker.
-pub(super) enum JobValue {
+pub(crate) enum JobValue {
     Short(Vec<u8>),
     Long(Arc<LargeValue>),
 }

@@ -33,7 +33,7 @@ pub(crate) struct Trained {
     pub(super) new: Option<(EncodingTables, DecodingTables)>,
     /// The stored length of the values over their raw length: with the new dictionary, and with
     /// the current one. It is 1 without a dictionary.
-    pub(super) new_share: f64,
+    pub(crate) new_share: f64,
     pub(super) current_share: f64,
     /// The raw length of the values over the memory of all items.
     pub(super) value_share: f64,
@@ -93,12 +93,12 @@ impl Samples {
     }
 }
 
-pub(super) fn has_suitable_len(len: usize) -> bool {
+pub(crate) fn has_suitable_len(len: usize) -> bool {
     (DICTIONARY_VALUE_BYTES_MIN..=DICTIONARY_VALUE_BYTES_MAX).contains(&len)
 }
 
 /// The length at which a value is stored: raw, unless compression saves enough.
-pub(super) fn stored_len(raw_len: usize, compressed_len: usize) -> usize {
+pub(crate) fn stored_len(raw_len: usize, compressed_len: usize) -> usize {
     if compressed_len <= raw_len - raw_len / DICTIONARY_GAIN_SHARE {
         compressed_len
     } else {

@@ -11,20 +11,22 @@
 
 use std::sync::Arc;
 
-use crate::change::Effects;
-use crate::compression::dictionary::{DictionaryMode, compressible_value};
+use crate::compression::CompressionState;
+use crate::compression::block::{DecodingTables, EncodingTables};
+use crate::compression::dictionary::compressible_value;
 use crate::compression::samples::{Samples, Trained, TrainingJob};
-use crate::engine::Engine;
+use crate::compression::settings::DictionaryMode;
+use crate::counters::Counters;
+use crate::dataset::Dataset;
+use crate::dataset::accounts::SAMPLED_BYTES_MIN;
+use crate::eviction::policy::PolicyState;
 use crate::limits::{SAMPLE_BYTES_MAX, STEP_BYTES_MAX, STEP_ITEMS_MAX};
-use crate::memory::{Queue, RecordCursor};
+use crate::memory::{Address, Queue, RecordCursor, Segments};
 use crate::stats::Work;
 
-/// The share of the memory limit from which a dictionary is trained.
-const USAGE_MIN: f64 = 0.7;
 const INTERVAL_MS: u64 = 600_000;
 /// Samples come from 1/N of the memory in use, within bounds.
 const SAMPLED_SHARE: u64 = 8;
-const SAMPLED_BYTES_MIN: u64 = 128 << 10;
 /// All replicas of a group fill up together, and its writes wait while they train by themselves.
 const REPLICA_SAMPLED_BYTES_MAX: usize = 512 << 10;
 /// Samples come from the beginnings of evenly spaced segments, at least this much of each.
@@ -41,7 +43,7 @@ const REWRITTEN_SHARE: u64 = 8;
 const BACKOFF_DOUBLINGS_MAX: u32 = 20;
 
 #[derive(Default)]
-pub(super) struct Training {
+pub(crate) struct Training {
     stage: Stage,
     /// The worker trains again from this time on, and after this segment was opened.
     due_ms: u64,
@@ -75,6 +77,29 @@ struct Sampler {
     stride: u32,
 }
 
+impl Sampler {
+    /// Samples a few records. Returns whether they were the last.
+    fn step(&mut self, segments: &Segments, counters: &mut Counters) -> bool {
+        let Self { samples, cursor, span, stride } = self;
+        let mut work = Work::default();
+        while work.items < STEP_ITEMS_MAX && work.bytes < STEP_BYTES_MAX {
+            let position = cursor.position(segments).filter(|_| !samples.is_full());
+            let Some((number, offset)) = position else { return true };
+            work.items += 1;
+            if offset >= *span || !Queue::RAW.contains(&segments.segment(number).queue) {
+                cursor.skip_segments(*stride);
+            } else if let Some(at) = cursor.advance(segments) {
+                let record = segments.record(at);
+                let value = compressible_value(record);
+                samples.add(record.shape().len(), value);
+                work.bytes += value.map_or(0, <[u8]>::len);
+            }
+        }
+        counters.record_step(work);
+        false
+    }
+}
+
 impl Training {
     #[inline]
     pub(super) fn has_job(&self) -> bool {
@@ -89,64 +114,58 @@ impl Training {
     }
 }
 
-impl<E: Effects> Engine<E> {
-    /// One bounded step towards a new dictionary. Returns whether there was work to do.
-    #[inline(never)]
-    pub(super) fn training_step(&mut self, now_ms: u64) -> bool {
-        let mut stage = core::mem::take(&mut self.compression.dictionary.training.stage);
-        let mut has_worked = true;
-        match stage {
-            Stage::Idle if self.is_training_due(now_ms) => stage = self.first_stage(),
-            Stage::Sampling(mut sampler) => {
-                let is_done = self.sample_step(&mut sampler);
-                stage = if is_done { Stage::Sampled(sampler) } else { Stage::Sampling(sampler) };
-            }
-            // Eviction makes room first.
-            Stage::Retiring { number, cursor } if !self.is_below_reserve() => {
-                stage = self.retire_step(number, cursor, now_ms);
-            }
-            _ => has_worked = false,
-        }
-        self.compression.dictionary.training.stage = stage;
-        has_worked
+impl CompressionState {
+    #[inline]
+    pub(crate) fn is_training_due(
+        &self,
+        now_ms: u64,
+        dataset: &Dataset,
+        policy: &PolicyState,
+    ) -> bool {
+        let training = &self.dictionary.training;
+        matches!(training.stage, Stage::Idle)
+            && self.needs_dictionary()
+            && (now_ms >= training.due_ms
+                || self.awaits_dictionary(dataset, policy) && dataset.has_samples())
+            && dataset.segments.serial() > training.last_serial
     }
 
+    #[inline]
     fn needs_dictionary(&self) -> bool {
-        let state = &self.compression.dictionary;
+        let state = &self.dictionary;
         state.mode == DictionaryMode::NearLimit
             && state.current.as_ref().is_none_or(|current| current.is_stale)
     }
 
-    fn is_training_due(&self, now_ms: u64) -> bool {
-        let training = &self.compression.dictionary.training;
-        self.needs_dictionary()
-            && (now_ms >= training.due_ms || self.awaits_dictionary() && self.has_samples())
-            && self.segments.serial() > training.last_serial
-            && self.usage() >= USAGE_MIN
-    }
-
     /// Whether values must stay raw until the next training. Each gets one attempt at compression,
     /// and without eviction the result of a stale dictionary would stay for good.
-    pub(crate) fn awaits_dictionary(&self) -> bool {
-        self.may_train_now() && !self.can_evict_any()
+    pub(crate) fn awaits_dictionary(&self, dataset: &Dataset, policy: &PolicyState) -> bool {
+        self.may_train_now(dataset) && !policy.can_evict_any(dataset)
     }
 
-    /// Whether enough values are raw to train on.
-    pub(crate) fn has_samples(&self) -> bool {
-        self.raw_bytes() >= SAMPLED_BYTES_MIN
+    pub(crate) fn may_train_now(&self, dataset: &Dataset) -> bool {
+        self.needs_dictionary()
+            && dataset.segments.serial() >= self.dictionary.training.urgent_serial
+            && dataset.decompression().dictionaries.free_number().is_some()
+            // Flushed records look live until they are freed.
+            && !dataset.index.is_draining()
     }
 
-    fn first_stage(&self) -> Stage {
-        let has_number = self.compression.decompression.dictionaries.free_number().is_some();
-        match self.least_used_dictionary().filter(|_| !has_number) {
+    pub(crate) fn begin_training(&mut self, dataset: &Dataset) {
+        self.dictionary.training.stage = self.first_stage(dataset);
+    }
+
+    fn first_stage(&self, dataset: &Dataset) -> Stage {
+        let has_number = dataset.decompression().dictionaries.free_number().is_some();
+        match self.least_used_dictionary(dataset).filter(|_| !has_number) {
             Some((number, _)) => Stage::Retiring { number, cursor: RecordCursor::default() },
-            None => Stage::Sampling(self.new_sampler(SAMPLE_BYTES_MAX)),
+            None => Stage::Sampling(self.new_sampler(SAMPLE_BYTES_MAX, dataset)),
         }
     }
 
-    fn new_sampler(&self, bytes_max: usize) -> Box<Sampler> {
-        let segments = self.raw_bytes() / self.segments.segment_len() as u64 + 1;
-        let sampled_bytes = (self.segments.totals().live_bytes / SAMPLED_SHARE)
+    fn new_sampler(&self, bytes_max: usize, dataset: &Dataset) -> Box<Sampler> {
+        let segments = dataset.raw_bytes() / dataset.segments.segment_len() as u64 + 1;
+        let sampled_bytes = (dataset.segments.totals().live_bytes / SAMPLED_SHARE)
             .clamp(SAMPLED_BYTES_MIN, bytes_max as u64);
         let span = (sampled_bytes / segments).max(SPAN_BYTES_MIN);
         let stride = (segments * span / sampled_bytes).max(1) as u32;
@@ -155,51 +174,50 @@ impl<E: Effects> Engine<E> {
         Box::new(Sampler { samples, cursor, span: span as usize, stride })
     }
 
-    /// Samples a few records. Returns whether they were the last.
-    fn sample_step(&mut self, sampler: &mut Sampler) -> bool {
-        let Sampler { samples, cursor, span, stride } = sampler;
-        let mut work = Work::default();
-        while work.items < STEP_ITEMS_MAX && work.bytes < STEP_BYTES_MAX {
-            let position = cursor.position(&self.segments).filter(|_| !samples.is_full());
-            let Some((number, offset)) = position else { return true };
-            work.items += 1;
-            if offset >= *span || !Queue::RAW.contains(&self.segments.segment(number).queue) {
-                cursor.skip_segments(*stride);
-            } else if let Some(at) = cursor.advance(&self.segments) {
-                let record = self.segments.record(at);
-                let value = compressible_value(record);
-                samples.add(record.shape().len(), value);
-                work.bytes += value.map_or(0, <[u8]>::len);
-            }
+    /// Takes one step of sampling, if that is under way. Returns whether it is.
+    #[inline]
+    pub(crate) fn continue_sampling(&mut self, dataset: &Dataset, counters: &mut Counters) -> bool {
+        let stage = &mut self.dictionary.training.stage;
+        let Stage::Sampling(sampler) = stage else { return false };
+        if sampler.step(&dataset.segments, counters)
+            && let Stage::Sampling(sampler) = core::mem::take(stage)
+        {
+            *stage = Stage::Sampled(sampler);
         }
-        self.counters.longest_step.record_max(work);
-        false
+        true
     }
 
-    /// Stores a few values of dictionary `number` raw. They are later compressed like any others.
-    fn retire_step(&mut self, number: usize, mut cursor: RecordCursor, now_ms: u64) -> Stage {
+    /// Whether the values of an old dictionary are being stored raw again, to free its number.
+    #[inline]
+    pub(crate) fn is_retiring(&self) -> bool {
+        matches!(self.dictionary.training.stage, Stage::Retiring { .. })
+    }
+
+    /// Searches a few records for a value of the retiring dictionary, which the caller then stores raw.
+    pub(crate) fn next_to_retire(&mut self, now_ms: u64, dataset: &Dataset) -> Option<Address> {
+        let training = &mut self.dictionary.training;
+        let Stage::Retiring { number, cursor } = &mut training.stage else { return None };
         for _ in 0..STEP_ITEMS_MAX {
-            if cursor.position(&self.segments).is_none() {
-                // Some were missed or did not fit.
-                if self.compression.totals.items_by_dictionary[number] > 0 {
-                    self.compression.dictionary.training.due_ms = now_ms + INTERVAL_MS;
+            if cursor.position(&dataset.segments).is_none() {
+                // Some values were missed or did not fit.
+                if dataset.compressed().items_by_dictionary[*number] > 0 {
+                    training.due_ms = now_ms + INTERVAL_MS;
                 }
-                return Stage::Idle;
+                training.stage = Stage::Idle;
+                return None;
             }
-            let found = cursor.advance(&self.segments);
-            if let Some(at) =
-                found.filter(|at| self.segments.record(*at).dictionary() == Some(number))
+            if let Some(at) = cursor.advance(&dataset.segments)
+                && dataset.segments.record(at).dictionary() == Some(*number)
             {
-                self.expand(self.hash_at(at), at);
-                break;
+                return Some(at);
             }
         }
-        Stage::Retiring { number, cursor }
+        None
     }
 
     /// The job for the worker, once the samples are complete.
-    pub(super) fn take_training_job(&mut self) -> Option<TrainingJob> {
-        let stage = &mut self.compression.dictionary.training.stage;
+    pub(crate) fn take_training_job(&mut self) -> Option<TrainingJob> {
+        let stage = &mut self.dictionary.training.stage;
         let Stage::Sampled(sampler) = stage else { return None };
         let samples = core::mem::take(&mut sampler.samples);
         *stage = Stage::Running { is_wanted: true };
@@ -207,76 +225,67 @@ impl<E: Effects> Engine<E> {
     }
 
     fn training_job(&self, samples: Samples) -> TrainingJob {
-        let current = self.compression.dictionary.current.as_ref();
+        let current = self.dictionary.current.as_ref();
         TrainingJob { samples, current: current.map(|it| Arc::clone(&it.tables)) }
     }
 
-    /// Takes the worker's result. Returns whether it is the new dictionary.
-    pub(super) fn finish_training(&mut self, trained: Trained, now_ms: u64) -> bool {
-        let stage = core::mem::take(&mut self.compression.dictionary.training.stage);
-        matches!(stage, Stage::Running { is_wanted: true }) && self.judge(trained, now_ms)
+    /// Ends the worker's training. Returns whether its result is still wanted.
+    pub(crate) fn end_training_job(&mut self) -> bool {
+        let stage = core::mem::take(&mut self.dictionary.training.stage);
+        matches!(stage, Stage::Running { is_wanted: true })
     }
 
-    pub(crate) fn may_train_now(&self) -> bool {
-        self.needs_dictionary()
-            && self.segments.serial() >= self.compression.dictionary.training.urgent_serial
-            && self.compression.decompression.dictionaries.free_number().is_some()
-            // Flushed records look live until they are freed.
-            && !self.index.is_draining()
-    }
-
-    /// Trains a dictionary without the worker, if one is needed. Returns whether it was adopted.
-    #[inline(never)]
-    pub(crate) fn train_now(&mut self, now_ms: u64) -> bool {
-        if !self.may_train_now() {
-            return false;
-        }
-        let bytes_max = if self.policy.has_replica_slots {
-            REPLICA_SAMPLED_BYTES_MAX
-        } else {
-            SAMPLE_BYTES_MAX
-        };
-        let mut sampler = self.new_sampler(bytes_max);
-        while !self.sample_step(&mut sampler) {}
-        let training = &mut self.compression.dictionary.training;
+    /// Samples and trains in one go, and abandons any training in progress.
+    pub(crate) fn train_on_shard(
+        &mut self,
+        dataset: &Dataset,
+        policy: &PolicyState,
+        counters: &mut Counters,
+    ) -> Trained {
+        let bytes_max =
+            if policy.has_replica_slots() { REPLICA_SAMPLED_BYTES_MAX } else { SAMPLE_BYTES_MAX };
+        let mut sampler = self.new_sampler(bytes_max, dataset);
+        while !sampler.step(&dataset.segments, counters) {}
+        let training = &mut self.dictionary.training;
         let failures = training.failures;
         training.restart();
         training.failures = failures;
-        self.judge(self.training_job(sampler.samples).run(), now_ms)
+        self.training_job(sampler.samples).run()
     }
 
-    /// Adopts a new dictionary if it is clearly better, and schedules the next training.
-    fn judge(&mut self, trained: Trained, now_ms: u64) -> bool {
+    /// Schedules the next training. Returns the new dictionary if it is clearly better; otherwise decides
+    /// whether the current one stays.
+    pub(crate) fn accept_trained(
+        &mut self,
+        trained: Trained,
+        now_ms: u64,
+        dataset: &mut Dataset,
+        policy: &PolicyState,
+    ) -> Option<(EncodingTables, DecodingTables)> {
         let Trained { new, new_share, current_share, value_share } = trained;
-        let live_bytes = self.segments.totals().live_bytes as f64;
+        let live_bytes = dataset.segments.totals().live_bytes as f64;
         let pays = |share: f64| {
             let saved_share = (1.0 - share) * value_share;
             saved_share >= SAVED_SHARE_MIN && saved_share * live_bytes >= SAVED_BYTES_MIN
         };
         let new = new.filter(|_| new_share <= IMPROVED_SHARE * current_share && pays(new_share));
         let is_adopted = new.is_some();
-        let serial = self.segments.serial();
-        let training = &mut self.compression.dictionary.training;
-        let segments = (self.segments.in_use() as u64).div_ceil(REWRITTEN_SHARE);
+        let serial = dataset.segments.serial();
+        let training = &mut self.dictionary.training;
+        let segments = (dataset.segments.in_use() as u64).div_ceil(REWRITTEN_SHARE);
         training.failures = if is_adopted { 0 } else { training.failures + 1 };
         training.urgent_serial =
             serial + (segments << training.failures.min(BACKOFF_DOUBLINGS_MAX));
         training.due_ms = now_ms + INTERVAL_MS;
         training.last_serial = serial;
         // The next values may suit it again, and the next training may come too late for them.
-        let has_second_chance = training.failures == 1 && !self.can_evict_any();
-        match (new, &mut self.compression.dictionary.current) {
-            (Some(tables), _) => self.adopt_dictionary(tables, new_share, now_ms),
+        let has_second_chance = training.failures == 1 && !policy.can_evict_any(dataset);
+        match (new, &mut self.dictionary.current) {
+            (Some(tables), _) => return Some(tables),
             (None, Some(current)) if pays(current_share) => current.expect_share(current_share),
             (None, Some(current)) if has_second_chance => current.is_stale = false,
-            (None, _) => self.retire_dictionary(),
+            (None, _) => self.retire_dictionary(dataset),
         }
-        is_adopted
-    }
-
-    /// The share of its memory that the engine needs, if it got its part of the node's spare memory.
-    pub(crate) fn usage(&self) -> f64 {
-        let bytes_max = self.limits.memory_bytes_max + self.effects.spare_bytes() / self.engines;
-        (self.accounted_bytes() - self.segments.totals().dead_bytes()) as f64 / bytes_max as f64
+        None
     }
 }

@@ -3,11 +3,13 @@
 
 use core::cmp::Reverse;
 
-use crate::change::Effects;
-use crate::engine::Engine;
-use crate::eviction::items::sample_unspared;
-use crate::eviction::policy::{Order, s3fifo};
-use crate::eviction::victim::{CUTOFF_SHARE, SAMPLE_RUN};
+use rand::rngs::SmallRng;
+
+use crate::counters::Counters;
+use crate::dataset::Dataset;
+use crate::eviction::evictable::{CUTOFF_SHARE, SAMPLE_RUN, sample_unspared};
+use crate::eviction::policy::kind::Order;
+use crate::eviction::policy::{PolicyState, s3fifo};
 use crate::limits::CUTOFF_SAMPLES;
 use crate::memory::Address;
 use crate::stats::Work;
@@ -38,36 +40,40 @@ impl EvictionEstimate {
     }
 }
 
-impl<E: Effects> Engine<E> {
+impl PolicyState {
     /// What would be evicted next, estimated from samples; `None` if there is nothing.
-    pub fn eviction_estimate(&mut self, now_ms: u64) -> Option<EvictionEstimate> {
+    pub(crate) fn eviction_estimate(
+        &self,
+        now_ms: u64,
+        dataset: &Dataset,
+        counters: &mut Counters,
+        rng: &mut SmallRng,
+    ) -> Option<EvictionEstimate> {
         let mut found = Vec::with_capacity(CUTOFF_SAMPLES);
-        let mut rng = self.rng.clone();
         let mut visit = |_, at| {
-            let can_evict = self.policy.can_evict(self.segments.record(at));
-            found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
+            let can_evict = self.can_evict(dataset.segments.record(at));
+            found.extend(can_evict.then(|| self.estimate_at(at, now_ms, dataset)));
         };
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
-            self.index.sample(&mut rng, self.policy.skipped_physical_dbs(), SAMPLE_RUN, &mut visit);
+            dataset.index.sample(rng, self.skipped_physical_dbs(), SAMPLE_RUN, &mut visit);
         }
-        if self.is_mostly_spared() {
-            sample_unspared(&self.index, &mut rng, self.policy.skipped_physical_dbs(), &mut visit);
+        if self.is_mostly_spared(dataset) {
+            sample_unspared(&dataset.index, rng, self.skipped_physical_dbs(), &mut visit);
         }
-        self.rng = rng;
-        self.counters.longest_step.record_max(Work { items: found.len(), ..Work::default() });
+        counters.record_step(Work { items: found.len(), ..Work::default() });
         found.sort_unstable_by_key(|it| (it.score, Reverse(it.idle_ms)));
         found.get(found.len() / CUTOFF_SHARE).copied()
     }
 
     /// The score and idle time of the item at `at`, on a scale that is comparable between shards.
-    fn estimate_at(&self, at: Address, now_ms: u64) -> EvictionEstimate {
-        let record = self.segments.record(at);
+    fn estimate_at(&self, at: Address, now_ms: u64, dataset: &Dataset) -> EvictionEstimate {
+        let record = dataset.segments.record(at);
         let access = record.shape().access();
-        let opened_ms = self.segments.segment(self.segments.locate(at).0).opened_ms;
+        let opened_ms = dataset.segments.segment(dataset.segments.locate(at).0).opened_ms;
         let resident_ms = now_ms.saturating_sub(opened_ms);
-        let order = self.policy.kind.order();
+        let order = self.kind.order();
         let score = match order {
-            Order::Frequency => self.policy.lfu.counter(access) as u16,
+            Order::Frequency => self.lfu.counter(access) as u16,
             Order::Expiry => {
                 // Each doubling of the remaining TTL adds one to the score.
                 let left_ms = record.expires_at_ms().map(|it| it.get().saturating_sub(now_ms));
@@ -79,7 +85,7 @@ impl<E: Effects> Engine<E> {
             Order::Frequency => resident_ms,
             // Each counted access keeps an item for another pass through its queue.
             Order::Queues => resident_ms / (1 + u64::from(s3fifo::uses(access))),
-            _ => self.policy.idle_ms(access, now_ms),
+            _ => self.idle_ms(access, now_ms),
         };
         EvictionEstimate { score, idle_ms }
     }

@@ -2,10 +2,7 @@
 //!
 //! Many steps of reclaiming only move records or sample items, in the hope that a later step frees
 //! memory. Beside protected or spared items that hope can be false for ever. So every step that may be
-//! repeated runs through [`Engine::step_with_progress`], which limits the work between two results.
-
-use crate::change::Effects;
-use crate::engine::Engine;
+//! repeated runs through `Engine::step_with_progress`, which limits the work between two results.
 
 /// So many segments may be copied without a result.
 const FRUITLESS_SEGMENTS_MAX: u64 = 16;
@@ -20,44 +17,17 @@ pub(crate) struct FruitlessWork {
     growth_bytes: u64,
 }
 
-impl<E: Effects> Engine<E> {
-    /// Runs a `step` that returns whether it had work to do. After too much work without a result, it
-    /// evicts any item that may be evicted, and returns false if there is none.
-    pub(super) fn step_with_progress(
-        &mut self,
-        now_ms: u64,
-        step: impl FnOnce(&mut Self) -> bool,
-    ) -> bool {
-        let items = self.index.items();
-        let bytes_before_all = self.accounted_bytes().saturating_sub(self.fruitless.growth_bytes);
-        let copied_bytes = self.counters.copied_bytes;
-        // Freeing what was removed has an end, although not each of its steps returns memory.
-        let is_freeing = self.large.is_retiring() || self.index.is_draining();
-        self.counters.reclaim_steps += 1;
-        if !step(self) {
-            return false;
-        }
-        if is_freeing || self.index.items() < items || self.accounted_bytes() < bytes_before_all {
-            self.fruitless = FruitlessWork::default();
-            return true;
-        }
-        let segment_len = self.segments.segment_len() as u64;
-        let step_bytes = self.counters.copied_bytes - copied_bytes;
-        self.fruitless.copied_bytes += step_bytes.max(segment_len / STEP_SHARE_MIN);
-        self.fruitless.growth_bytes = self.accounted_bytes() - bytes_before_all;
-        self.fruitless.copied_bytes < FRUITLESS_SEGMENTS_MAX * segment_len
-            || self.force_eviction(now_ms)
+impl FruitlessWork {
+    #[inline]
+    pub(crate) fn growth_bytes(self) -> u64 {
+        self.growth_bytes
     }
 
-    #[cold]
-    fn force_eviction(&mut self, now_ms: u64) -> bool {
-        self.fruitless = FruitlessWork::default();
-        let items = self.index.items();
-        let has_evicted = self.evict_one(now_ms) || self.evict_lowest_of_all(now_ms);
-        assert!(!has_evicted || self.index.items() < items, "an eviction removes an item");
-        if !has_evicted {
-            self.abort_evacuation(true);
-        }
-        has_evicted
+    /// Adds a step that copied `step_bytes`. Returns whether more such steps may follow.
+    #[inline]
+    pub(crate) fn add(&mut self, step_bytes: u64, growth_bytes: u64, segment_len: u64) -> bool {
+        self.copied_bytes += step_bytes.max(segment_len / STEP_SHARE_MIN);
+        self.growth_bytes = growth_bytes;
+        self.copied_bytes < FRUITLESS_SEGMENTS_MAX * segment_len
     }
 }

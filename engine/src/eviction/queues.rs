@@ -1,208 +1,131 @@
-//! Queues of segments: which one a record joins, and which one is due for eviction.
+//! Which queue of segments is due for eviction.
 
-use crate::change::Effects;
-use crate::engine::Engine;
-use crate::eviction::policy::{Order, s3fifo};
-use crate::eviction::spared::Sparing;
-use crate::key::KeyHash;
+use crate::budget::Budget;
+use crate::dataset::Dataset;
+use crate::eviction::policy::kind::Order;
+use crate::eviction::policy::{PolicyState, Sparing, s3fifo};
+use crate::eviction::reserves::Reserves;
 use crate::memory::{Address, Queue, State};
 use crate::stats::Work;
 
-/// `lru` uses one age class for survivors per this many segments in the memory limit.
-const SEGMENTS_PER_CLASS: u64 = 8;
-/// Maximum number of age classes for survivors.
-const CLASSES_MAX: u64 = 3;
+/// S3-FIFO's small queue is compressed into its main queue only while it has more than 1/N of all
+/// bytes. At its usual size, it must go on filtering new items.
+const SMALL_QUEUE_SHARE: u64 = 8;
 
-impl<E: Effects> Engine<E> {
-    /// The queue for a record of `len` bytes that a command writes. `found` is the record that it
-    /// replaces. The caller has already reserved space in the queue of new items.
-    #[inline(always)]
-    pub(crate) fn queue_for_write(
-        &mut self,
-        hash: KeyHash,
-        found: Option<Address>,
-        len: usize,
-    ) -> Queue {
-        match self.policy.has_protected_queues {
-            true => self.queue_by_role(hash, found, len),
-            false => self.queue_by_policy(hash, found, len),
-        }
-    }
-
-    #[inline(always)]
-    fn queue_by_policy(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
-        match self.policy.kind.order() {
-            Order::Queues => return self.queue_by_use(hash, found, len),
-            Order::Recency => self.segments.stamp(Queue::New, self.policy.lru.now()),
-            _ => {}
-        }
-        Queue::New
-    }
-
-    /// Chooses the queue for a write where there are kept databases or replica slots. Their items
-    /// go to their own queues if those have space, because this engine may not evict them.
-    #[inline(never)]
-    fn queue_by_role(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
-        let margin = self.index.footprint.growth_max;
-        let (queue, margin) = if self.policy.kept_physical_dbs().contains(hash.physical_db) {
-            (Queue::Kept, margin + self.survivors_bytes())
-        } else if !self.policy.has_replica_slots {
-            return self.queue_by_policy(hash, found, len);
-        } else if self.index.is_replica(hash.slot) {
-            (Queue::Replicas, margin)
-        } else {
-            (Queue::New, margin)
-        };
-        let has_space = queue != Queue::New && self.ensure_space(queue, len, margin);
-        let queue = if has_space { queue } else { Queue::New };
-        if self.policy.kind.order() == Order::Recency {
-            self.segments.stamp(queue, self.policy.lru.now());
-        }
-        queue
-    }
-
-    /// S3-FIFO admission: chooses the main queue (`Queue::Survivors`) if the item is already in it,
-    /// if its key is in the ghost queue, or during warm-up once the small queue is full. Otherwise
-    /// chooses the small queue (`Queue::New`).
-    fn queue_by_use(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
-        let main = match found {
-            Some(at) => self.segments.queue_of(at) != Queue::New,
-            None => self.policy.ghost.take(hash) || self.is_small_queue_full(),
-        };
-        let margin = self.index.footprint.growth_max;
-        let main = main && self.ensure_space(Queue::Survivors, len, margin);
-        if main { Queue::Survivors } else { Queue::New }
-    }
-
-    /// Whether S3-FIFO's small queue has reached its share of the capacity during warm-up, before
-    /// the first eviction. New items then go straight to the main queue.
-    fn is_small_queue_full(&self) -> bool {
-        let (bytes, items) = self.segments.totals().live_in(Queue::New);
-        let full = match self.limits.items_max {
-            Some(items_max) => items >= s3fifo::small_share(items_max),
-            None => bytes >= s3fifo::small_share(self.limits.memory_bytes_max),
-        };
-        full && !self.policy.is_full
-    }
-
-    /// Chooses the queue for a record that is copied out of a segment instead of being evicted.
-    /// Under LRU that depends on its age. Falls back to any queue with space; `None` if there is
-    /// none. A kept record does not, because eviction would meet it again and again.
-    pub(super) fn queue_for_survivor(
-        &mut self,
-        source_queue: Queue,
-        score: u64,
-        len: usize,
-    ) -> Option<Queue> {
-        let preferred = match self.policy.kind.order() {
-            _ if source_queue.is_reserved() => source_queue,
-            Order::Recency if self.policy.evicts_in_order() => {
-                let segments = self.limits.memory_bytes_max / self.segments.segment_len() as u64;
-                let classes = (segments / SEGMENTS_PER_CLASS).clamp(1, CLASSES_MAX);
-                Queue::ALL[1 + self.policy.lru.class(score, classes) as usize]
-            }
-            Order::Queues => source_queue,
-            _ => Queue::Survivors,
-        };
-        if self.ensure_space(preferred, len, 0) {
-            return Some(preferred);
-        }
-        if preferred == Queue::Spared {
-            // The copy takes no more memory than the original frees, so it may exceed the limit.
-            let has_space = self.segments.has_space(preferred, len);
-            return (has_space || self.segments.open_next(preferred)).then_some(preferred);
-        }
-        let fits = self.accounted_bytes() + len as u64 <= self.allowed_bytes();
-        let may_take = |queue: &Queue| {
-            fits && *queue != Queue::Spared && ![preferred, *queue].contains(&Queue::Kept)
-        };
-        let mut others = Queue::ALL.into_iter().rev().filter(may_take);
-        others.find(|queue| self.segments.has_space(*queue, len))
-    }
-
-    /// Whether `len` bytes fit in `queue`. Opens another segment if that leaves `margin` bytes
-    /// free.
-    pub(super) fn ensure_space(&mut self, queue: Queue, len: usize, margin: u64) -> bool {
-        let accounted_after = self.accounted_bytes() + len as u64 + margin;
-        if self.segments.has_space(queue, len) {
-            return accounted_after <= self.allowed_bytes();
-        }
-        let Some(tail) = self.segments.open_cost(queue) else { return false };
-        accounted_after + tail as u64 <= self.allowed_bytes() && self.segments.open_next(queue)
-    }
-
-    /// Adds an evicted key to S3-FIFO's ghost queue, which tracks about as many keys as are stored.
-    #[inline(never)]
-    pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
-        let may_grow = self.has_margin();
-        let items = self.index.items();
-        let totals = self.segments.totals();
-        let (weight, total_weight) = match self.limits.items_max {
-            Some(_) => (1, items),
-            None => (len, totals.live_bytes - totals.live_in(Queue::Kept).0),
-        };
-        let [key_count, window] = [items, total_weight].map(s3fifo::ghost_share);
-        self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
-    }
-
+impl PolicyState {
     /// The oldest segment of a queue, unless eviction passes over it.
-    pub(super) fn evictable_head(&self, queue: Queue) -> Option<u32> {
-        self.segments.oldest_of(queue).filter(|number| !self.is_passed_over(*number))
+    #[inline]
+    pub(crate) fn evictable_head(
+        &self,
+        queue: Queue,
+        dataset: &Dataset,
+        reserves: &Reserves,
+    ) -> Option<u32> {
+        dataset
+            .segments
+            .oldest_of(queue)
+            .filter(|number| !self.is_passed_over(*number, dataset, reserves))
     }
 
     /// Whether a segment has only kept records, or spared ones.
-    pub(super) fn is_passed_over(&self, number: u32) -> bool {
-        let segment = self.segments.segment(number);
-        segment.queue == Queue::Kept && segment.serial > self.policy.unkept_serial
+    #[inline]
+    pub(crate) fn is_passed_over(
+        &self,
+        number: u32,
+        dataset: &Dataset,
+        reserves: &Reserves,
+    ) -> bool {
+        let segment = dataset.segments.segment(number);
+        segment.queue == Queue::Kept && segment.serial > self.unkept_serial
             || segment.queue == Queue::Spared
-                && (self.policy.sparing != Sparing::Nothing || self.has_reserves())
-                && !self.reserves.have_released(segment.serial)
+                && (self.sparing != Sparing::Nothing || reserves.has_reserves())
+                && !reserves.have_released(segment.serial)
     }
 
     /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first
     /// non-empty queue in `eviction_rank` order.
-    pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
+    #[inline]
+    pub(crate) fn next_in_queue_order(
+        &self,
+        work: &mut Work,
+        dataset: &mut Dataset,
+        reserves: &Reserves,
+        budget: &Budget,
+    ) -> Option<Address> {
         let mut heads = [((false, 0), 0); Queue::ALL.len()];
         let mut count = 0;
         for queue in Queue::ALL {
-            if let Some(head) = self.evictable_head(queue) {
-                heads[count] = (self.eviction_rank(queue, head), head);
+            if let Some(head) = self.evictable_head(queue, dataset, reserves) {
+                heads[count] = (self.eviction_rank(queue, head, dataset, budget), head);
                 count += 1;
             }
         }
         heads[..count].sort_by_key(|(rank, _)| *rank);
         heads[..count].iter().find_map(|&(_, head)| {
-            let evacuating = self.segments.segment(head).state == State::Evacuating;
-            if evacuating { None } else { self.segments.skip_dead(head, work) }
+            let evacuating = dataset.segments.segment(head).state == State::Evacuating;
+            if evacuating { None } else { dataset.segments.skip_dead(head, work) }
         })
     }
 
     /// The sort key of a queue whose oldest segment is `head`: the lowest is evicted from first.
-    fn eviction_rank(&self, queue: Queue, head: u32) -> (bool, u64) {
-        let segment = self.segments.segment(head);
-        match self.policy.kind.order() {
-            Order::Queues => ((queue == Queue::New) == self.is_main_queue_due(), segment.serial),
+    #[inline]
+    fn eviction_rank(
+        &self,
+        queue: Queue,
+        head: u32,
+        dataset: &Dataset,
+        budget: &Budget,
+    ) -> (bool, u64) {
+        let segment = dataset.segments.segment(head);
+        match self.kind.order() {
+            Order::Queues => {
+                ((queue == Queue::New) == self.is_main_queue_due(dataset, budget), segment.serial)
+            }
             _ => (false, segment.origin_serial),
         }
     }
 
     /// Whether S3-FIFO should evict from its main queue next, rather than from the small one.
-    fn is_main_queue_due(&self) -> bool {
-        let totals = self.segments.totals();
+    #[inline]
+    fn is_main_queue_due(&self, dataset: &Dataset, budget: &Budget) -> bool {
+        let totals = dataset.segments.totals();
         let (bytes, items) = totals.live_in(Queue::New);
-        match self.limits.items_max {
+        match budget.limits().items_max {
             Some(items_max) => {
-                let unkept = self.unkept_items();
-                let all = self.index.items();
+                let unkept = self.unkept_items(dataset);
+                let all = dataset.index.items();
                 let capacity = items_max.saturating_sub(all - unkept);
                 s3fifo::is_main_due(items, unkept.saturating_sub(items), capacity)
             }
             None => {
-                let kept =
-                    self.policy.kept_physical_dbs().iter().map(|it| totals.live_bytes_of(it));
+                let kept = self.kept_physical_dbs().iter().map(|it| totals.live_bytes_of(it));
                 let capacity = totals.live_bytes - kept.sum::<u64>();
                 s3fifo::is_main_due(bytes, capacity.saturating_sub(bytes), capacity)
             }
         }
+    }
+
+    /// Whether S3-FIFO's small queue has reached its share of the capacity during warm-up, before
+    /// the first eviction. New items then go straight to the main queue.
+    #[inline]
+    pub(crate) fn is_small_queue_full(&self, dataset: &Dataset, budget: &Budget) -> bool {
+        let (bytes, items) = dataset.segments.totals().live_in(Queue::New);
+        let full = match budget.limits().items_max {
+            Some(items_max) => items >= s3fifo::small_share(items_max),
+            None => bytes >= s3fifo::small_share(budget.limits().memory_bytes_max),
+        };
+        full && !self.is_full
+    }
+
+    pub(crate) fn oldest_raw_segment(&self, dataset: &Dataset) -> Option<u32> {
+        let totals = dataset.segments.totals();
+        let spares_new = self.walks_queues()
+            && self.kind.order() == Order::Queues
+            && totals.live_in(Queue::New).0 * SMALL_QUEUE_SHARE <= totals.live_bytes;
+        let queues = Queue::RAW.into_iter().filter(|queue| !(spares_new && *queue == Queue::New));
+        let heads = queues.filter_map(|queue| dataset.segments.oldest_of(queue));
+        let sealed =
+            heads.filter(|number| dataset.segments.segment(*number).state == State::Sealed);
+        sealed.min_by_key(|number| dataset.segments.segment(*number).serial)
     }
 }

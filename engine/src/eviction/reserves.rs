@@ -1,13 +1,14 @@
 //! Reserves: all items of a database are spared while the node has less of it than its reserve.
 //!
-//! They share `Queue::Spared` and the search for memory on other shards with job data (`spared.rs`), but not even
-//! the last resort evicts them. Above its reserve a database competes like any other. Each engine may then evict
-//! its part of the excess, and spares the database again as soon as that is gone.
+//! They share `Queue::Spared` and the search for memory on other shards with job data
+//! (`spared.rs`), but not even the last resort evicts them. Above its reserve a database competes
+//! like any other. Each engine may then evict its part of the excess, and spares the database again
+//! as soon as that is gone.
 
-use crate::change::Effects;
 use crate::databases::{DatabaseMap, DatabaseSet};
-use crate::engine::Engine;
-use crate::eviction::Pool;
+use crate::dataset::Dataset;
+use crate::effect::Effects;
+use crate::eviction::policy::PolicyState;
 use crate::limits::DATABASES_MAX;
 use crate::memory::Address;
 
@@ -17,13 +18,14 @@ pub(crate) struct Reserves {
     /// In bytes of the whole node; 0 for none.
     by_database: [u64; DATABASES_MAX],
     by_physical_db: [u64; DATABASES_MAX],
-    /// The physical databases that have one, and those of them that are above it.
-    pub(super) physical_dbs: DatabaseSet,
+    /// The physical databases that have a reserve.
+    physical_dbs: DatabaseSet,
+    /// The physical databases that are above their reserves.
     exceeded: DatabaseSet,
-    /// What this engine may still evict of those.
+    /// What this engine may still evict of each physical database that is above its reserve.
     excess_bytes: [u64; DATABASES_MAX],
-    /// Up to these serials, segments of `Queue::Spared` may have records of a physical database that has lost its reserve, or
-    /// of one that is above it.
+    /// Up to these serials, segments of `Queue::Spared` may have records of a physical database
+    /// that has lost its reserve, or of one that is above it.
     released_serial: u64,
     exceeded_serial: u64,
 }
@@ -39,108 +41,99 @@ impl Reserves {
     pub(super) fn bytes(&self) -> u64 {
         self.by_physical_db.iter().sum()
     }
-}
 
-impl<E: Effects> Engine<E> {
-    /// Sets the node's reserve for each database, in bytes.
-    pub fn set_reserves(&mut self, bytes: [u64; DATABASES_MAX]) {
-        if std::mem::replace(&mut self.reserves.by_database, bytes) != bytes {
-            self.find_reserved_physical_dbs(self.hasher.databases);
-        }
+    /// Sets the reserve of each database. Returns whether any has changed; `assign` must then follow.
+    pub(crate) fn set(&mut self, bytes: [u64; DATABASES_MAX]) -> bool {
+        core::mem::replace(&mut self.by_database, bytes) != bytes
     }
 
-    /// The node's reserve for each database.
-    pub fn reserves(&self) -> [u64; DATABASES_MAX] {
-        self.reserves.by_database
+    #[inline(always)]
+    pub(crate) fn by_database(&self) -> [u64; DATABASES_MAX] {
+        self.by_database
     }
 
     /// Whether any database has a reserve.
     #[inline]
-    pub fn has_reserves(&self) -> bool {
-        !self.reserves.physical_dbs.is_empty()
+    pub(crate) fn has_reserves(&self) -> bool {
+        !self.physical_dbs.is_empty()
     }
 
-    /// Gives the reserves to the physical databases that `map` assigns to their databases.
-    pub(super) fn find_reserved_physical_dbs(&mut self, map: DatabaseMap) {
-        let before = self.reserves.by_physical_db;
-        let reserves = &mut self.reserves;
-        for (db, bytes) in (0..).zip(reserves.by_database) {
-            reserves.by_physical_db[usize::from(map.store(db))] = bytes;
+    /// Gives each reserve to the physical database that `map` names. Returns whether any has changed.
+    pub(crate) fn assign(&mut self, map: DatabaseMap, dataset: &Dataset) -> bool {
+        let before = self.by_physical_db;
+        for (db, bytes) in (0..).zip(self.by_database) {
+            self.by_physical_db[usize::from(map.store(db))] = bytes;
         }
-        if reserves.by_physical_db == before {
-            return;
+        if self.by_physical_db == before {
+            return false;
         }
-        reserves.physical_dbs =
-            (0..).zip(reserves.by_physical_db).filter(|it| it.1 > 0).map(|it| it.0).collect();
+        self.physical_dbs =
+            (0..).zip(self.by_physical_db).filter(|it| it.1 > 0).map(|it| it.0).collect();
         if (0..)
             .zip(before)
-            .any(|(physical_db, bytes)| bytes > 0 && !reserves.physical_dbs.contains(physical_db))
+            .any(|(physical_db, bytes)| bytes > 0 && !self.physical_dbs.contains(physical_db))
         {
-            reserves.released_serial = self.segments.serial();
+            self.released_serial = dataset.segments.serial();
         }
-        self.pool = Pool::default();
-        self.review_reserves();
+        true
     }
 
     /// Publishes this engine's part of each reserved physical database, and decides which of them to spare.
-    pub(super) fn review_reserves(&mut self) {
-        for physical_db in self.reserves.physical_dbs.iter() {
+    pub(crate) fn review_reserves(
+        &mut self,
+        dataset: &Dataset,
+        policy: &mut PolicyState,
+        effects: &mut impl Effects,
+    ) {
+        for physical_db in self.physical_dbs.iter() {
             let at = usize::from(physical_db);
-            let own_bytes = self.physical_db_bytes(physical_db);
-            let node_bytes = own_bytes + self.effects.exchange_store_bytes(physical_db, own_bytes);
-            let excess = u128::from(node_bytes.saturating_sub(self.reserves.by_physical_db[at]));
-            self.reserves.excess_bytes[at] =
+            let own_bytes = dataset.physical_db_bytes(physical_db);
+            let node_bytes = own_bytes + effects.exchange_store_bytes(physical_db, own_bytes);
+            let excess = u128::from(node_bytes.saturating_sub(self.by_physical_db[at]));
+            self.excess_bytes[at] =
                 (excess * u128::from(own_bytes) / u128::from(node_bytes.max(1))) as u64;
         }
-        self.spare_reserved();
+        self.spare_reserved(dataset, policy);
     }
 
-    fn spare_reserved(&mut self) {
-        let reserves = &mut self.reserves;
-        let has_excess = |physical_db: &u8| reserves.excess_bytes[usize::from(*physical_db)] > 0;
-        let exceeded: DatabaseSet = reserves.physical_dbs.iter().filter(has_excess).collect();
-        self.policy.reserved_physical_dbs =
-            reserves.physical_dbs.iter().filter(|it| !has_excess(it)).collect();
-        if exceeded.iter().any(|physical_db| !reserves.exceeded.contains(physical_db)) {
-            reserves.exceeded_serial = self.segments.serial();
+    fn spare_reserved(&mut self, dataset: &Dataset, policy: &mut PolicyState) {
+        let has_excess = |physical_db: &u8| self.excess_bytes[usize::from(*physical_db)] > 0;
+        let exceeded: DatabaseSet = self.physical_dbs.iter().filter(has_excess).collect();
+        policy.reserved_physical_dbs =
+            self.physical_dbs.iter().filter(|it| !has_excess(it)).collect();
+        if exceeded.iter().any(|physical_db| !self.exceeded.contains(physical_db)) {
+            self.exceeded_serial = dataset.segments.serial();
         }
-        reserves.exceeded = exceeded;
+        self.exceeded = exceeded;
     }
 
     /// Counts the removal of the item at `at`, if its physical database is above its reserve.
     #[inline]
-    pub(crate) fn count_against_reserve(&mut self, physical_db: u8, at: Address) {
-        if self.reserves.exceeded.contains(physical_db) {
-            self.reduce_reserve_excess(physical_db, at);
+    pub(crate) fn count_against_reserve(
+        &mut self,
+        physical_db: u8,
+        at: Address,
+        dataset: &Dataset,
+        policy: &mut PolicyState,
+    ) {
+        if self.exceeded.contains(physical_db) {
+            self.reduce_reserve_excess(physical_db, at, dataset, policy);
         }
     }
 
     #[inline(never)]
-    fn reduce_reserve_excess(&mut self, physical_db: u8, at: Address) {
-        let bytes = self.bytes_at(at);
-        let excess_bytes = &mut self.reserves.excess_bytes[usize::from(physical_db)];
+    fn reduce_reserve_excess(
+        &mut self,
+        physical_db: u8,
+        at: Address,
+        dataset: &Dataset,
+        policy: &mut PolicyState,
+    ) {
+        let bytes = dataset.bytes_at(at);
+        let excess_bytes = &mut self.excess_bytes[usize::from(physical_db)];
         *excess_bytes = excess_bytes.saturating_sub(bytes);
         if *excess_bytes == 0 {
-            self.spare_reserved();
+            self.spare_reserved(dataset, policy);
         }
-    }
-
-    /// Memory of this engine's items in the databases that are within their reserves, including replica slots.
-    #[inline]
-    pub(crate) fn reserved_bytes(&self) -> u64 {
-        self.policy
-            .reserved_physical_dbs
-            .iter()
-            .map(|physical_db| self.physical_db_bytes(physical_db))
-            .sum()
-    }
-
-    /// Their number.
-    pub(crate) fn reserved_items(&self) -> u64 {
-        self.policy
-            .reserved_physical_dbs
-            .iter()
-            .map(|physical_db| self.index.items_in(physical_db))
-            .sum()
     }
 }

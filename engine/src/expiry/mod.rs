@@ -6,35 +6,212 @@
 //! its expiry time. Expired items of replica slots are rescheduled until their primary removes
 //! them.
 
-mod estimates;
-mod fields;
+pub(crate) mod estimates;
+pub(crate) mod fields;
+mod loaded;
 mod overdue;
-mod replay;
 mod wheel;
 
-pub use estimates::TtlEstimates;
-pub use fields::FIELDS_EXPIRED;
-pub(crate) use fields::FieldHints;
-pub(crate) use overdue::OverdueItems;
-pub use replay::ExpiredRun;
-pub(crate) use wheel::{Wheel, WheelEntry};
+use core::num::NonZeroU64;
 
-use crate::change::{Cause, Effects};
-use crate::engine::Engine;
-use crate::expiry::wheel::Mark;
-use crate::index::{Index, Tree};
+use crate::counters::Counters;
+use crate::dataset::Dataset;
+use crate::expiry::fields::FieldHints;
+use crate::expiry::loaded::LoadedExpiries;
+use crate::expiry::overdue::OverdueItems;
+use crate::expiry::wheel::{Mark, Wheel, WheelEntry};
+use crate::index::Index;
+use crate::index::Tree;
 use crate::key::KeyHash;
-use crate::limits::{DATABASES_MAX, STEP_ITEMS_MAX, WHEEL_STALE_MAX};
-use crate::memory::{Address, prefetch};
+use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX, STEP_ITEMS_MAX, WHEEL_STALE_MAX};
+use crate::memory::{Address, ScheduledExpiry, prefetch};
 use crate::stats::Work;
 
 /// Wheel entries per expiry step. One entry may match several items.
-const EXPIRY_STEP_ENTRIES: usize = STEP_ITEMS_MAX / 16;
+pub(crate) const EXPIRY_STEP_ENTRIES: usize = STEP_ITEMS_MAX / 16;
 /// Interval at which an expired item of a replica slot is rechecked. Usually its primary has
 /// removed it by then, but this node may have been promoted.
-const REPLICA_RECHECK_MS: u64 = 16_000;
-/// Interval at which what [`Effects::may_expire`] has deferred is rechecked.
-const DEFERRED_RECHECK_MS: u64 = 10;
+pub(crate) const REPLICA_RECHECK_MS: u64 = 16_000;
+/// Interval at which what `Effects::may_expire` has deferred is rechecked.
+pub(crate) const DEFERRED_RECHECK_MS: u64 = 10;
+
+/// When each key and hash field must be checked for expiry.
+pub(crate) struct Expiry {
+    wheel: Wheel,
+    field_hints: FieldHints,
+    deferred_keys: DeferredKeys,
+    overdue: OverdueItems,
+    loaded: LoadedExpiries,
+    /// Reads hide expired keys and fields, but do not remove them.
+    is_expiry_paused: bool,
+    /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is ahead.
+    wall_offset_ms: i64,
+}
+
+/// An item that a due entry of the wheel may refer to.
+#[derive(Clone, Copy)]
+pub(crate) struct DueItem {
+    pub(crate) hash: KeyHash,
+    pub(crate) at: Address,
+    mark: Mark,
+}
+
+impl Expiry {
+    pub(crate) fn new() -> Self {
+        Self {
+            wheel: Wheel::new(),
+            field_hints: FieldHints::default(),
+            deferred_keys: DeferredKeys::default(),
+            overdue: OverdueItems::default(),
+            loaded: LoadedExpiries::default(),
+            is_expiry_paused: false,
+            wall_offset_ms: 0,
+        }
+    }
+
+    /// Memory of the wheel and of the schedule of hash fields.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.wheel.bytes() + self.field_hints.bytes()
+    }
+
+    pub(crate) fn wheel_entries(&self) -> u64 {
+        self.wheel.entries()
+    }
+
+    /// When the next check is due.
+    #[inline]
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+        let due_ms = [
+            self.wheel.next_due_ms(),
+            self.deferred_keys.next_due_ms(),
+            self.fields_due_ms(),
+            self.overdue.next_due_ms(),
+        ];
+        due_ms.into_iter().flatten().min()
+    }
+
+    /// Schedules an early recheck of a key that may not expire yet.
+    pub(crate) fn defer(&mut self, hash: KeyHash, now_ms: u64) {
+        self.deferred_keys.push(hash, now_ms);
+    }
+
+    /// The deferred keys, if their recheck is due.
+    #[inline]
+    pub(crate) fn take_deferred(&mut self, now_ms: u64) -> Option<Vec<KeyHash>> {
+        let is_due = self.deferred_keys.next_due_ms()? <= now_ms;
+        is_due.then(|| core::mem::take(&mut self.deferred_keys.hashes))
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_expiry_paused(&self) -> bool {
+        self.is_expiry_paused
+    }
+
+    /// Pauses or resumes lazy expiry of keys and fields.
+    pub(crate) fn pause_expiry(&mut self, is_paused: bool) {
+        self.is_expiry_paused = is_paused;
+    }
+
+    /// Ensures that the timing wheel has an entry for this expiry time. An existing entry that
+    /// comes due no later suffices: the item is checked then and rescheduled if necessary.
+    #[inline]
+    pub(crate) fn schedule_expiry(
+        &mut self,
+        hash: KeyHash,
+        previous: Option<ScheduledExpiry>,
+        expires_at_ms: Option<NonZeroU64>,
+        now_ms: u64,
+    ) -> Option<ScheduledExpiry> {
+        let latest = NonZeroU64::new(EXPIRES_AT_MS_MAX).expect("not zero");
+        let expires_at_ms = expires_at_ms?.min(latest);
+        if let Some(old) = previous
+            && old.expires_at_ms <= expires_at_ms
+        {
+            return Some(old.with_time(expires_at_ms));
+        }
+        let mark = self.wheel.push(WheelEntry::of(hash), expires_at_ms.get(), now_ms);
+        Some(ScheduledExpiry { expires_at_ms, mark })
+    }
+
+    /// Advances the wheel by one step, and lists the items that its due entries may refer to. Returns the
+    /// number of entries.
+    #[inline]
+    pub(crate) fn take_due(
+        &mut self,
+        candidates: &mut Vec<DueItem>,
+        now_ms: u64,
+        dataset: &Dataset,
+    ) -> usize {
+        let mut due = Vec::new();
+        let on_due = |wheel_entry, mark| due.push((wheel_entry, mark));
+        let handled = self.wheel.step(now_ms, EXPIRY_STEP_ENTRIES, on_due);
+        // Prefetch the buckets first, then the records, so that the cache misses of many entries
+        // overlap.
+        for (wheel_entry, _) in &due {
+            for_each_tree(&dataset.index, *wheel_entry, |_, tree| {
+                wheel_entry
+                    .fragments()
+                    .for_each(|fragment| tree.leaf(fragment).0.prefetch_home(fragment));
+            });
+        }
+        candidates.reserve_exact(due.len());
+        for (wheel_entry, mark) in due {
+            for_each_candidate(&dataset.index, wheel_entry, |hash, at| {
+                dataset.segments.byte(at, 0).into_iter().for_each(prefetch);
+                candidates.push(DueItem { hash, at, mark });
+            });
+        }
+        handled
+    }
+
+    /// Schedules the next check of an item that stays, if the due entry was its newest.
+    pub(crate) fn reschedule(
+        &mut self,
+        item: DueItem,
+        scheduled_expiry: ScheduledExpiry,
+        now_ms: u64,
+        dataset: &mut Dataset,
+    ) {
+        let DueItem { hash, at, mark } = item;
+        let mut due_ms = scheduled_expiry.expires_at_ms.get();
+        let is_replica = dataset.index.is_replica(hash.slot);
+        if due_ms <= now_ms {
+            if is_replica {
+                self.overdue.postpone(due_ms, now_ms);
+            }
+            due_ms = now_ms + if is_replica { REPLICA_RECHECK_MS } else { DEFERRED_RECHECK_MS };
+        }
+        if scheduled_expiry.is_marked(mark) {
+            let mark = self.wheel.push(WheelEntry::of(hash), due_ms, now_ms);
+            dataset.segments.record_mut(at).set_mark(mark);
+        }
+    }
+
+    /// Drops stale wheel entries once there are half as many of them as live ones. Returns whether
+    /// it did anything.
+    #[inline]
+    pub(crate) fn sweep_step(&mut self, dataset: &mut Dataset, counters: &mut Counters) -> bool {
+        let ttl_items = dataset.index.ttl_items();
+        if self.wheel.entries() <= ttl_items + ttl_items / 2 + WHEEL_STALE_MAX {
+            return false;
+        }
+        let index = &dataset.index;
+        let segments = &mut dataset.segments;
+        let entries = self.wheel.sweep(STEP_ITEMS_MAX, |wheel_entry, old, new| {
+            let mut kept = false;
+            for_each_candidate(index, wheel_entry, |_, at| {
+                if segments.record(at).scheduled_expiry().is_some_and(|it| it.is_marked(old)) {
+                    segments.record_mut(at).set_mark(new);
+                    kept = true;
+                }
+            });
+            kept
+        });
+        counters.record_step(Work { items: entries, entries, ..Work::default() });
+        true
+    }
+}
 
 /// Keys whose expiry was deferred, to recheck sooner than the wheel's next tick. They also have
 /// wheel entries, so those that do not fit here only wait longer.
@@ -56,122 +233,6 @@ impl DeferredKeys {
 
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         (!self.hashes.is_empty()).then_some(self.due_ms)
-    }
-}
-
-impl<E: Effects> Engine<E> {
-    /// Pauses or resumes lazy expiry of keys and fields. Reads still hide expired ones. The caller
-    /// pauses active expiry by not calling [`Engine::maintain`].
-    pub fn pause_expiry(&mut self, is_paused: bool) {
-        self.is_expiry_paused = is_paused;
-    }
-
-    /// Whether expired keys stay in memory for now.
-    pub fn is_expiry_paused(&self) -> bool {
-        self.is_expiry_paused
-    }
-
-    /// Removes expired items. Returns whether any wheel entry was due.
-    pub(crate) fn expire_step(&mut self, now_ms: u64) -> bool {
-        let mut due = Vec::new();
-        let on_due = |wheel_entry, mark| due.push((wheel_entry, mark));
-        let handled = self.wheel.step(now_ms, EXPIRY_STEP_ENTRIES, on_due);
-        // Prefetch the buckets first, then the records, so that the cache misses of many entries
-        // overlap.
-        for (wheel_entry, _) in &due {
-            for_each_tree(&self.index, *wheel_entry, |_, tree| {
-                wheel_entry
-                    .fragments()
-                    .for_each(|fragment| tree.leaf(fragment).0.prefetch_home(fragment));
-            });
-        }
-        let mut candidates = Vec::with_capacity(due.len());
-        for (wheel_entry, mark) in due {
-            for_each_candidate(&self.index, wheel_entry, |hash, at| {
-                self.segments.byte(at, 0).into_iter().for_each(prefetch);
-                candidates.push((hash, at, mark));
-            });
-        }
-        let work = Work { entries: handled, items: candidates.len(), ..Work::default() };
-        for (hash, at, mark) in candidates {
-            self.check_expiry(hash, at, mark, now_ms);
-        }
-        self.counters.longest_step.record_max(work);
-        handled > 0
-    }
-
-    /// Removes an expired item. An unexpired item is rescheduled if the entry was its newest.
-    fn check_expiry(&mut self, hash: KeyHash, at: Address, mark: Mark, now_ms: u64) {
-        let record = self.segments.record(at);
-        // Another entry in this step may have removed it already.
-        if record.shape().is_dead() {
-            return;
-        }
-        let Some(scheduled_expiry) = record.scheduled_expiry() else { return };
-        let mut due_ms = scheduled_expiry.expires_at_ms.get();
-        let is_replica = self.index.is_replica(hash.slot);
-        if due_ms <= now_ms {
-            if !is_replica && self.expire_or_defer(hash, at, now_ms) {
-                return;
-            }
-            if is_replica {
-                self.overdue.postpone(due_ms, now_ms);
-            }
-            due_ms = now_ms + if is_replica { REPLICA_RECHECK_MS } else { DEFERRED_RECHECK_MS };
-        }
-        if scheduled_expiry.is_marked(mark) {
-            let mark = self.wheel.push(WheelEntry::of(hash), due_ms, now_ms);
-            self.segments.record_mut(at).set_mark(mark);
-        }
-    }
-
-    /// Removes the expired item at `at` if it may expire now. Returns whether it did.
-    fn expire_or_defer(&mut self, hash: KeyHash, at: Address, now_ms: u64) -> bool {
-        let may_expire = self.effects.may_expire(hash.slot, now_ms);
-        if may_expire {
-            self.remove(hash, at, Cause::Expired, None);
-        } else {
-            self.deferred_keys.push(hash, now_ms);
-        }
-        may_expire
-    }
-
-    /// Rechecks the keys whose expiry was deferred. Returns whether they were due.
-    pub(crate) fn expire_deferred_step(&mut self, now_ms: u64) -> bool {
-        if self.deferred_keys.next_due_ms().is_none_or(|due_ms| due_ms > now_ms) {
-            return false;
-        }
-        for hash in core::mem::take(&mut self.deferred_keys.hashes) {
-            for at in self.addresses_of(hash) {
-                if self.segments.record(at).is_expired(now_ms) && !self.is_replica(hash.slot) {
-                    self.expire_or_defer(hash, at, now_ms);
-                }
-            }
-        }
-        true
-    }
-
-    /// Drops stale wheel entries once there are half as many of them as live ones. Returns whether
-    /// it did anything.
-    pub(crate) fn sweep_step(&mut self) -> bool {
-        let ttl_items = self.index.ttl_items();
-        if self.wheel.entries() <= ttl_items + ttl_items / 2 + WHEEL_STALE_MAX {
-            return false;
-        }
-        let index = &self.index;
-        let segments = &mut self.segments;
-        let entries = self.wheel.sweep(STEP_ITEMS_MAX, |wheel_entry, old, new| {
-            let mut kept = false;
-            for_each_candidate(index, wheel_entry, |_, at| {
-                if segments.record(at).scheduled_expiry().is_some_and(|it| it.is_marked(old)) {
-                    segments.record_mut(at).set_mark(new);
-                    kept = true;
-                }
-            });
-            kept
-        });
-        self.counters.longest_step.record_max(Work { items: entries, entries, ..Work::default() });
-        true
     }
 }
 

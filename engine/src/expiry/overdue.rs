@@ -3,11 +3,7 @@
 //! A replica leaves expired items to its primary, and checks them again only after `REPLICA_RECHECK_MS`.
 //! After a downtime that can be most of its items. If it is promoted meanwhile, it searches for them.
 
-use crate::change::Effects;
-use crate::engine::Engine;
-use crate::expiry::{DEFERRED_RECHECK_MS, REPLICA_RECHECK_MS};
-use crate::limits::STEP_ITEMS_MAX;
-use crate::stats::Work;
+use crate::expiry::{DEFERRED_RECHECK_MS, Expiry, REPLICA_RECHECK_MS};
 
 /// A primary that runs has removed an item this long after its expiry time.
 const OVERDUE_MS: u64 = 2000;
@@ -17,7 +13,7 @@ const OVERDUE_MS: u64 = 2000;
 pub(crate) struct OverdueItems {
     /// Until this time, overdue items wait for their next check.
     postponed_until_ms: u64,
-    /// The position at which the search continues (see `change/replay.rs`), if there is one.
+    /// The position at which the search continues (see `dataset/positions.rs`), if there is one.
     from: Option<u64>,
     due_ms: u64,
 }
@@ -35,7 +31,23 @@ impl OverdueItems {
     }
 }
 
-impl<E: Effects> Engine<E> {
+impl Expiry {
+    /// Where the search for overdue items continues, if it is due.
+    #[inline]
+    pub(crate) fn overdue_position(&self, now_ms: u64) -> Option<u64> {
+        self.overdue.from.filter(|_| self.overdue.due_ms <= now_ms)
+    }
+
+    /// Pauses the search, because an item may not expire yet.
+    pub(crate) fn defer_overdue(&mut self, now_ms: u64) {
+        self.overdue.due_ms = now_ms + DEFERRED_RECHECK_MS;
+    }
+
+    /// Moves the search to `position`; `None` ends it.
+    pub(crate) fn continue_overdue_at(&mut self, position: Option<u64>) {
+        self.overdue.from = position;
+    }
+
     /// Lets maintenance remove the keys and hash fields that have waited for another primary.
     pub(crate) fn expire_after_promotion(&mut self, now_ms: u64) {
         self.field_hints.start_sweep();
@@ -43,23 +55,5 @@ impl<E: Effects> Engine<E> {
             self.overdue.from = Some(0);
             self.overdue.due_ms = now_ms;
         }
-    }
-
-    /// Removes the expired ones among a few items. Returns whether the search was due.
-    pub(crate) fn expire_overdue_step(&mut self, now_ms: u64) -> bool {
-        let Some(from) = self.overdue.from.filter(|_| self.overdue.due_ms <= now_ms) else {
-            return false;
-        };
-        let (items, next) = self.next_items(from, STEP_ITEMS_MAX / 4);
-        self.counters.longest_step.record_max(Work { items: items.len(), ..Work::default() });
-        for (hash, at) in items {
-            let is_due = !self.is_replica(hash.slot) && self.segments.record(at).is_expired(now_ms);
-            if is_due && !self.expire_or_defer(hash, at, now_ms) {
-                self.overdue.due_ms = now_ms + DEFERRED_RECHECK_MS;
-                return true;
-            }
-        }
-        self.overdue.from = next;
-        true
     }
 }

@@ -356,13 +356,13 @@ impl Arena {
 
     /// Whether there are blocks to move or pages to release.
     #[inline]
-    pub(super) fn is_fragmented(&self) -> bool {
+    pub(crate) fn is_fragmented(&self) -> bool {
         self.is_wasteful() || self.sizes_to_release != 0 || !self.idle.is_empty()
     }
 
     /// While gaps waste too much, returns an entry of the last block of some size class; its table
     /// should then `fill` a gap. Removes up to `gaps` trailing gaps to reach that block.
-    pub(super) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
+    pub(crate) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
         while *gaps > 0 && self.is_wasteful() {
             let size = self.sizes_with_gaps.trailing_zeros() as usize;
             let last = self.last_block(size).expect("a gap is in a chunk");
@@ -403,7 +403,7 @@ impl Arena {
     }
 
     /// Releases pages that no block needs, in one bounded step. Returns the number of bytes.
-    pub(super) fn release_step(&mut self) -> usize {
+    pub(crate) fn release_step(&mut self) -> usize {
         if let Some(number) = self.idle.last().copied() {
             let released = self.release(number, 0);
             if released == 0 {

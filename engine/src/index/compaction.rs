@@ -9,55 +9,14 @@
 //! of a size class move into its gaps. The owner of such a table is found through the key of any of
 //! its entries.
 
-use crate::change::Effects;
-use crate::engine::Engine;
-use crate::index::directory::Directory;
-use crate::index::table::TABLE_BYTES_MAX;
-use crate::index::tree::Footprint;
-use crate::limits::{
-    CLOSED_GAPS_MAX, FRAGMENT_BITS, MOVED_TABLES_MAX, SLOT_COUNT, STEP_BYTES_MAX, TRIM_CHECKS_MAX,
-};
-use crate::stats::Work;
+use crate::index::{Directory, Footprint};
+use crate::limits::{FRAGMENT_BITS, SLOT_COUNT, TRIM_CHECKS_MAX};
 
 /// A trimming pass begins when removals from underfilled tables exceed 1/N of all items plus the
 /// number of tables.
 const TRIM_TRIGGER_SHARE: u64 = 32;
 /// Bits of a position below the physical database: those of the slot and the fragment.
 const PHYSICAL_DB_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
-
-impl<E: Effects> Engine<E> {
-    /// Trims a table, moves some into gaps, or releases memory that no table needs. Returns whether
-    /// there was anything to do.
-    #[inline]
-    pub(crate) fn compact_index_step(&mut self) -> bool {
-        if self.index.needs_trim() {
-            self.index.trim_step();
-            return true;
-        }
-        // Retired tables cannot be found through a key, so wait until they are drained.
-        self.index.footprint.arena.is_fragmented() && !self.index.is_draining() && self.close_gaps()
-    }
-
-    /// One bounded step of index defragmentation: moves tables into free blocks of the arena or, if
-    /// none need moving, returns unused pages to the operating system.
-    #[cold]
-    fn close_gaps(&mut self) -> bool {
-        let mut work = Work::default();
-        let mut gaps = CLOSED_GAPS_MAX;
-        while work.tables < MOVED_TABLES_MAX && work.bytes + TABLE_BYTES_MAX <= STEP_BYTES_MAX {
-            let Some(entry) = self.index.footprint.arena.next_to_move(&mut gaps) else { break };
-            let moved = self.index.fill_gap(self.hash_at(entry.address()));
-            assert!(moved > 0, "the last table of a size is in the index");
-            work.bytes += moved;
-            work.tables += 1;
-        }
-        if work.tables == 0 {
-            work.bytes = self.index.footprint.arena.release_step();
-        }
-        self.counters.longest_step.record_max(work);
-        true
-    }
-}
 
 /// Progress of the pass that shrinks underfilled tables.
 #[derive(Debug, Default)]
@@ -119,6 +78,7 @@ mod tests {
     use crate::index::bucket::Entry;
     use crate::limits::DATABASES_MAX;
     use crate::memory::Address;
+    use crate::stats::Work;
 
     fn entry(i: u64) -> Entry {
         Entry::new(Address(i), (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36) as u32)

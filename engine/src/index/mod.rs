@@ -28,6 +28,7 @@ use directory::SlotSet;
 use job_items::JobItems;
 use rand::RngExt;
 use rand::rngs::SmallRng;
+pub(crate) use table::TABLE_BYTES_MAX;
 use table::Table;
 pub(crate) use tree::{Footprint, Tree};
 use velodrome_ids::{Slot, SlotRange};
@@ -201,7 +202,7 @@ impl Index {
 
     /// Moves the table that contains `hash` into a gap of its size class. Returns the number of
     /// bytes moved.
-    fn fill_gap(&mut self, hash: KeyHash) -> usize {
+    pub(crate) fn fill_gap(&mut self, hash: KeyHash) -> usize {
         let directory = self.physical_dbs[hash.physical_db as usize].as_mut();
         let tree = directory.and_then(|it| it.tree_mut(hash.slot));
         tree.map_or(0, |it| it.leaf_mut(hash.fragment).fill_gap(&mut self.footprint.arena))
@@ -222,12 +223,12 @@ impl Index {
 
     /// Whether a pass that shrinks underfilled hash tables is due.
     #[inline]
-    fn needs_trim(&self) -> bool {
+    pub(crate) fn needs_trim(&self) -> bool {
         self.trimming.is_due(self.footprint.underfilled_removals, self.items)
     }
 
     /// Checks a few tables and shrinks at most one.
-    fn trim_step(&mut self) {
+    pub(crate) fn trim_step(&mut self) {
         self.trimming.step(&mut self.physical_dbs, &mut self.footprint);
     }
 
@@ -268,8 +269,8 @@ impl Index {
         !self.job_items.is_empty()
     }
 
-    /// The numbers of items that are job data, except in the `skipped` physical databases: in primary slots, and
-    /// in all.
+    /// The numbers of items that are job data, except in the `skipped` physical databases: in
+    /// primary slots, and in all.
     pub(crate) fn job_items(&self, skipped: DatabaseSet) -> (u64, u64) {
         let physical_dbs =
             (0..).zip(&self.job_items).filter(|(physical_db, _)| !skipped.contains(*physical_db));

@@ -11,8 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_collections::{Allocation, Relocator, defragment};
 
-use crate::change::Effects;
-use crate::engine::Engine;
 use crate::limits::{STEP_BYTES_MAX, STEP_ITEMS_MAX};
 use crate::memory::LargeValues;
 use crate::stats::Work;
@@ -79,45 +77,13 @@ impl HeapMap {
 
 /// A pass over all collections.
 #[derive(Debug, Default)]
-pub(super) struct Pass {
+pub(crate) struct Pass {
     map: Arc<HeapMap>,
     /// The next collection, and the cursor within it.
     number: u32,
     cursor: u64,
     /// What the current step has done.
     work: Work,
-}
-
-impl<E: Effects> Engine<E> {
-    /// What this engine has on the heap.
-    #[inline]
-    pub fn heap_usage(&self) -> HeapUsage {
-        let tables = self.wheel.bytes() + self.field_hints.bytes() + self.policy.ghost.bytes();
-        HeapUsage {
-            heap_bytes: self.large.collection_bytes + tables as u64,
-            churn_bytes: self.large.churn_bytes,
-            limit_bytes: self.limits.memory_bytes_max,
-        }
-    }
-
-    /// Begins a pass, which `maintain` carries out. The number of its steps depends on addresses.
-    pub fn defragment(&mut self, map: Arc<HeapMap>) {
-        self.large.defragmentation = Some(Box::new(Pass { map, ..Pass::default() }));
-    }
-
-    /// Whether a pass is under way.
-    pub fn is_defragmenting(&self) -> bool {
-        self.large.defragmentation.is_some()
-    }
-
-    /// Takes one bounded step of a pass, if there is one. Returns whether it did.
-    pub(crate) fn defragment_step(&mut self) -> bool {
-        let Some(mut pass) = self.large.defragmentation.take() else { return false };
-        let is_over = pass.step(&mut self.large);
-        self.counters.longest_step.record_max(pass.work);
-        self.large.defragmentation = (!is_over).then_some(pass);
-        true
-    }
 }
 
 impl Pass {
@@ -159,6 +125,39 @@ impl Relocator for Pass {
         // Half the budget, because a step overshoots to the collection's next page, through the
         // branches above it.
         self.work.items >= STEP_ITEMS_MAX / 2 || self.work.bytes >= STEP_BYTES_MAX
+    }
+}
+
+impl LargeValues {
+    /// Heap memory of the collections, stored or retired.
+    #[inline]
+    pub(crate) fn collection_bytes(&self) -> u64 {
+        self.collection_bytes
+    }
+
+    /// The sum of all changes to the size of collections.
+    #[inline]
+    pub(crate) fn churn_bytes(&self) -> u64 {
+        self.churn_bytes
+    }
+
+    pub(crate) fn begin_defragmenting(&mut self, map: Arc<HeapMap>) {
+        self.defragmentation = Some(Box::new(Pass { map, ..Pass::default() }));
+    }
+
+    #[inline]
+    pub(crate) fn is_defragmenting(&self) -> bool {
+        self.defragmentation.is_some()
+    }
+
+    /// Takes one bounded step of a pass, if there is one, and returns its work.
+    #[inline]
+    pub(crate) fn defragment_step(&mut self) -> Option<Work> {
+        let mut pass = self.defragmentation.take()?;
+        let is_over = pass.step(self);
+        let work = pass.work;
+        self.defragmentation = (!is_over).then_some(pass);
+        Some(work)
     }
 }
 

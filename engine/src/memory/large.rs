@@ -371,7 +371,7 @@ pub(crate) struct LargeValues {
     /// The part of `bytes` reserved for codecs. Including it there saves an addition on the write
     /// path.
     codec_bytes: u64,
-    /// The same for memory that the engine's owner has allocated.
+    /// The part of `bytes` that the engine's owner has allocated.
     external_bytes: u64,
     /// Memory that only clients still reference: values that were pinned when they were retired, or
     /// never stored.
@@ -399,7 +399,7 @@ impl LargeValues {
         self.bytes_by_account[usize::from(physical_db)] + self.job_bytes(physical_db)
     }
 
-    /// The part of that which is job data.
+    /// Memory of a physical database's values that are job data.
     #[inline]
     pub(crate) fn job_bytes(&self, physical_db: u8) -> u64 {
         self.bytes_by_account[usize::from(physical_db + JOB_ACCOUNT)]

@@ -5,13 +5,11 @@
 //! and their records refer to them.
 
 mod busy;
-mod by_database;
 mod cursor;
 mod defragment;
 mod free_records;
 mod job_data;
 mod large;
-mod map;
 mod mapping;
 #[cfg(test)]
 mod page_sizes;
@@ -24,7 +22,6 @@ pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use job_data::is_job_tag;
 pub use large::{LargeRequest, LargeValue, LongValue};
 pub(crate) use large::{LargeValues, Renumbered, is_value_of, mapping_slack_max, pages};
-pub use map::SegmentUse;
 #[cfg(test)]
 pub(crate) use mapping::tests::with_each_page_len;
 pub(crate) use mapping::{LINE_LEN, Mapping, page_len, prefetch_l2};

@@ -10,7 +10,7 @@
 //!
 //! The diagram shows the highest bits on the left; words are little-endian. The access field
 //! belongs to the eviction policy. The ROUND flag and `digit` form the timing wheel's mark. LOADED
-//! means that the expiry time was loaded from disk (`change/loaded.rs`). `physical_db` identifies the
+//! means that the expiry time was loaded from disk (`expiry/loaded.rs`). `physical_db` identifies the
 //! database. `tag` is the encoding that Redis would report for a string, and from 3 on the type of
 //! a collection.
 //!
@@ -25,10 +25,10 @@
 
 use core::num::NonZeroU64;
 
-use crate::change::Version;
-use crate::compression::{PREFIX_LEN, Prefix};
+use crate::compression::codec::{PREFIX_LEN, Prefix};
 use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX};
 use crate::memory::mapping::copy_to_uncached;
+use crate::version::Version;
 
 pub(super) const HEADER_LEN: usize = 16;
 const EXPIRY_LEN: usize = 6;

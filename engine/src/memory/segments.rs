@@ -21,7 +21,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use crate::change::Version;
 use crate::limits::{
     DATABASES_MAX, FREE_RESIDENT_SEGMENTS_MAX, SEGMENT_LEN_BYTES_MIN, STEP_BYTES_MAX,
     STEP_ITEMS_MAX,
@@ -33,6 +32,7 @@ use crate::memory::record::{
     copy_with_value,
 };
 use crate::stats::Work;
+use crate::version::Version;
 
 /// Segments are oversized if fewer than this many fit into the memory limit, unless they are short
 /// anyway.
@@ -82,7 +82,7 @@ pub(crate) enum Queue {
     Spared,
     /// Items that were compressed with a dictionary, or that it does not shorten.
     Compressed,
-    /// The same for replica slots.
+    /// Like `Compressed`, for replica slots.
     CompressedReplicas,
 }
 

@@ -7,167 +7,33 @@
 //! A record's access field belongs to the policy. Every policy accepts any bits in it, so the
 //! policy can change at any time; a walk then resets the field of all items.
 //!
-//! To add a policy, add a variant to `Policy` and to `Policy::ALL`. The compiler flags most other
+//! To add a policy, add a variant to `Policy` and to `Policy::ALL` in `kind.rs`. The compiler flags most other
 //! matches, but not `can_evict_all` and `walks_queues`. `PolicyState` defines what the access field
 //! means: `initial_access` sets it, `on_access` updates it on a hit, and `score` reads it to rank
 //! items. Also list the policy in the help text of `eviction` in `server/crates/config/src/settings.rs`.
 
+mod ages;
 mod ghost;
+pub(crate) mod kind;
 mod lfu;
 mod lru;
-pub(super) mod s3fifo;
+pub(crate) mod s3fifo;
 
-use ghost::Ghost;
-use lfu::Lfu;
-use lru::Lru;
-
-use crate::databases::DatabaseSet;
-use crate::eviction::spared::Sparing;
-use crate::memory::Record;
-
-/// Which items are evicted when a limit is reached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Policy {
-    /// The least recently used item.
-    #[default]
-    Lru,
-    /// The least frequently used item, by a logarithmic counter that decays.
-    Lfu,
-    /// The item written first.
-    Fifo,
-    /// A random item.
-    Random,
-    /// The item that expires soonest. Items without a TTL are evicted last.
-    Ttl,
-    /// New items enter a small queue, and those that are used again move to the main one.
-    S3Fifo,
-    /// No item is evicted. A write that does not fit is rejected.
-    NoEviction,
-    /// The least recently used item with a TTL.
-    VolatileLru,
-    /// The least frequently used item with a TTL.
-    VolatileLfu,
-    /// A random item with a TTL.
-    VolatileRandom,
-    /// The item that expires soonest. Items without a TTL are never evicted.
-    VolatileTtl,
-}
-
-/// The criterion by which a policy ranks items.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
-    /// Last access.
-    Recency,
-    /// Access frequency.
-    Frequency,
-    /// Insertion order.
-    Insertion,
-    /// Random choice.
-    Random,
-    /// Expiry time.
-    Expiry,
-    /// S3-FIFO: insertion order and access count. Its small queue is `Queue::New`, and its main
-    /// queue `Queue::Survivors`.
-    Queues,
-    /// No item is evicted.
-    NoEviction,
-}
-
-impl Policy {
-    /// Every policy.
-    pub const ALL: [Self; 11] = [
-        Self::Lru,
-        Self::Lfu,
-        Self::Fifo,
-        Self::Random,
-        Self::Ttl,
-        Self::S3Fifo,
-        Self::NoEviction,
-        Self::VolatileLru,
-        Self::VolatileLfu,
-        Self::VolatileRandom,
-        Self::VolatileTtl,
-    ];
-
-    #[inline]
-    pub(crate) fn order(self) -> Order {
-        match self {
-            Self::Lru | Self::VolatileLru => Order::Recency,
-            Self::Lfu | Self::VolatileLfu => Order::Frequency,
-            Self::Fifo => Order::Insertion,
-            Self::Random | Self::VolatileRandom => Order::Random,
-            Self::Ttl | Self::VolatileTtl => Order::Expiry,
-            Self::S3Fifo => Order::Queues,
-            Self::NoEviction => Order::NoEviction,
-        }
-    }
-
-    /// Whether every item may be evicted, with or without a TTL.
-    pub(crate) fn can_evict_all(self) -> bool {
-        use Policy::{Fifo, Lfu, Lru, Random, S3Fifo, Ttl};
-        matches!(self, Lru | Lfu | Fifo | Random | Ttl | S3Fifo)
-    }
-
-    /// Whether writes may be rejected because no evictable item is left.
-    pub fn can_reject_writes(self) -> bool {
-        !self.can_evict_all()
-    }
-
-    /// Whether the policy evicts from the head of FIFO queues (`fifo`, `s3fifo`) rather than by
-    /// score.
-    pub(crate) fn walks_queues(self) -> bool {
-        matches!(self, Self::Fifo | Self::S3Fifo)
-    }
-
-    /// Whether the policy tracks access frequency, which `OBJECT FREQ` reports.
-    pub fn counts_uses(self) -> bool {
-        self.order() == Order::Frequency
-    }
-
-    /// The policy's name in Velodrome.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Lru => "lru",
-            Self::Lfu => "lfu",
-            Self::Fifo => "fifo",
-            Self::Random => "random",
-            Self::Ttl => "ttl",
-            Self::S3Fifo => "s3fifo",
-            Self::NoEviction => "noeviction",
-            Self::VolatileLru => "volatile-lru",
-            Self::VolatileLfu => "volatile-lfu",
-            Self::VolatileRandom => "volatile-random",
-            Self::VolatileTtl => "volatile-ttl",
-        }
-    }
-
-    /// The name that Redis uses, or Velodrome's own if Redis lacks the policy.
-    pub fn redis_name(self) -> &'static str {
-        match self {
-            Self::Lru => "allkeys-lru",
-            Self::Lfu => "allkeys-lfu",
-            Self::Random => "allkeys-random",
-            other => other.name(),
-        }
-    }
-
-    /// Parses a policy by its Velodrome or Redis name, case-insensitively.
-    pub fn from_name(name: &str) -> Option<Self> {
-        let is = |policy: &Self| {
-            name.eq_ignore_ascii_case(policy.name())
-                || name.eq_ignore_ascii_case(policy.redis_name())
-        };
-        let s3fifo = name.eq_ignore_ascii_case("s3-fifo").then_some(Self::S3Fifo);
-        Self::ALL.into_iter().find(is).or(s3fifo)
-    }
-}
+use crate::databases::{DatabaseMap, DatabaseSet};
+use crate::dataset::Dataset;
+use crate::eviction::policy::ages::AgeWalk;
+use crate::eviction::policy::ghost::Ghost;
+use crate::eviction::policy::kind::{Order, Policy};
+use crate::eviction::policy::lfu::Lfu;
+use crate::eviction::policy::lru::Lru;
+use crate::memory::{Queue, Record};
 
 /// The current policy and its state.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyState {
-    pub(crate) kind: Policy,
+    pub(super) kind: Policy,
     /// Whether there are replica slots, whose items only their primary evicts.
-    pub(crate) has_replica_slots: bool,
+    pub(super) has_replica_slots: bool,
     /// The physical databases of the kept databases.
     kept_physical_dbs: DatabaseSet,
     /// The physical databases of the databases that are within their reserves.
@@ -185,26 +51,34 @@ pub(crate) struct PolicyState {
     is_paused: bool,
     /// `uses_clock && !is_paused`, so that an access takes one test.
     ticks_on_access: bool,
-    pub(crate) lru: Lru,
-    pub(crate) lfu: Lfu,
-    pub(crate) ghost: Ghost,
+    pub(super) lru: Lru,
+    pub(super) lfu: Lfu,
+    pub(super) ghost: Ghost,
     /// Whether memory has ever run short under this policy.
     pub(super) is_full: bool,
     /// The number of the collection for which memory is being freed. It is not evicted for its own
     /// growth.
     pub(super) growing_collection: Option<u32>,
+    /// The numbers of the databases whose items are never evicted.
+    kept_databases: DatabaseSet,
+    age_walk: Option<AgeWalk>,
 }
 
 impl PolicyState {
     /// The state for an empty dataset.
-    pub(crate) fn new(kind: Policy) -> Self {
-        let mut state = Self::default();
+    pub(crate) fn new(kind: Policy, kept_databases: DatabaseSet) -> Self {
+        let mut state = Self { kept_databases, ..Self::default() };
         state.set(kind);
         state
     }
 
-    /// Changes the policy.
-    pub(crate) fn set(&mut self, kind: Policy) {
+    /// Changes the policy, and starts a walk that resets the access field of every item.
+    pub(crate) fn change(&mut self, kind: Policy) {
+        self.set(kind);
+        self.age_walk = Some(AgeWalk::for_reset());
+    }
+
+    fn set(&mut self, kind: Policy) {
         self.kind = kind;
         self.update_protection();
         self.uses_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
@@ -219,7 +93,7 @@ impl PolicyState {
         core::mem::replace(&mut self.is_paused, is_paused)
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.is_paused
     }
 
@@ -311,7 +185,7 @@ impl PolicyState {
     /// S3-FIFO's decision for an item at the head of the small queue (`is_new`) or the main queue:
     /// its new access field if it moves to the tail of the main queue, `None` if it is evicted.
     /// Always `None` under other policies.
-    pub(super) fn reinserted(&self, access: u32, is_new: bool) -> Option<u32> {
+    pub(crate) fn reinserted(&self, access: u32, is_new: bool) -> Option<u32> {
         match self.kind.order() {
             Order::Queues if is_new => s3fifo::promoted(access),
             Order::Queues => s3fifo::reinserted(access),
@@ -358,7 +232,7 @@ impl PolicyState {
     }
 
     #[inline]
-    pub(super) fn is_spared(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_spared(&self, record: Record<'_>) -> bool {
         self.reserved_physical_dbs.contains(record.shape().physical_db())
             || record.shape().has_extra() && self.sparing.covers(record, || self.score(record))
     }
@@ -366,20 +240,20 @@ impl PolicyState {
     /// Whether this is the collection that the current write is adding to, which must not be
     /// evicted to free memory for its own growth.
     #[inline]
-    pub(super) fn is_growing(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_growing(&self, record: Record<'_>) -> bool {
         self.growing_collection.is_some() && record.large_number() == self.growing_collection
     }
 
     /// Whether the policy allows evicting an item of a primary slot.
     #[inline]
-    pub(super) fn is_evictable(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_evictable(&self, record: Record<'_>) -> bool {
         let allows_eviction = self.kind != Policy::NoEviction;
         !self.kept_physical_dbs.contains(record.shape().physical_db())
             && (self.kind.can_evict_all() || allows_eviction && record.expires_at_ms().is_some())
     }
 
     /// Whether an item is used so often that it is not worth compressing.
-    pub(super) fn is_hot(&self, access: u32) -> bool {
+    pub(crate) fn is_hot(&self, access: u32) -> bool {
         match self.kind.order() {
             Order::Frequency => self.lfu.is_hot(access),
             Order::Queues => s3fifo::uses(access) == s3fifo::USES_MAX,
@@ -397,20 +271,143 @@ impl PolicyState {
         self.lfu.advance(now_ms);
         self.lru.advance(now_ms);
     }
+
+    #[inline]
+    pub(crate) fn ghost_mut(&mut self) -> &mut Ghost {
+        &mut self.ghost
+    }
+
+    /// Changes which databases are kept. `protect_kept` must follow.
+    pub(crate) fn set_kept_databases(&mut self, databases: DatabaseSet) {
+        self.kept_databases = databases;
+    }
+
+    /// Protects the large collection with this number while memory is freed for its growth.
+    #[inline]
+    pub(crate) fn set_growing_collection(&mut self, number: Option<u32>) {
+        self.growing_collection = number;
+    }
+
+    /// Follows a large value to its new number.
+    pub(crate) fn on_renumbered(&mut self, old: u32, new: u32) {
+        if self.growing_collection == Some(old) {
+            self.growing_collection = Some(new);
+        }
+    }
+
+    /// Lets reserved items be evicted, until the reserves are reviewed.
+    pub(crate) fn suspend_reserves(&mut self) {
+        self.reserved_physical_dbs = DatabaseSet::NONE;
+    }
+
+    /// Lets job data be evicted, until the result is passed to `resume_sparing`.
+    pub(crate) fn suspend_sparing(&mut self) -> Sparing {
+        core::mem::take(&mut self.sparing)
+    }
+
+    /// Spares job data as before, unless an eviction has meanwhile ended the excess.
+    pub(crate) fn resume_sparing(&mut self, sparing: Sparing) {
+        if self.sparing == Sparing::Nothing {
+            self.sparing = sparing;
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn kind(&self) -> Policy {
+        self.kind
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_replica_slots(&self) -> bool {
+        self.has_replica_slots
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_protected_queues(&self) -> bool {
+        self.has_protected_queues
+    }
+
+    #[inline(always)]
+    pub(crate) fn sparing(&self) -> Sparing {
+        self.sparing
+    }
+
+    #[inline(always)]
+    pub(crate) fn growing_collection(&self) -> Option<u32> {
+        self.growing_collection
+    }
+
+    #[inline(always)]
+    pub(crate) fn kept_databases(&self) -> DatabaseSet {
+        self.kept_databases
+    }
+
+    #[inline(always)]
+    pub(crate) fn lru(&self) -> &Lru {
+        &self.lru
+    }
+
+    #[inline(always)]
+    pub(crate) fn lfu(&self) -> &Lfu {
+        &self.lfu
+    }
+
+    #[inline(always)]
+    pub(crate) fn ghost(&self) -> &Ghost {
+        &self.ghost
+    }
+
+    /// The counter in an access field, if the policy has one.
+    pub(crate) fn counter_of(&self, access: u32) -> u32 {
+        match self.kind.order() {
+            Order::Frequency => self.lfu.counter(access),
+            Order::Queues => s3fifo::uses(access),
+            _ => 0,
+        }
+    }
+
+    /// Protects the physical databases that `map` assigns to the kept ones. Returns whether they have changed.
+    pub(crate) fn protect_kept(&mut self, map: DatabaseMap, dataset: &mut Dataset) -> bool {
+        let physical_dbs: DatabaseSet =
+            self.kept_databases.iter().map(|db| map.store(db)).collect();
+        if physical_dbs == self.kept_physical_dbs() {
+            return false;
+        }
+        if self.kept_physical_dbs().iter().any(|physical_db| !physical_dbs.contains(physical_db)) {
+            while dataset.segments.seal(Queue::Kept).is_some() {}
+            self.unkept_serial = dataset.segments.serial();
+        }
+        self.set_kept_physical_dbs(physical_dbs);
+        true
+    }
+
+    /// Frees one chunk of the S3-FIFO ghost queue if it is not in use. Returns whether it did.
+    #[inline]
+    pub(crate) fn ghost_step(&mut self, dataset: &Dataset) -> bool {
+        let is_needed = self.kind == Policy::S3Fifo && dataset.index.items() > 0;
+        !is_needed && self.ghost.free_step()
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Which job data is spared at the moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Sparing {
+    /// There is no allowance, or an excess that the policy evicts in the right order by itself.
+    #[default]
+    Nothing,
+    /// There is an excess, and the coldest job data has scores up to this one.
+    Above(u64),
+    /// There is no excess, or other engines have colder job data.
+    All,
+}
 
-    #[test]
-    fn names_round_trip() {
-        for policy in Policy::ALL {
-            assert_eq!(Policy::from_name(policy.name()), Some(policy));
-            assert_eq!(Policy::from_name(policy.redis_name()), Some(policy));
-            assert_eq!(Policy::from_name(&policy.name().to_uppercase()), Some(policy));
+impl Sparing {
+    #[inline]
+    pub(super) fn covers(self, record: Record<'_>, score: impl FnOnce() -> u64) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::Above(score_max) => record.is_job_data() && score() > score_max,
+            Self::All => record.is_job_data(),
         }
-        assert_eq!(Policy::from_name("S3-FIFO"), Some(Policy::S3Fifo));
-        assert_eq!(Policy::from_name("best"), None);
     }
 }
