@@ -1,6 +1,6 @@
 //! Checks the structure of the workspace: the allowed dependencies between crates, the layering of
 //! the server's modules, that sans-I/O crates use no I/O or clock, and that every file is compiled.
-//! `cycles/` checks the cycles between the server's files.
+//! `cycles/` checks the cycles between files.
 
 use std::fs;
 use std::path::Path;
@@ -248,6 +248,25 @@ fn worker_store_and_session_have_private_fields() {
         for line in rest.lines().take_while(|line| *line != "}").map(str::trim_start) {
             assert!(!line.starts_with("pub ") && !line.starts_with("pub("), "{name}: {line}");
         }
+    }
+}
+
+/// New state belongs in one of the engine's parts, and a part takes the others as arguments.
+#[test]
+fn the_engine_composes_a_few_parts_that_do_not_know_it() {
+    const FIELDS_MAX: usize = 15;
+    let sources = read_modules(&workspace().join("engine/src"));
+    let text = &sources[&vec!["engine".to_owned()]];
+    let (_, rest) = text.split_once("pub struct Engine<E: Effects> {\n").expect("it is declared");
+    let lines = rest.lines().take_while(|line| *line != "}").map(str::trim_start);
+    let fields: Vec<_> = lines.filter(|line| !line.starts_with("//")).collect();
+    assert!(fields.len() <= FIELDS_MAX, "{fields:#?}");
+    assert!(fields.iter().all(|field| !field.starts_with("pub")), "{fields:#?}");
+
+    let is_engine = |module: &[String]| module.first().is_some_and(|name| name == "engine");
+    for module in sources.keys().filter(|module| !is_engine(module)) {
+        let uses_engine = imports(&sources, module).iter().any(|other| is_engine(other));
+        assert!(!uses_engine, "{} uses the engine", module.join("/"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks that the cycles between the server's files stay small.
+//! Checks that the cycles between the files of the server and of the engine stay small.
 //!
 //! A file depends on another if it imports from it or calls an inherent method that it defines.
 //! Imports alone miss the `impl` blocks of one type that are spread over many files. A cycle is a
@@ -23,6 +23,10 @@ const CYCLE_FILES_MAX: usize = 11;
 /// Maximum number of files in one cycle of imports alone.
 const IMPORT_CYCLE_FILES_MAX: usize = 10;
 
+/// The engine's limits for a cycle of imports and calls, and for one of imports alone.
+const ENGINE_CYCLE_FILES_MAX: usize = 7;
+const ENGINE_IMPORT_CYCLE_FILES_MAX: usize = 4;
+
 /// For each module, the modules that it depends on and why: `use`, or the methods that it calls.
 type Graph = BTreeMap<Module, BTreeMap<Module, BTreeSet<String>>>;
 
@@ -30,19 +34,33 @@ type Cycle<'g> = BTreeSet<&'g Module>;
 
 #[test]
 fn cycles_of_imports_and_calls_are_small() {
-    let graph = dependency_graph(&server_sources());
-    let cycles = cycles(&graph);
-    cycles.iter().for_each(|cycle| println!("{}", describe(&graph, cycle)));
-    let files = cycles.first().map_or(0, Cycle::len);
-    assert!(files <= CYCLE_FILES_MAX, "a cycle has {files} files, more than {CYCLE_FILES_MAX}");
+    assert_small_cycles(&dependency_graph(&server_sources()), CYCLE_FILES_MAX);
 }
 
 #[test]
 fn import_cycles_are_small() {
-    let graph = import_graph(&server_sources());
-    for cycle in cycles(&graph) {
-        assert!(cycle.len() <= IMPORT_CYCLE_FILES_MAX, "{}", describe(&graph, &cycle));
-    }
+    assert_small_cycles(&import_graph(&server_sources()), IMPORT_CYCLE_FILES_MAX);
+}
+
+#[test]
+fn the_engines_cycles_of_imports_and_calls_are_small() {
+    assert_small_cycles(&dependency_graph(&engine_sources()), ENGINE_CYCLE_FILES_MAX);
+}
+
+#[test]
+fn the_engines_import_cycles_are_small() {
+    assert_small_cycles(&import_graph(&engine_sources()), ENGINE_IMPORT_CYCLE_FILES_MAX);
+}
+
+fn assert_small_cycles(graph: &Graph, files_max: usize) {
+    let cycles = cycles(graph);
+    cycles.iter().for_each(|cycle| println!("{}", describe(graph, cycle)));
+    let files = cycles.first().map_or(0, Cycle::len);
+    assert!(files <= files_max, "a cycle has {files} files, more than {files_max}");
+}
+
+fn engine_sources() -> Sources {
+    read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/src"))
 }
 
 fn server_sources() -> Sources {
